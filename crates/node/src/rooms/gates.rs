@@ -9,7 +9,7 @@ use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
 use super::join::{Join, JoinId};
-use super::shares::Shares;
+use super::usage::Shares;
 use crate::instances::StreamId;
 
 /// How long stanzas wait for an instance that has sent their user nothing, and for one that has.

@@ -8,7 +8,6 @@
 
 mod fuzzing;
 mod gates;
-mod hooks;
 mod join;
 #[cfg(test)]
 mod model_test;
@@ -16,20 +15,18 @@ mod placement;
 mod presence;
 mod proto;
 mod record;
-mod replay;
+mod rejoin;
 mod replication;
-mod shares;
 mod state;
 mod traffic;
+mod usage;
 mod view;
 
 pub use fuzzing::RoomsDriver;
 pub(crate) use gates::Released;
 pub(crate) use join::{Change, Join, JoinId, Phase, Place};
 pub(crate) use presence::{Notice, Occupant, Presence, Request};
+pub(crate) use rejoin::{Rejoin, RoomRouter};
+pub(crate) use replication::Replication;
 pub(crate) use state::Rooms;
 pub(crate) use view::{Member, View};
-
-pub(crate) use replication::Replication;
-
-pub(crate) use replay::{Rejoin, RoomRouter};

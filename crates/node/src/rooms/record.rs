@@ -7,7 +7,7 @@ use switchyard_registry::NodeId;
 
 use super::join::{Change, Join, JoinId, Phase};
 use super::presence::Occupant;
-use super::shares::Shares;
+use super::usage::Shares;
 use crate::instances::StreamId;
 
 /// Bound on the joins, by [`Join::size`].

@@ -14,9 +14,9 @@ use tonic::{Code, Request, Response, Status};
 
 use super::proto::joins_client::JoinsClient;
 use super::proto::joins_server::{Joins, JoinsServer};
-use super::proto::{self, MergeRequest, MergeResponse, join};
-use super::replay::{Rejoin, RoomRouter};
-use super::{Change, Join, JoinId, Occupant, Phase, Place, Presence};
+use super::proto::{MergeRequest, MergeResponse, join};
+use super::rejoin::{Rejoin, RoomRouter};
+use super::{Change, Join, JoinId, Occupant, Phase, Place, Presence, proto};
 use crate::instances::{StreamId, millis};
 
 /// A request takes changes until it has this size.

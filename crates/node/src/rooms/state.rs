@@ -13,7 +13,7 @@ use super::gates::Gates;
 use super::join::{Change, Join, JoinId, Phase};
 use super::presence::{Occupant, Presence};
 use super::record::{Merged, Record};
-use super::shares::Shares;
+use super::usage::Shares;
 use super::view::Member;
 use crate::instances::StreamId;
 

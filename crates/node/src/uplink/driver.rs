@@ -1,30 +1,38 @@
 //! Executes the commands of one uplink's state machine, and feeds it the results.
+//!
+//! Opens connections: to the server of an uplink, and to the peer port of its holder.
 
 use std::future::pending;
+use std::io;
+use std::io::ErrorKind;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use switchyard_listener::tls::rustls::ClientConfig;
+use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::{
-    ConnectionId, HostStream, Joining, ListenerMetrics, Outbox, OutboxAccount, OutboxLimits,
-    ServerType,
+    ConnectionId, DialError, HostDial, HostError, HostStream, Joining, ListenerMetrics, Outbox,
+    OutboxAccount, OutboxLimits, ServerType,
 };
-use switchyard_registry::Claim;
+use switchyard_registry::{Claim, NodeId, Registry};
+use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::connection_task::Exchange;
 use super::context::{UplinkContext, UplinkRouter};
-use super::dial::{self, ClientTls};
-use super::exchange::Exchange;
 use super::machine::{Command, Event, Machine, Notice, Record, View};
-use super::overlap;
-use super::rows::{self, Row, Table};
+use super::rows::{Row, Table};
 use super::status::Progress;
+use super::{overlap, rows};
 use crate::config;
 use crate::instances::LocalInstance;
 use crate::peer::Destination;
@@ -159,7 +167,7 @@ impl Driver {
                     domain: uplink.spelling.clone(),
                     secret: self.settings.secret.clone(),
                 };
-                let dialling = dial::server(
+                let dialling = dial_server(
                     self.settings.server.to_string(),
                     joining,
                     Arc::clone(&self.tls),
@@ -170,7 +178,7 @@ impl Driver {
                 })));
             }
             Command::WaitUntilRefused(node) => {
-                let refused = dial::until_refused(cx.registry.clone(), node);
+                let refused = until_refused(cx.registry.clone(), node);
                 held.operation = Some(Box::pin(
                     refused.map(|()| Outcome::Event(Event::PortRefused)),
                 ));
@@ -285,5 +293,62 @@ async fn flag(Table { cx, uplink }: Table, record: Record) {
         }
         drop(row);
         sleep(FLAG_RETRY).await;
+    }
+}
+
+/// How long it may take until the server has accepted the connection.
+const NEGOTIATION: Duration = Duration::from_secs(10);
+/// The delay before another TCP connection is tried beside a pending one.
+const STAGGER: Duration = Duration::from_secs(1);
+/// The delay before each check of a peer port. It lets a link reconnect through a relay if a firewall rejects the
+/// direct route.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The TLS settings for the next connection, replaced when certificates are renewed.
+pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'static>)>>>;
+
+async fn dial_server(
+    address: String,
+    joining: Joining,
+    tls: ClientTls,
+) -> Result<HostStream, HostError> {
+    let deadline = Instant::now() + NEGOTIATION;
+    let socket = timeout_at(deadline, connect(&address)).await;
+    let socket = socket.map_err(|_| DialError::TimedOut)?;
+    let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
+    let tls = tls.lock().clone();
+    HostStream::connect(
+        socket,
+        HostDial {
+            joining,
+            tls,
+            deadline,
+        },
+    )
+    .await
+}
+
+/// TCP repeats an unanswered SYN at growing intervals, so a single attempt would notice a rebooted host late.
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(TcpStream::connect(address));
+        if let Ok(Some(outcome)) = timeout(STAGGER, attempts.next()).await {
+            return outcome;
+        }
+    }
+}
+
+/// Waits until the peer port of `node` refuses a connection. A timeout proves nothing, so the lease decides then.
+async fn until_refused(registry: Registry, node: NodeId) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if let Some(node) = registry.routes().node(node)
+            && let Ok(Err(error)) = timeout(CHECK_TIMEOUT, TcpStream::connect(&*node.address)).await
+            && error.kind() == ErrorKind::ConnectionRefused
+        {
+            return;
+        }
     }
 }

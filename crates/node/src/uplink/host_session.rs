@@ -1,23 +1,29 @@
 //! Routes the stanzas that the server of an uplink sends.
+//!
+//! Sends a server's announcements to instances as they connect (contract U5).
+//!
+//! Tells the server's own grants and queries from those of remote domains, which can send the same stanzas through it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use switchyard_listener::jid::{self, domain_of};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use switchyard_listener::jid::domain_of;
 use switchyard_listener::{
     Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
-    StanzaBatch, StanzaCondition, StanzaKind, error_reply,
+    StanzaBatch, StanzaCondition, StanzaKind, error_reply, jid,
 };
 use tokio::time::Instant;
 
 use super::announcements::{Announcement, Announcements};
 use super::context::{UplinkContext, UplinkRouter};
-use super::overlap::{self, Overlap, QueryGate};
+use super::overlap::{Overlap, QueryGate};
 use super::table::Uplink;
-use super::trust::{GREETING, Hosts};
-use super::{replay, rows};
+use super::{overlap, rows};
 use crate::stanzas::{canonical_sender, rewrite_addresses};
 use crate::telemetry::trace::{Event, Step};
 use crate::undeliverable::Undeliverable;
@@ -227,7 +233,7 @@ impl<R: UplinkRouter> HostSession<R> {
                 .grants_per_connection()
                 .then(|| self.overlap.reconnect.clone());
             let announcements = Arc::new(Announcements::new(domain.clone(), reconnect));
-            replay::start(&self.cx, &self.router, &announcements);
+            start_replay(&self.cx, &self.router, &announcements);
             announcements
         })
     }
@@ -356,5 +362,110 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
 impl<R: UplinkRouter> Drop for HostSession<R> {
     fn drop(&mut self) {
         self.announced.values().for_each(|it| it.close());
+    }
+}
+
+/// Publishes `announcements` to the router and replays them until they are finished.
+fn start_replay(
+    cx: &UplinkContext,
+    router: &Arc<impl UplinkRouter>,
+    announcements: &Arc<Announcements>,
+) {
+    cx.table.add_announcements(announcements);
+    cx.cluster.invalidate();
+    tokio::spawn(run_replay(
+        cx.clone(),
+        Arc::clone(router),
+        Arc::clone(announcements),
+    ));
+}
+
+async fn run_replay(
+    cx: UplinkContext,
+    router: Arc<impl UplinkRouter>,
+    announcements: Arc<Announcements>,
+) {
+    let domain = &announcements.domain;
+    loop {
+        let seen = cx.cluster.generation();
+        // Looked up for each instance, so that one which the egress has just served is not forgotten.
+        announcements.retain(|stream| router.streams(domain).iter().any(|it| it.0 == stream));
+        let mut full: FuturesUnordered<_> = router.announce(domain).into_iter().flatten().collect();
+        if announcements.is_finished() {
+            return cx.table.remove_announcements(&announcements);
+        }
+        tokio::select! {
+            () = cx.cluster.changed(seen) => {}
+            () = announcements.changed.notified() => {}
+            Some(()) = full.next() => tokio::task::yield_now().await,
+        }
+    }
+}
+
+/// A server announces everything within this time after a connection opens.
+const GREETING: Duration = Duration::from_secs(2);
+const MAX_HOSTS: usize = 64;
+
+/// The domains that one connection's server hosts. XEP-0114 does not name them.
+struct Hosts {
+    opened_at: Instant,
+    known: Vec<Box<[u8]>>,
+}
+
+impl Hosts {
+    const fn new(now: Instant) -> Self {
+        Self {
+            opened_at: now,
+            known: Vec::new(),
+        }
+    }
+
+    /// Whether the server sent an announcement `from` one of its hosts to the component `to`. That holds for a parent
+    /// domain, and for any domain that announces something while the server greets a new connection.
+    ///
+    /// The greeting precedes the first returned probe. `greets_sibling`: another domain is connecting to the server,
+    /// which may send that greeting here.
+    fn contains(
+        &mut self,
+        (from, to): (&[u8], &str),
+        has_answered: bool,
+        greets_sibling: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> bool {
+        let is_parent = to
+            .as_bytes()
+            .strip_suffix(from)
+            .is_some_and(|it| it.ends_with(b"."));
+        if is_parent || self.known.iter().any(|it| **it == *from) {
+            return true;
+        }
+        let is_greeting = (!has_answered && now < self.opened_at + GREETING) || greets_sibling();
+        if is_greeting && self.known.len() < MAX_HOSTS {
+            self.known.push(from.into());
+        }
+        is_greeting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_u5_only_a_parent_domain_or_one_in_the_greeting_is_a_host() {
+        let (start, later) = (Instant::now(), Instant::now() + GREETING);
+        let mut hosts = Hosts::new(start);
+        for (from, has_answered, greets_sibling, now, expected) in [
+            ("chat.example", true, false, later, true),
+            ("at.example", true, false, start, false),
+            ("remote.example", false, false, later, false),
+            ("users.example", false, false, start, true),
+            ("users.example", true, false, later, true),
+            ("other.example", true, true, later, true),
+        ] {
+            let addresses = (from.as_bytes(), "gateway.chat.example");
+            let is_host = hosts.contains(addresses, has_answered, || greets_sibling, now);
+            assert_eq!(is_host, expected, "{from}");
+        }
     }
 }

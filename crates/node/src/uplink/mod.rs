@@ -6,26 +6,20 @@
 //! - `reset` ends the components' streams after `gaps`, and `outages` ends them while a required uplink is down.
 
 mod announcements;
-mod connections;
+mod connection_task;
 mod context;
-mod dial;
 mod driver;
-mod exchange;
-mod gaps;
 mod host_session;
 mod machine;
-mod outages;
+mod manager;
 mod overlap;
-mod replay;
 mod reset;
 mod rows;
 mod status;
 mod table;
-mod trust;
-
-pub(crate) use connections::Connections;
-pub(crate) use status::LOSS;
 
 pub(crate) use announcements::Announcements;
 pub(crate) use context::{UplinkContext, UplinkRouter, UplinkState};
+pub(crate) use manager::Connections;
+pub(crate) use status::LOSS;
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

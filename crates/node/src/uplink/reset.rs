@@ -1,23 +1,29 @@
 //! Ends the streams of this node's components after a gap in their uplink (`reset_components`, contract U6).
+//!
+//! Decides whether the server could not reach a domain between two observations of its open uplinks.
+//!
+//! Follows which domains have an open uplink, and disconnects this node's components while a required one is down
+//! (contract U8).
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt;
 use switchyard_listener::Domain;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::context::{UplinkContext, UplinkRouter};
-use super::gaps::Gaps;
 use super::machine::Epoch;
 use super::rows;
-use super::table::Uplink;
+use super::table::{Uplink, UplinkGroup};
 use crate::peer::ConnectionRef;
 
-const TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
+const GAP_TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
 
 /// Watches `domains` until their sender is dropped.
-pub(super) async fn run(
+pub(super) async fn watch_gaps(
     cx: UplinkContext,
     router: Arc<impl UplinkRouter>,
     mut domains: watch::Receiver<Vec<Domain>>,
@@ -29,7 +35,7 @@ pub(super) async fn run(
         for (domain, gaps) in &mut watched {
             if Gaps::observe(gaps, open_epochs(&cx, domain), Instant::now()) {
                 for outbox in router.streams(domain).into_iter().filter_map(|it| it.1) {
-                    outbox.reset(TEXT);
+                    outbox.reset(GAP_TEXT);
                 }
             }
         }
@@ -63,4 +69,89 @@ fn open_epochs(cx: &UplinkContext, domain: &Domain) -> Vec<(Option<Epoch>, Optio
         .flat_map(|it| &it.all)
         .filter_map(epoch)
         .collect()
+}
+
+/// `T` identifies a series of connections without a gap.
+struct Gaps<T> {
+    /// A component loses no stanza if the first connection opens before this time.
+    startup_ends_at: Instant,
+    last_open: Vec<T>,
+}
+
+impl<T: PartialEq> Gaps<T> {
+    fn new(now: Instant, hold: Duration) -> Self {
+        Self {
+            // The hold began a little earlier, when the process started.
+            startup_ends_at: now + hold * 2 / 3,
+            last_open: Vec::new(),
+        }
+    }
+
+    /// True if a gap has just ended.
+    fn observe(&mut self, open: Vec<T>, now: Instant) -> bool {
+        if open.is_empty() {
+            return false;
+        }
+        let is_startup = self.last_open.is_empty() && now < self.startup_ends_at;
+        let is_continuous = open.iter().any(|it| self.last_open.contains(it));
+        self.last_open = open;
+        !is_startup && !is_continuous
+    }
+}
+
+/// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
+const BOUNCE_TIME: Duration = Duration::from_millis(250);
+const OUTAGE_TEXT: &str =
+    "The uplink to the XMPP server is down, and this domain requires it; please connect again";
+
+/// Never returns.
+pub(super) async fn watch_outages(cx: UplinkContext) {
+    let cluster = &cx.cluster;
+    let mut incarnation = cx.registry.incarnation();
+    loop {
+        let (seen, now) = (cluster.generation(), Instant::now());
+        incarnation.mark_unchanged();
+        let groups = cx.table.groups();
+        let next = groups.iter().filter_map(|it| enforce(&cx, it, now)).min();
+        tokio::select! {
+            () = cluster.changed(seen) => {}
+            Ok(()) = incarnation.changed() => {}
+            Some(()) = async { sleep_until(next?).map(Some).await } => {}
+        }
+    }
+}
+
+/// Returns when to call again at the latest.
+fn enforce(cx: &UplinkContext, group: &UplinkGroup, now: Instant) -> Option<Instant> {
+    let outage = cx.observe_uplinks(group, now);
+    let deadline = outage.deadline(group.required_hold()?)? + BOUNCE_TIME;
+    if now < deadline {
+        return Some(deadline);
+    }
+    for instance in cx.cluster.locals.all_at(group.all.first()?.domain.as_str()) {
+        instance.outbox.reset(OUTAGE_TEXT);
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_u6_a_gap_is_reported_once_and_only_if_no_uplink_stayed_open() {
+        let (now, hold) = (Instant::now(), Duration::from_secs(30));
+        let mut gaps = Gaps::new(now, hold);
+        for (open, is_gap) in [
+            (vec![1], false),
+            (vec![], false),
+            (vec![1, 2], false),
+            (vec![2], false),
+            (vec![3], true),
+            (vec![3], false),
+        ] {
+            assert_eq!(gaps.observe(open.clone(), now), is_gap, "{open:?}");
+        }
+        assert!(Gaps::new(now, hold).observe(vec![1], now + hold));
+    }
 }

@@ -6,24 +6,25 @@
 //! - `acquire`: from standby to an open connection
 //! - `hold`: the open connection, and its replacement by this node or another
 //! - `retry`: the pause after a failure
+//!
+//! How long a node waits before it asks for the uplink again.
 
 mod acquire;
 mod hold;
 mod interface;
 #[cfg(test)]
 mod model_test;
-mod retry;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-pub(super) use self::interface::{
-    Command, Epoch, Event, Failure, Listed, Notice, Owner, Record, RowError, View,
-};
-pub(super) use self::retry::LASTING;
 use switchyard_listener::{HostEnd, HostFault, ServerType};
 use switchyard_registry::Incarnation;
 use tokio::time::Instant;
+
+pub(super) use interface::{
+    Command, Epoch, Event, Failure, Listed, Notice, Owner, Record, RowError, View,
+};
 
 /// How long either node of a handover waits for the other's next step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -244,9 +245,36 @@ impl Machine {
             self.notify(Notice::Standby);
             return self.enter(State::Stopped, None);
         }
-        self.pause = retry::pause_after(&failure, self.pause);
+        self.pause = pause_after(&failure, self.pause);
         let pause = self.pause;
         self.notify(Notice::Failed { failure, pause });
         self.enter(State::Acquiring(Acquiring::Paused), Some(now + pause));
+    }
+}
+
+/// A connection that has lasted this long works.
+pub(crate) const LASTING: Duration = Duration::from_secs(60);
+/// Leaves time for an election and a handshake within 2 seconds of the server's return.
+const QUICK: Duration = Duration::from_millis(700);
+/// The first pause after a refusal that only an operator can fix.
+const SLOW: Duration = Duration::from_secs(5);
+const LONGEST: Duration = Duration::from_secs(10);
+
+/// `last` is the previous pause.
+fn pause_after(failure: &Failure, last: Duration) -> Duration {
+    let doubled = |least| (last * 2).clamp(least, LONGEST);
+    let fault = match failure {
+        Failure::Row(RowError::Taken) | Failure::Stopped => return Duration::ZERO,
+        Failure::Ended { lasted, .. } if *lasted >= LASTING => return Duration::ZERO,
+        Failure::Row(RowError::Refused(_)) | Failure::Lapsed => return QUICK,
+        Failure::Ended { end, .. } => end.fault,
+        Failure::Dial(error) => error.fault,
+    };
+    match fault {
+        HostFault::Silent => Duration::ZERO,
+        HostFault::Credentials => doubled(SLOW),
+        // Two programs that replace each other's connection would otherwise do so at full speed.
+        HostFault::Conflict => doubled(QUICK),
+        _ => QUICK,
     }
 }

@@ -8,13 +8,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::context::{UplinkContext, UplinkRouter};
-use super::dial::ClientTls;
-use super::driver::Driver;
+use super::driver::{ClientTls, Driver};
+use super::reset;
 use super::rows::Table;
 use super::status::Progress;
 use super::table::Uplink;
-use super::{outages, reset};
-use crate::config::{self, FromFiles};
+use crate::config;
+use crate::config::FromFiles;
 use crate::telemetry::meters::StreamStatus;
 
 /// The connections to servers whose component the cluster is. Each node is ready to have any of them.
@@ -49,8 +49,8 @@ impl Connections {
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
         let (reset_domains, watched) = watch::channel(Vec::new());
-        tokio::spawn(reset::run(cx.clone(), Arc::clone(&router), watched));
-        tokio::spawn(outages::run(cx.clone()));
+        tokio::spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
+        tokio::spawn(reset::watch_outages(cx.clone()));
         Arc::new(Self {
             cx,
             run: Box::new(move |driver| Box::pin(driver.run(Arc::clone(&router)))),

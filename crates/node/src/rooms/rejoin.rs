@@ -1,16 +1,216 @@
+//! Gives [`Rooms`](crate::rooms::Rooms) its view of the routes, runs its timers and sends its output.
+//!
 //! The points on a stanza's path at which [`Rooms`] sees it.
 
-use std::sync::atomic::Ordering;
+use std::convert::Infallible;
+use std::mem::take;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use switchyard_listener::{Decision, Delivery, Domain, Outbox, Stanza, StanzaKind, jid};
-use tokio::time::Instant;
+use parking_lot::Mutex;
+use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Outbox, Stanza, StanzaKind, jid};
+use tokio::time::{Instant, sleep_until};
 
-use super::replay::{Rejoin, RoomRouter};
-use super::{Notice, Place, Released, Request, Rooms};
-use crate::instances::{LocalInstance, StreamId};
+use super::gates::Released;
+use super::join::Place;
+use super::presence::{Notice, Request};
+use super::state::Rooms;
+use super::view::View;
+use crate::instances::{ClusterView, LocalInstance, RouteGeneration, StreamId};
+use crate::signal::Signal;
 use crate::stanzas::{split, stanzas_in};
+use crate::telemetry::metrics::Count;
+use crate::undeliverable::{Rejections, Undeliverable};
+
+/// Stanzas are sent in deliveries of at most this many.
+const BATCH: usize = 128;
+
+/// What rooms need from the router.
+pub(crate) trait RoomRouter: Send + Sync {
+    /// Calls `read` with the instances of `domain`.
+    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&View<'_>));
+
+    /// Queues batches of stanzas, each with its count, for the instance on this node that has
+    /// `stream`. They are never rerouted or bounced.
+    fn announce(
+        &self,
+        domain: &Domain,
+        stream: StreamId,
+        batches: &mut dyn Iterator<Item = (Bytes, u32)>,
+    );
+
+    /// Sends stanzas that waited at a gate. Returns them if their stream cannot take them.
+    fn release(&self, released: Released, rejected: &mut Rejections) -> Option<Delivery>;
+
+    /// Routes stanzas again, ahead of newer ones.
+    fn reroute(&self, delivery: Delivery);
+
+    /// Routes stanzas that this node has built by their addresses.
+    fn send(&self, delivery: Delivery);
+
+    fn bounce(&self, delivery: &Delivery, why: Undeliverable);
+
+    fn discard(&self, delivery: &Delivery, why: &str);
+
+    /// Makes this node responsible for a delivery from another node.
+    fn adopt(&self, delivery: &mut Delivery);
+}
+
+/// The room joins that this node knows, shared between tasks (contract J).
+pub(crate) struct Rejoin {
+    cluster: Arc<ClusterView>,
+    pub(super) state: Mutex<Joins>,
+    /// The number of joins, readable without the lock.
+    len: AtomicUsize,
+    /// Whether a replayed join is under way here.
+    is_replaying: AtomicBool,
+    pub(super) changes: Signal,
+    log: LogLimit,
+    /// Joins sent to a new instance (contract J2).
+    pub(crate) replayed: Count,
+    /// Joins whose users were told that they have ended (contract J3).
+    pub(crate) lost: Count,
+    /// Joins that did not fit into the record (contract J4).
+    pub(crate) unrecorded: Count,
+}
+
+pub(super) struct Joins {
+    pub(super) rooms: Rooms,
+    /// The routes that all joins were last checked against.
+    checked: Option<RouteGeneration>,
+    /// Released stanzas to route again or to bounce, once the lock is free.
+    unsent: Vec<Delivery>,
+    rejected: Rejections,
+}
+
+impl Rejoin {
+    pub(crate) fn new(cluster: Arc<ClusterView>) -> Self {
+        Self {
+            state: Mutex::new(Joins {
+                rooms: Rooms::new(cluster.topology.own_node()),
+                checked: None,
+                unsent: Vec::new(),
+                rejected: Vec::new(),
+            }),
+            cluster,
+            len: AtomicUsize::new(0),
+            is_replaying: AtomicBool::new(false),
+            changes: Signal::default(),
+            log: LogLimit::default(),
+            replayed: Count::default(),
+            lost: Count::default(),
+            unrecorded: Count::default(),
+        }
+    }
+
+    /// Replays joins when instances change, and ends those that no instance takes.
+    pub(crate) async fn run(&self, router: &dyn RoomRouter) -> Infallible {
+        loop {
+            let (changes, routes) = (self.changes.count(), self.cluster.generation());
+            let due = self.with_rooms(router, |joins| {
+                self.reconcile(router, joins);
+                joins.rooms.domains().filter_map(|(_, due)| due).min()
+            });
+            tokio::select! {
+                () = self.changes.changed(changes) => {}
+                () = self.cluster.changed(routes), if self.recorded_joins() > 0 => {}
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+            }
+        }
+    }
+
+    pub(crate) fn recorded_joins(&self) -> usize {
+        self.len.load(Ordering::Relaxed)
+    }
+
+    /// Runs `change` under the lock, and sends its output.
+    pub(super) fn with_rooms<T>(
+        &self,
+        router: &dyn RoomRouter,
+        change: impl FnOnce(&mut Joins) -> T,
+    ) -> T {
+        let mut joins = self.state.lock();
+        let before = joins.rooms.version();
+        let result = change(&mut joins);
+        joins.rooms.trim(Instant::now());
+        self.send_to_instances(router, &mut joins);
+        let (unsent, rejected) = (take(&mut joins.unsent), take(&mut joins.rejected));
+        let (output, len) = (joins.rooms.take_output(), joins.rooms.len());
+        self.len.store(len, Ordering::Relaxed);
+        if joins.rooms.version() != before {
+            self.changes.raise();
+        }
+        // A user can be a component with `rejoin`, so this may need the lock again.
+        drop(joins);
+        for delivery in unsent {
+            router.reroute(delivery);
+        }
+        for (delivery, why) in rejected {
+            router.bounce(&delivery, why);
+        }
+        for stanzas in output.to_users.chunks(BATCH) {
+            let (bytes, count) = concat(stanzas.iter());
+            router.send(Delivery::reply(bytes, count));
+        }
+
+        for (counter, count) in [
+            (&self.replayed, output.replayed),
+            (&self.lost, output.lost),
+            (&self.unrecorded, output.unrecorded),
+        ] {
+            counter.add(count);
+        }
+        if output.unrecorded > 0
+            && let Some(suppressed) = self.log.admit()
+        {
+            tracing::warn!(
+                event = "room_record_full",
+                joins = len,
+                suppressed,
+                "The record of room joins is full: joins of the largest senders will not be replayed"
+            );
+        }
+        result
+    }
+
+    /// Checks the domains that are due, or all if the routes have changed.
+    fn reconcile(&self, router: &dyn RoomRouter, joins: &mut Joins) {
+        let (generation, now) = (Some(self.cluster.generation()), Instant::now());
+        let is_stale = std::mem::replace(&mut joins.checked, generation) != generation;
+        let domains: Vec<_> = joins
+            .rooms
+            .domains()
+            .filter(|(_, due)| is_stale || due.is_some_and(|at| at <= now))
+            .map(|(domain, _)| domain.clone())
+            .collect();
+        for domain in domains {
+            router.view(&domain, &mut |view| {
+                joins.rooms.reconcile(&domain, view, now)
+            });
+        }
+    }
+
+    fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut Joins) {
+        // Before the instance can respond.
+        let is_replaying = joins.rooms.gates.is_any_closed();
+        self.is_replaying.store(is_replaying, Ordering::Release);
+        let output = joins.rooms.take_for_instances();
+        for run in output.chunk_by(|a, b| (&a.0, a.1) == (&b.0, b.1)) {
+            let (domain, stream, _) = &run[0];
+            let mut batches = run
+                .chunks(BATCH)
+                .map(|it| concat(it.iter().map(|it| &it.2)));
+            router.announce(domain, *stream, &mut batches);
+        }
+        for released in joins.rooms.gates.take_released() {
+            joins
+                .unsent
+                .extend(router.release(released, &mut joins.rejected));
+        }
+    }
+}
 
 impl Rejoin {
     /// Sees the stanzas that a connection sends. `component` is its outbox, unless it is a server. Returns the stanzas
@@ -206,4 +406,10 @@ fn hold(
             }),
         }
     }
+}
+
+fn concat<'a>(stanzas: impl ExactSizeIterator<Item = &'a Bytes>) -> (Bytes, u32) {
+    let count = u32::try_from(stanzas.len()).unwrap_or(u32::MAX);
+    let stanzas: Vec<&[u8]> = stanzas.map(|it| &it[..]).collect();
+    (stanzas.concat().into(), count)
 }
