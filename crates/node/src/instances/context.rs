@@ -73,7 +73,7 @@ impl InstanceContext {
         &self,
         name: &Name,
         request: &RegisterRequest,
-        seat: Option<&SeatRequest>,
+        record: Option<&SeatRequest>,
     ) -> Arc<LocalInstance> {
         let (id, outbox) = (
             self.locals().next_registration(),
@@ -82,10 +82,10 @@ impl InstanceContext {
         let instance = LocalInstance {
             placement: placement(request),
             hold: request.hold,
-            token: seat.and_then(|it| it.token).map(Box::new),
+            token: record.and_then(|it| it.token).map(Box::new),
             ..LocalInstance::new(name.clone(), request.connection, id, outbox)
         };
-        if seat.is_some() {
+        if record.is_some() {
             // Responses to an earlier connection can arrive before this node has applied the row.
             self.expect_tags(&instance, InstanceId((self.registry.node_id(), id)));
         }
@@ -97,7 +97,7 @@ impl InstanceContext {
         instance: &LocalInstance,
         request: &RegisterRequest,
         claim: Claim,
-        seat: Option<SeatRequest>,
+        record: Option<SeatRequest>,
     ) -> Result<(), RegistrationError> {
         let new = NewRegistration {
             name: instance.name.clone(),
@@ -109,21 +109,21 @@ impl InstanceContext {
         };
         let registry = &self.registry;
         registry
-            .register_seated(new, instance.placement, seat)
+            .register_seated(new, instance.placement, record)
             .await?;
-        let seat = registry.seat(&instance.name, instance.registration);
-        if let Some(seat) = seat.filter(|it| it.resumptions > 0) {
-            self.expect_tags(instance, seat.instance);
+        let record = registry.seat(&instance.name, instance.registration);
+        if let Some(record) = record.filter(|it| it.resumptions > 0) {
+            self.expect_tags(instance, record.instance);
             instance.state.lock().continued(Instant::now());
             tracing::info!(
                 event = "instance_resumed",
                 domain = %instance.name.domain,
-                resumptions = seat.resumptions,
+                resumptions = record.resumptions,
                 "Instance continues on a new connection"
             );
         }
         // An heir may be the older instance itself.
-        if seat.is_none_or(|it| it.heir_to.is_none()) && self.has_older_instance(instance) {
+        if record.is_none_or(|it| it.heir_to.is_none()) && self.has_older_instance(instance) {
             instance.state.lock().overlaps(Instant::now());
         }
         Ok(())

@@ -14,7 +14,7 @@ use crate::stanzas::stanzas_in;
 use crate::undeliverable::Undeliverable;
 
 /// How long a closing connection can still bring a response or a bounce for a request that has had its error.
-const CLOSING: Duration = Duration::from_secs(60);
+const CLOSING_PERIOD: Duration = Duration::from_secs(60);
 
 /// Starts to drain an instance of this node, and closes it within `limit`. False if there is no such instance.
 ///
@@ -49,7 +49,7 @@ pub(super) fn start(
                 cx.router.bounce(&requests, Undeliverable::Drained);
             }
         }
-        sleep(CLOSING).await;
+        sleep(CLOSING_PERIOD).await;
         cx.locals().set_draining(&instance, false);
     });
     Ok(true)

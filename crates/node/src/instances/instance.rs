@@ -10,20 +10,20 @@ use switchyard_listener::{Delivery, Domain, Stanza, StanzaKind, Timestamp};
 use switchyard_registry::InstanceId;
 use tokio::time::Instant;
 
-use super::overlap::{OpenIds, Overlap};
+use super::overlap::{InstanceOverlap, OpenIds};
 use super::tag::Tag;
-use super::unanswered::{Unanswered, digest, response_ids};
+use super::unanswered::{UnansweredRequests, digest, response_ids};
 use crate::stanzas::{is_request, is_response, stanzas_in};
 
 /// Only a drain needs the list of requests. Responses are routed by their tags, so these bounds lose none.
 const MAX_REQUESTS: usize = 1024;
 const EXPIRY: Duration = Duration::from_secs(120);
 /// How long the requests of an earlier connection count as outstanding.
-const UNTRACKED: Duration = Duration::from_secs(10);
+const UNTRACKED_PERIOD: Duration = Duration::from_secs(10);
 /// Time for the other nodes to learn of a drain, and for the instance to respond to its last stanzas.
 const DRAIN_GRACE: Duration = Duration::from_secs(2);
 /// The last response may make a draining instance send something.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Timestamps wrap around, so older ones are not compared.
 const MAX_AGE: Duration = Duration::from_secs(12 * 3600);
 
@@ -32,7 +32,7 @@ pub(crate) type ActiveSet = Arc<[(InstanceId, u64)]>;
 
 /// Owns an instance's iq requests and their tags (contract B2), its drain (B5), and its loss of traffic (D2).
 #[derive(Debug, Default)]
-pub(crate) struct Instance {
+pub(crate) struct InstanceState {
     phase: Phase,
     /// As of the last route.
     active: ActiveSet,
@@ -46,13 +46,13 @@ pub(crate) struct Instance {
     unlisted: Option<(usize, Instant)>,
     untracked_until: Option<Instant>,
     /// Present for a while if it connected beside an older instance.
-    overlap: Option<Box<Overlap>>,
-    unanswered: Unanswered,
+    overlap: Option<Box<InstanceOverlap>>,
+    unanswered: UnansweredRequests,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Active or standby, as [`Instance::active`] says.
+    /// Active or standby, as [`InstanceState::active`] says.
     #[default]
     Serving,
     Draining {
@@ -83,7 +83,7 @@ pub(crate) enum DrainStep {
     TimedOut,
 }
 
-impl Instance {
+impl InstanceState {
     /// Makes it restore the ids in responses for the domains of `tags`, whichever of its connections sent the request.
     pub(crate) fn expect_tags(&mut self, tags: impl IntoIterator<Item = Tag>) {
         for tag in tags {
@@ -96,12 +96,12 @@ impl Instance {
 
     /// An earlier connection of the instance may have open requests.
     pub(crate) fn continued(&mut self, now: Instant) {
-        self.untracked_until = Some(now + UNTRACKED);
+        self.untracked_until = Some(now + UNTRACKED_PERIOD);
     }
 
     /// An older instance may have open requests without a tag.
     pub(crate) fn overlaps(&mut self, now: Instant) {
-        self.overlap = Some(Box::new(Overlap::new(now)));
+        self.overlap = Some(Box::new(InstanceOverlap::new(now)));
     }
 
     /// The ids that other instances must not use without a tag once this one has left, if there are any.
@@ -139,7 +139,7 @@ impl Instance {
     }
 
     /// Records the requests among `stanzas`, which its outbox has taken.
-    pub(crate) fn note_requests(&mut self, stanzas: &[u8], now: Instant) {
+    pub(crate) fn record_requests(&mut self, stanzas: &[u8], now: Instant) {
         for stanza in stanzas_in(stanzas) {
             if is_request(stanzas, &stanza) {
                 self.unanswered.insert(stanzas, &stanza, now);
@@ -236,7 +236,7 @@ impl Instance {
                 } else {
                     continue;
                 }
-                self.stay_open_until(now + QUIET);
+                self.stay_open_until(now + QUIET_PERIOD);
             }
         }
         restored.map(Bytes::from)
@@ -300,7 +300,9 @@ impl Instance {
                 let quiet_at = None;
                 self.phase = Phase::Draining { deadline, quiet_at };
             }
-            Phase::Draining { deadline: its, .. } => *its = deadline.min(*its),
+            Phase::Draining {
+                deadline: current, ..
+            } => *current = deadline.min(*current),
             Phase::Closing => {}
         }
     }
@@ -315,7 +317,7 @@ impl Instance {
         self.expire(now);
         let is_waiting = self.has_open_requests() || self.untracked_until > Some(now);
         if has_backlog || is_waiting || !self.unanswered.is_empty(now) {
-            self.stay_open_until(now + QUIET);
+            self.stay_open_until(now + QUIET_PERIOD);
         }
         let Phase::Draining { deadline, quiet_at } = &mut self.phase else {
             return DrainStep::Close;

@@ -5,7 +5,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::{InstanceId, NodeId, RegistrationId};
 use tokio::time::Instant;
 
-use super::instance::{DrainStep, Instance, Requester};
+use super::instance::{DrainStep, InstanceState, Requester};
 use super::tag::Tag;
 use crate::stanzas::stanzas_in;
 
@@ -17,7 +17,12 @@ fn tag() -> Tag {
 }
 
 /// Sends a request, and returns the response to it.
-fn ask(instance: &mut Instance, id: u32, requester: Requester, now: Instant) -> Vec<u8> {
+fn send_request(
+    instance: &mut InstanceState,
+    id: u32,
+    requester: Requester,
+    now: Instant,
+) -> Vec<u8> {
     let xml = format!("<iq type='get' id='{id}'/>").into_bytes();
     let sent = instance.send(&xml, &stanzas_in(&xml), |_| requester, now);
     let sent = sent.map_or(xml, Vec::from);
@@ -31,14 +36,17 @@ fn ask(instance: &mut Instance, id: u32, requester: Requester, now: Instant) -> 
 fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
     for seed in 0..200 {
         let (mut rng, start) = (Rng::with_seed(seed), Instant::now());
-        let (mut instance, mut open) = (Instance::default(), Vec::new());
+        let (mut instance, mut open) = (InstanceState::default(), Vec::new());
         let (drain_at, deadline) = (rng.u32(..20), start + 100 * SECOND);
         let mut last_busy = drain_at + 1;
         for second in 0.. {
             let now = start + second * SECOND;
             if second < 20 && rng.u8(..4) == 0 {
                 let requester = rng.choice([Requester::Sole(tag()), Requester::Tagged(tag())]);
-                open.push((second, ask(&mut instance, second, requester.unwrap(), now)));
+                open.push((
+                    second,
+                    send_request(&mut instance, second, requester.unwrap(), now),
+                ));
             }
             if !open.is_empty() {
                 last_busy = last_busy.max(second);
@@ -74,8 +82,15 @@ fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
 
 #[test]
 fn contract_b5_unanswered_requests_expire() {
-    let (mut instance, start) = (Instance::default(), Instant::now());
-    (0..5000).for_each(|id| drop(ask(&mut instance, id, Requester::Tagged(tag()), start)));
+    let (mut instance, start) = (InstanceState::default(), Instant::now());
+    (0..5000).for_each(|id| {
+        drop(send_request(
+            &mut instance,
+            id,
+            Requester::Tagged(tag()),
+            start,
+        ))
+    });
     instance.drain(start + 600 * SECOND);
     let is_closed = |second: &u32| {
         instance.poll_drain(true, false, start + *second * SECOND) == DrainStep::Close
@@ -85,10 +100,10 @@ fn contract_b5_unanswered_requests_expire() {
 
 #[test]
 fn contract_b5_a_drain_waits_for_more_requests_than_its_list_holds() {
-    let (mut instance, start) = (Instance::default(), Instant::now());
+    let (mut instance, start) = (InstanceState::default(), Instant::now());
     let sole = Requester::Sole(tag());
     let mut responses: Vec<_> = (0..2000)
-        .map(|id| ask(&mut instance, id, sole, start))
+        .map(|id| send_request(&mut instance, id, sole, start))
         .collect();
     let last = responses.pop().unwrap();
     instance.receive(&responses.concat(), || start);
@@ -114,7 +129,7 @@ fn contract_b2_an_id_that_looks_tagged_comes_back_unchanged() {
     other.write(plain, &stanzas_in(plain)[0], &mut tagged);
     let tagged = String::from_utf8(tagged).unwrap();
     for request in [tagged.replace("swyd", "&#115;wyd"), tagged.clone()] {
-        let (mut instance, request) = (Instance::default(), request.as_bytes());
+        let (mut instance, request) = (InstanceState::default(), request.as_bytes());
         let sent = instance.send(
             request,
             &stanzas_in(request),

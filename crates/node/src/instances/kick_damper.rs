@@ -5,16 +5,16 @@ use switchyard_registry::DomainKey;
 use tokio::time::Instant;
 
 /// Kicks this close to each other count as one fight.
-const FIGHT_WINDOW: Duration = Duration::from_secs(30);
+const LOOP_WINDOW: Duration = Duration::from_secs(30);
 /// What the second kick of a fight waits; each further one waits twice as long.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 /// The longest wait: clients give up that get no answer to their handshake for long, xmpp.js after
 /// two seconds.
-const LONGEST_DELAY: Duration = Duration::from_millis(1500);
+const MAX_DELAY: Duration = Duration::from_millis(1500);
 /// Fights that are remembered before those that are over are looked for.
-const REMEMBERED: usize = 1024;
+const PRUNE_THRESHOLD: usize = 1024;
 /// Fights are in the log this often at most, however many there are.
-const SAY_EVERY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Slows down clients that kick each other for ever under `kick_old` (contract S8): the first kick
 /// of a name is free, and each that follows closely waits longer. Kicks that other nodes report
@@ -22,10 +22,10 @@ const SAY_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct KickDamper {
     /// By domain: those who take `p.HOST` and the prefix `p` from each other fight as well (contract R4).
-    fights: HashMap<DomainKey, Fight>,
+    loops: HashMap<DomainKey, KickLoop>,
     /// How many there were after those that were over had been forgotten.
-    left: usize,
-    said: Option<Instant>,
+    len_after_prune: usize,
+    logged_at: Option<Instant>,
 }
 
 /// What a kick costs.
@@ -36,63 +36,64 @@ pub(crate) struct Damping {
     /// How many kicks came so closely upon each other.
     pub(crate) kicks: u32,
     /// Whether it is time to say so in the log.
-    pub(crate) is_said: bool,
+    pub(crate) should_log: bool,
 }
 
 #[derive(Debug)]
-struct Fight {
+struct KickLoop {
     kicks: u32,
     last: Instant,
 }
 
 impl KickDamper {
-    /// What a kick of the holder of `domains` would cost a newcomer that is given up after `patience`:
+    /// What a kick of the holder of `domains` would cost a newcomer that is given up after `timeout`:
     /// it waits for no more than half of that, so that the kick comes about.
     pub(crate) fn next_kick(
         &mut self,
         domains: &[DomainKey],
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
     ) -> Damping {
         let kicks = domains.iter().map(|domain| self.kicks(domain, now)).max();
         let kicks = kicks.unwrap_or_default().saturating_add(1);
-        let delay = delay(kicks).min(patience / 2);
-        let is_silent = |said: Instant| now.duration_since(said) >= SAY_EVERY;
-        let is_said = !delay.is_zero() && self.said.is_none_or(is_silent);
-        if is_said {
-            self.said = Some(now);
+        let delay = delay(kicks).min(timeout / 2);
+        let is_due = |logged_at: Instant| now.duration_since(logged_at) >= LOG_INTERVAL;
+        let should_log = !delay.is_zero() && self.logged_at.is_none_or(is_due);
+        if should_log {
+            self.logged_at = Some(now);
         }
         Damping {
             delay,
             kicks,
-            is_said,
+            should_log,
         }
     }
 
     /// Notes that a holder of `domains` is kicked, from here or from elsewhere.
-    pub(crate) fn note(&mut self, domains: &[DomainKey], now: Instant) {
-        self.forget_old_fights(now);
+    pub(crate) fn record(&mut self, domains: &[DomainKey], now: Instant) {
+        self.prune(now);
         for domain in domains {
             let kicks = self.kicks(domain, now).saturating_add(1);
-            let fight = Fight { kicks, last: now };
-            self.fights.insert(domain.clone(), fight);
+            let kick_loop = KickLoop { kicks, last: now };
+            self.loops.insert(domain.clone(), kick_loop);
         }
     }
 
     /// How many kicks of the holder of `domain` came closely upon each other until now.
     fn kicks(&self, domain: &DomainKey, now: Instant) -> u32 {
-        let fight = self.fights.get(domain);
-        let fight = fight.filter(|fight| now.duration_since(fight.last) <= FIGHT_WINDOW);
-        fight.map_or(0, |fight| fight.kicks)
+        let kick_loop = self.loops.get(domain);
+        let kick_loop =
+            kick_loop.filter(|kick_loop| now.duration_since(kick_loop.last) <= LOOP_WINDOW);
+        kick_loop.map_or(0, |kick_loop| kick_loop.kicks)
     }
 
     /// Looks at all of them only when they have become twice as many: a node that dies may leave
     /// thousands at once.
-    fn forget_old_fights(&mut self, now: Instant) {
-        if self.fights.len() >= REMEMBERED.max(2 * self.left) {
-            self.fights
-                .retain(|_, fight| now.duration_since(fight.last) <= FIGHT_WINDOW);
-            self.left = self.fights.len();
+    fn prune(&mut self, now: Instant) {
+        if self.loops.len() >= PRUNE_THRESHOLD.max(2 * self.len_after_prune) {
+            self.loops
+                .retain(|_, kick_loop| now.duration_since(kick_loop.last) <= LOOP_WINDOW);
+            self.len_after_prune = self.loops.len();
         }
     }
 }
@@ -102,7 +103,7 @@ fn delay(kicks: u32) -> Duration {
         0 | 1 => Duration::ZERO,
         more => FIRST_DELAY
             .saturating_mul(1 << (more - 2).min(16))
-            .min(LONGEST_DELAY),
+            .min(MAX_DELAY),
     }
 }
 
@@ -114,11 +115,11 @@ mod tests {
         [DomainKey::prepared(name)]
     }
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn kick(damper: &mut KickDamper, kicked: &str, now: Instant) -> Damping {
-        let damping = damper.next_kick(&name(kicked), now, PATIENCE);
-        damper.note(&name(kicked), now);
+        let damping = damper.next_kick(&name(kicked), now, TIMEOUT);
+        damper.record(&name(kicked), now);
         damping
     }
 
@@ -129,18 +130,18 @@ mod tests {
         let mut delay = |name, now| kick(&mut damper, name, now).delay;
         let delays: Vec<_> = (0..8).map(|_| delay("a.example", start)).collect();
         assert_eq!(delays[0], Duration::ZERO);
-        let grow = |pair: &[Duration]| pair[0] < pair[1] || pair[1] == LONGEST_DELAY;
+        let grow = |pair: &[Duration]| pair[0] < pair[1] || pair[1] == MAX_DELAY;
         assert!(delays.windows(2).all(grow), "{delays:?}");
-        assert_eq!(delays[7], LONGEST_DELAY);
+        assert_eq!(delays[7], MAX_DELAY);
         let other = delay("b.example", start);
         assert_eq!(other, Duration::ZERO, "another name is free");
-        let later = start + FIGHT_WINDOW + Duration::from_secs(1);
+        let later = start + LOOP_WINDOW + Duration::from_secs(1);
         let later = delay("a.example", later);
-        assert_eq!(later, Duration::ZERO, "peace is forgiven");
+        assert_eq!(later, Duration::ZERO, "the delay resets after the window");
     }
 
     #[test]
-    fn contract_s8_who_is_slowed_down_gets_the_name_before_its_time_is_over() {
+    fn contract_s8_a_delayed_client_gets_the_name_before_its_deadline() {
         let mut damper = KickDamper::default();
         let now = Instant::now();
         for _ in 0..8 {
@@ -155,21 +156,21 @@ mod tests {
     }
 
     #[test]
-    fn contract_s8_a_fight_between_nodes_is_slowed_down_on_each_and_said_once() {
+    fn contract_s8_a_kick_loop_across_nodes_is_delayed_and_logged_once_on_each() {
         let (mut here, mut there) = (KickDamper::default(), KickDamper::default());
         let now = Instant::now();
         let mut delays = Vec::new();
-        let mut said = 0;
+        let mut logged = 0;
         for _ in 0..5 {
             let damping = kick(&mut here, "a.example", now);
-            there.note(&name("a.example"), now);
+            there.record(&name("a.example"), now);
             delays.push(damping.delay);
-            said += u32::from(damping.is_said);
+            logged += u32::from(damping.should_log);
             std::mem::swap(&mut here, &mut there);
         }
         assert!(delays.is_sorted_by(|a, b| a < b), "{delays:?}");
-        assert_eq!(said, 2, "once on each node");
-        let later = now + SAY_EVERY;
-        assert!(kick(&mut here, "a.example", later).is_said);
+        assert_eq!(logged, 2, "once on each node");
+        let later = now + LOG_INTERVAL;
+        assert!(kick(&mut here, "a.example", later).should_log);
     }
 }

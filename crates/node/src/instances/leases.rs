@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 /// By the id of the connection.
 #[derive(Debug, Default)]
-pub(crate) struct Leases(BTreeMap<u64, Lease>);
+pub(crate) struct Leases(BTreeMap<u64, LeaseEntry>);
 
 #[derive(Debug)]
-struct Lease {
+struct LeaseEntry {
     name: Name,
     registration: RegistrationId,
     token: TokenDigest,
@@ -30,7 +30,7 @@ impl Leases {
         not_before: Instant,
         inherited: Option<Instant>,
     ) {
-        let lease = Lease {
+        let lease = LeaseEntry {
             name,
             registration,
             token,

@@ -49,7 +49,7 @@ pub(crate) struct LocalComponents {
 }
 
 /// Among so many domains those are looked for that nobody needs to remember.
-const LEAVING: usize = 1024;
+const PRUNE_INTERVAL: usize = 1024;
 
 /// A later registration has the name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,17 +76,20 @@ impl LocalComponents {
     /// # Errors
     ///
     /// With the present holders: a prefix may meet one at each of its domains.
-    pub(crate) fn take(&self, holder: &Arc<LocalInstance>) -> Result<(), Vec<Arc<LocalInstance>>> {
+    pub(crate) fn take(
+        &self,
+        instance: &Arc<LocalInstance>,
+    ) -> Result<(), Vec<Arc<LocalInstance>>> {
         let _changing = self.changing.lock();
-        let present = self.present(&holder.name);
-        let placement = holder.placement;
+        let present = self.present(&instance.name);
+        let placement = instance.placement;
         let may_join = |it: &Arc<LocalInstance>| {
             placement.shares_node && it.placement.policy == placement.policy
         };
         if !present.iter().all(may_join) {
             return Err(present);
         }
-        self.insert(holder);
+        self.insert(instance);
         Ok(())
     }
 
@@ -97,17 +100,17 @@ impl LocalComponents {
     /// When a later registration has it.
     pub(crate) fn supersede(
         &self,
-        holder: &Arc<LocalInstance>,
+        instance: &Arc<LocalInstance>,
     ) -> Result<Vec<Arc<LocalInstance>>, Superseded> {
         let _changing = self.changing.lock();
-        let former = self.present(&holder.name);
-        let is_later = |other: &Arc<LocalInstance>| other.registration > holder.registration;
+        let former = self.present(&instance.name);
+        let is_later = |other: &Arc<LocalInstance>| other.registration > instance.registration;
         if former.iter().any(is_later) {
             return Err(Superseded);
         }
         // In this order, so that the name is never nobody's.
-        former.iter().for_each(|it| self.note_leaving(it));
-        self.insert(holder);
+        former.iter().for_each(|it| self.mark_leaving(it));
+        self.insert(instance);
         for former in &former {
             self.remove(former);
         }
@@ -121,7 +124,7 @@ impl LocalComponents {
         name: &Name,
         connection: ConnectionId,
     ) -> Option<Arc<LocalInstance>> {
-        self.remove_if(name, |holder| holder.connection == connection)
+        self.remove_if(name, |instance| instance.connection == connection)
     }
 
     /// Frees `name` if it is held by `registration`, and returns who held it.
@@ -130,20 +133,20 @@ impl LocalComponents {
         name: &Name,
         registration: RegistrationId,
     ) -> Option<Arc<LocalInstance>> {
-        self.remove_if(name, |holder| holder.registration == registration)
+        self.remove_if(name, |instance| instance.registration == registration)
     }
 
     /// `holder` is about to take its name over: what other nodes send to it by its registration waits in its
     /// outbox.
-    pub(crate) fn announce(&self, holder: &Arc<LocalInstance>) {
+    pub(crate) fn announce(&self, instance: &Arc<LocalInstance>) {
         self.registrations
-            .insert(holder.registration, Arc::clone(holder));
+            .insert(instance.registration, Arc::clone(instance));
     }
 
     /// It has not come to that.
-    pub(crate) fn withdraw(&self, holder: &Arc<LocalInstance>) {
-        self.note_leaving(holder);
-        self.registrations.remove(&holder.registration);
+    pub(crate) fn withdraw(&self, instance: &Arc<LocalInstance>) {
+        self.mark_leaving(instance);
+        self.registrations.remove(&instance.registration);
         self.changed();
     }
 
@@ -154,7 +157,7 @@ impl LocalComponents {
             id => self
                 .registrations
                 .get(&id)
-                .map(|holder| Arc::clone(&holder)),
+                .map(|instance| Arc::clone(&instance)),
         }
     }
 
@@ -172,11 +175,11 @@ impl LocalComponents {
     pub(crate) fn leaving(&self, domain: &str) -> Option<Arc<Outbox>> {
         let is_unsettled = |it: &Arc<LocalInstance>| !it.outbox.is_settled();
         let leaving = self.leaving.get(domain)?;
-        if let Some(holder) = leaving.iter().find(|it| is_unsettled(it)) {
-            return Some(Arc::clone(&holder.outbox));
+        if let Some(instance) = leaving.iter().find(|it| is_unsettled(it)) {
+            return Some(Arc::clone(&instance.outbox));
         }
         drop(leaving);
-        let is_over = |_: &DomainKey, holders: &Vec<_>| !holders.iter().any(is_unsettled);
+        let is_over = |_: &DomainKey, instances: &Vec<_>| !instances.iter().any(is_unsettled);
         self.leaving.remove_if(domain, is_over);
         None
     }
@@ -200,27 +203,28 @@ impl LocalComponents {
         leaving.is_some_and(|it| it.iter().any(is_overtaken))
     }
 
-    fn note_leaving(&self, holder: &Arc<LocalInstance>) {
-        if holder.outbox.is_settled() {
+    fn mark_leaving(&self, instance: &Arc<LocalInstance>) {
+        if instance.outbox.is_settled() {
             return;
         }
-        if self.leaving.len() >= LEAVING && self.leaving.len().is_multiple_of(LEAVING) {
+        if self.leaving.len() >= PRUNE_INTERVAL && self.leaving.len().is_multiple_of(PRUNE_INTERVAL)
+        {
             let is_unsettled = |it: &Arc<LocalInstance>| !it.outbox.is_settled();
             self.leaving
-                .retain(|_, holders| holders.iter().any(is_unsettled));
+                .retain(|_, instances| instances.iter().any(is_unsettled));
         }
-        for domain in holder.name.domains(&*self.hosts) {
-            let mut holders = self.leaving.entry(domain).or_default();
-            holders.retain(|it| !it.outbox.is_settled());
-            holders.push(Arc::clone(holder));
+        for domain in instance.name.domains(&*self.hosts) {
+            let mut instances = self.leaving.entry(domain).or_default();
+            instances.retain(|it| !it.outbox.is_settled());
+            instances.push(Arc::clone(instance));
         }
     }
 
     /// The newest instance that is reached at `domain`.
     pub(crate) fn at(&self, domain: &str) -> Option<Local> {
-        self.domains.get(domain)?.last().map(|holder| Local {
-            outbox: Arc::clone(&holder.outbox),
-            is_subdomain: holder.name.is_subdomain,
+        self.domains.get(domain)?.last().map(|instance| Local {
+            outbox: Arc::clone(&instance.outbox),
+            is_subdomain: instance.name.is_subdomain,
         })
     }
 
@@ -274,9 +278,9 @@ impl LocalComponents {
     }
 
     /// Whether the connection of `holder` still has its name.
-    pub(crate) fn has(&self, holder: &LocalInstance) -> bool {
-        let present = self.names.get(&holder.name);
-        present.is_some_and(|all| all.iter().any(|it| it.connection == holder.connection))
+    pub(crate) fn has(&self, instance: &LocalInstance) -> bool {
+        let present = self.names.get(&instance.name);
+        present.is_some_and(|all| all.iter().any(|it| it.connection == instance.connection))
     }
 
     /// Grows with every change; equal values mean that nothing changed in between.
@@ -304,27 +308,27 @@ impl LocalComponents {
         present
     }
 
-    fn insert(&self, holder: &Arc<LocalInstance>) {
-        self.announce(holder);
-        attach(&self.names, holder.name.clone(), holder);
-        for domain in holder.name.domains(&*self.hosts) {
+    fn insert(&self, instance: &Arc<LocalInstance>) {
+        self.announce(instance);
+        attach(&self.names, instance.name.clone(), instance);
+        for domain in instance.name.domains(&*self.hosts) {
             // A connection that registers again keeps its outbox, which will not settle while it is open.
             if let Some(mut leaving) = self.leaving.get_mut(&domain) {
-                leaving.retain(|it| !Arc::ptr_eq(&it.outbox, &holder.outbox));
+                leaving.retain(|it| !Arc::ptr_eq(&it.outbox, &instance.outbox));
             }
-            attach(&self.domains, domain, holder);
+            attach(&self.domains, domain, instance);
         }
         self.changed();
     }
 
     /// Frees what `holder` has and no other has taken over.
-    fn remove(&self, holder: &Arc<LocalInstance>) {
+    fn remove(&self, instance: &Arc<LocalInstance>) {
         // First, so that whoever finds nobody there knows that something may come back.
-        self.note_leaving(holder);
-        self.registrations.remove(&holder.registration);
-        detach(&self.names, &holder.name, holder);
-        for domain in holder.name.domains(&*self.hosts) {
-            detach(&self.domains, &domain, holder);
+        self.mark_leaving(instance);
+        self.registrations.remove(&instance.registration);
+        detach(&self.names, &instance.name, instance);
+        for domain in instance.name.domains(&*self.hosts) {
+            detach(&self.domains, &domain, instance);
         }
         self.changed();
     }
@@ -332,12 +336,17 @@ impl LocalComponents {
     fn remove_if(
         &self,
         name: &Name,
-        is_it: impl Fn(&LocalInstance) -> bool,
+        matches: impl Fn(&LocalInstance) -> bool,
     ) -> Option<Arc<LocalInstance>> {
         let _changing = self.changing.lock();
-        let holder = self.names.get(name)?.iter().find(|it| is_it(it)).cloned()?;
-        self.remove(&holder);
-        Some(holder)
+        let instance = self
+            .names
+            .get(name)?
+            .iter()
+            .find(|it| matches(it))
+            .cloned()?;
+        self.remove(&instance);
+        Some(instance)
     }
 
     /// Whoever remembers where stanzas go has to look anew.
@@ -349,22 +358,22 @@ impl LocalComponents {
 fn attach<K: Hash + Eq>(
     index: &DashMap<K, Vec<Arc<LocalInstance>>>,
     key: K,
-    holder: &Arc<LocalInstance>,
+    instance: &Arc<LocalInstance>,
 ) {
     index
         .entry(key)
         .or_insert_with(|| Vec::with_capacity(1))
-        .push(Arc::clone(holder));
+        .push(Arc::clone(instance));
 }
 
 fn detach<K: Hash + Eq>(
     index: &DashMap<K, Vec<Arc<LocalInstance>>>,
     key: &K,
-    holder: &Arc<LocalInstance>,
+    instance: &Arc<LocalInstance>,
 ) {
-    index.remove_if_mut(key, |_, holders| {
-        holders.retain(|it| !Arc::ptr_eq(it, holder));
-        holders.is_empty()
+    index.remove_if_mut(key, |_, instances| {
+        instances.retain(|it| !Arc::ptr_eq(it, instance));
+        instances.is_empty()
     });
 }
 
@@ -384,14 +393,14 @@ mod tests {
         }
     }
 
-    fn holder_of(name: Name, connection: u64, registration: u64) -> Arc<LocalInstance> {
+    fn instance_named(name: Name, connection: u64, registration: u64) -> Arc<LocalInstance> {
         let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
         let (connection, id) = (ConnectionId(connection), RegistrationId(registration));
         Arc::new(LocalInstance::new(name, connection, id, outbox))
     }
 
-    fn holder(connection: u64, registration: u64) -> Arc<LocalInstance> {
-        holder_of(name("a.example", false), connection, registration)
+    fn instance(connection: u64, registration: u64) -> Arc<LocalInstance> {
+        instance_named(name("a.example", false), connection, registration)
     }
 
     fn locals() -> LocalComponents {
@@ -402,14 +411,14 @@ mod tests {
     #[test]
     fn contract_r3_of_two_connections_one_gets_the_name() {
         let locals = locals();
-        assert!(locals.take(&holder(1, 1)).is_ok());
-        let present = locals.take(&holder(2, 2)).unwrap_err();
+        assert!(locals.take(&instance(1, 1)).is_ok());
+        let present = locals.take(&instance(2, 2)).unwrap_err();
         assert_eq!(present[0].connection, ConnectionId(1));
     }
 
     #[test]
     fn contract_c3_a_connection_that_registers_twice_does_not_wait_for_itself() {
-        let (locals, first) = (locals(), holder(1, 1));
+        let (locals, first) = (locals(), instance(1, 1));
         locals.take(&first).unwrap();
         locals.release(&first.name, first.connection).unwrap();
         assert!(locals.leaving("a.example").is_some());
@@ -422,20 +431,20 @@ mod tests {
     #[test]
     fn contract_s8_the_later_registration_wins_whatever_the_order_of_connections() {
         let locals = locals();
-        locals.take(&holder(2, 1)).unwrap();
+        locals.take(&instance(2, 1)).unwrap();
         // Connection 1 is older, and asked for the name later.
-        let later = holder(1, 3);
+        let later = instance(1, 3);
         let former = locals.supersede(&later).unwrap();
         assert_eq!(former[0].connection, ConnectionId(2));
-        assert_eq!(locals.supersede(&holder(3, 2)).unwrap_err(), Superseded);
+        assert_eq!(locals.supersede(&instance(3, 2)).unwrap_err(), Superseded);
         assert!(locals.has(&later));
     }
 
     #[test]
     fn contract_r5_a_late_end_of_an_old_connection_leaves_its_successor_alone() {
         let (locals, name) = (locals(), name("a.example", false));
-        locals.take(&holder(1, 1)).unwrap();
-        locals.supersede(&holder(2, 2)).unwrap();
+        locals.take(&instance(1, 1)).unwrap();
+        locals.supersede(&instance(2, 2)).unwrap();
         let before = locals.generation();
         assert!(locals.release(&name, ConnectionId(1)).is_none());
         assert_eq!(locals.generation(), before);
@@ -444,7 +453,7 @@ mod tests {
             .map(|it| it.registration);
         assert_eq!(released, Some(RegistrationId(2)));
         assert_eq!(locals.len(), 0);
-        locals.take(&holder(3, 3)).unwrap();
+        locals.take(&instance(3, 3)).unwrap();
         let lost = |registration| locals.release_registration(&name, RegistrationId(registration));
         assert!(lost(2).is_none());
         assert_eq!(lost(3).unwrap().connection, ConnectionId(3));
@@ -484,9 +493,9 @@ mod tests {
                     .iter()
                     .cloned()
                     .partition(|(other, _)| !reach(other).is_disjoint(&domains));
-                let new = holder_of(name.clone(), number, number);
-                let connections = |holders: Vec<Arc<LocalInstance>>| -> HashSet<u64> {
-                    holders.iter().map(|holder| holder.connection.0).collect()
+                let new = instance_named(name.clone(), number, number);
+                let connections = |instances: Vec<Arc<LocalInstance>>| -> HashSet<u64> {
+                    instances.iter().map(|instance| instance.connection.0).collect()
                 };
                 let expected: HashSet<u64> = same.iter().map(|(_, number)| *number).collect();
                 match action {

@@ -7,7 +7,7 @@ use switchyard_listener::{ConnectionId, Delivery, Outbox};
 use switchyard_registry::{Incarnation, Name, NodeId, Placement, RegistrationId, TokenDigest};
 use tokio::time::Instant;
 
-use super::instance::Instance;
+use super::instance::InstanceState;
 use super::unanswered::may_have_request;
 use crate::peer::ConnectionRef;
 
@@ -27,7 +27,7 @@ pub(crate) struct LocalInstance {
     pub(crate) token: Option<Box<TokenDigest>>,
     /// Its connector runs the component (contract C7).
     pub(crate) runs_command: AtomicBool,
-    pub(crate) state: Mutex<Instance>,
+    pub(crate) state: Mutex<InstanceState>,
 }
 
 impl LocalInstance {
@@ -74,7 +74,7 @@ impl LocalInstance {
         }
         // The lock keeps a quick response from preceding the record.
         let (mut state, stanzas) = (self.state.lock(), delivery.bytes.clone());
-        push(delivery).map(|()| state.note_requests(&stanzas, Instant::now()))
+        push(delivery).map(|()| state.record_requests(&stanzas, Instant::now()))
     }
 
     /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes if they changed.

@@ -43,7 +43,7 @@ impl OpenIds {
 
 /// The state of an instance that connected beside an older one.
 #[derive(Debug)]
-pub(super) struct Overlap {
+pub(super) struct InstanceOverlap {
     until: Instant,
     /// The ids that it has sent without a tag.
     own: HashSet<u64>,
@@ -51,7 +51,7 @@ pub(super) struct Overlap {
     taken: Option<HashSet<u64>>,
 }
 
-impl Overlap {
+impl InstanceOverlap {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             until: now + DURATION,
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn contract_b2_an_id_is_untagged_only_if_its_response_cannot_be_anothers() {
-        let mut overlap = Overlap::new(Instant::now());
+        let mut overlap = InstanceOverlap::new(Instant::now());
         assert!(!overlap.is_foreign(1), "nobody has reported it");
         let left = OpenIds::Known(vec![1, u64::MAX]);
         overlap.avoid(&OpenIds::from_xml(left.to_xml().as_bytes()).unwrap());

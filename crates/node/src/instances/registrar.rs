@@ -84,7 +84,7 @@ impl Instances {
         loop {
             tokio::select! {
                 loss = losses.recv() => match loss {
-                    Some(loss) => self.lost(&loss),
+                    Some(loss) => self.on_name_lost(&loss),
                     None => return,
                 },
                 Ok(()) = incarnation.changed() => self.cx.cluster.invalidate(),
@@ -127,7 +127,7 @@ impl Registrar for Instances {
     }
 
     async fn suspend(&self, component: &Component, connection: ConnectionId, why: Suspension) {
-        resumption::vacate(&self.cx, &self.leases, &name(component), connection, why).await;
+        resumption::suspend(&self.cx, &self.leases, &name(component), connection, why).await;
     }
 
     fn has_other_instance(&self, component: &Component) -> bool {
@@ -178,7 +178,7 @@ impl Instances {
                     Some(Resumption::Enable(token)) => Some(token.digest()),
                     _ => None,
                 };
-                let seat = match source {
+                let record = match source {
                     Some(source) if placement(request).policy != Policy::Local => {
                         Some(SeatRequest::new(
                             source,
@@ -191,7 +191,7 @@ impl Instances {
                     }
                     _ => None,
                 };
-                self.take_name(name.clone(), request, seat).await?
+                self.acquire_name(name.clone(), request, record).await?
             }
         };
         if let Some((is_resumed, delay)) = supervised {
@@ -201,43 +201,46 @@ impl Instances {
         let domain = request.component.domain.as_str();
         self.meters
             .add(Kind::Component, domain, None, &request.outbox);
-        let seat = self.cx.registry.seat(&name, instance.registration);
-        if seat.is_some_and(|it| it.heir_to.is_some()) {
+        let record = self.cx.registry.seat(&name, instance.registration);
+        if record.is_some_and(|it| it.heir_to.is_some()) {
             succession::watch_predecessor(&self.cx, instance);
         }
-        Ok(match seat.and_then(|it| it.token) {
+        Ok(match record.and_then(|it| it.token) {
             Some(_) => Admission::Resumable,
             None => Admission::Plain,
         })
     }
 
-    async fn take_name(
+    async fn acquire_name(
         &self,
         name: Name,
         request: &RegisterRequest,
-        seat: Option<SeatRequest>,
+        record: Option<SeatRequest>,
     ) -> Result<Arc<LocalInstance>, RegisterError> {
         // The row of a dead node is not in the way of its own successor.
-        if !seat.is_some_and(|it| matches!(it.succession, Succession::Replaces(_))) {
-            self.settle_with_other_nodes(&name, request).await?;
+        if !record.is_some_and(|it| matches!(it.succession, Succession::Replaces(_))) {
+            self.check_remote_conflict(&name, request).await?;
         }
         loop {
-            let holder = self.cx.local_instance(&name, request, seat.as_ref());
-            let Err(present) = self.cx.locals().take(&holder) else {
-                let committed = self.commit(&holder, request, seat).await;
+            let instance = self.cx.local_instance(&name, request, record.as_ref());
+            let Err(present) = self.cx.locals().take(&instance) else {
+                let committed = self.commit(&instance, request, record).await;
                 if committed.is_err() {
                     self.cx.locals().release(&name, request.connection);
                 }
-                return committed.map(|()| holder);
+                return committed.map(|()| instance);
             };
             self.check_policy(&name, request)?;
             if request.conflict == ConflictBehaviour::Disconnect {
-                return Err(taken_here(&name, &present));
+                return Err(local_conflict_error(&name, &present));
             }
             self.wait_before_kick(&name, request.deadline).await;
             // They may have ended meanwhile, or have been kicked by somebody else.
-            if present.iter().any(|holder| self.cx.locals().has(holder)) {
-                return self.take_over(&name, request, seat).await;
+            if present
+                .iter()
+                .any(|instance| self.cx.locals().has(instance))
+            {
+                return self.take_over(&name, request, record).await;
             }
         }
     }
@@ -283,13 +286,13 @@ impl Instances {
 
     /// What can be said before the log decides. A newcomer that will be refused must not have the
     /// name on this node even for a moment: stanzas of this node would go to it and be lost.
-    async fn settle_with_other_nodes(
+    async fn check_remote_conflict(
         &self,
         name: &Name,
         request: &RegisterRequest,
     ) -> Result<(), RegisterError> {
         let claim = claim(request);
-        if !self.is_denied_by_others(name, claim) {
+        if !self.has_remote_conflict(name, claim) {
             return Ok(());
         }
         if claim == Claim::TakeOver {
@@ -297,15 +300,15 @@ impl Instances {
             return Ok(());
         }
         // The holder may be gone, and this node's table be behind. Without quorum nobody can tell.
-        let is_sure = self.cx.registry.confirm().await.is_ok();
-        if is_sure && self.is_denied_by_others(name, claim) {
-            return Err(taken(name));
+        let is_confirmed = self.cx.registry.confirm().await.is_ok();
+        if is_confirmed && self.has_remote_conflict(name, claim) {
+            return Err(remote_conflict_error(name));
         }
         Ok(())
     }
 
     /// Whether other nodes hold `name` in a way that excludes `claim`, as far as this node knows.
-    fn is_denied_by_others(&self, name: &Name, claim: Claim) -> bool {
+    fn has_remote_conflict(&self, name: &Name, claim: Claim) -> bool {
         let own = self.cx.registry.node_id();
         let denies =
             |route: &Registration| route.node != own && (claim.is_exclusive() || route.exclusive);
@@ -318,22 +321,22 @@ impl Instances {
 
     async fn commit(
         &self,
-        holder: &LocalInstance,
+        instance: &LocalInstance,
         request: &RegisterRequest,
-        seat: Option<SeatRequest>,
+        record: Option<SeatRequest>,
     ) -> Result<(), RegisterError> {
         let committed = self
             .cx
-            .register_row(holder, request, claim(request), seat)
+            .register_row(instance, request, claim(request), record)
             .await;
         if committed == Err(RegistrationError::Taken) {
-            self.check_policy(&holder.name, request)?;
+            self.check_policy(&instance.name, request)?;
         }
         committed.map_err(|error| match error {
-            RegistrationError::Superseded => replaced(),
+            RegistrationError::Superseded => replaced_error(),
             // It had the name and has lost it already.
-            RegistrationError::Taken if claim(request) == Claim::TakeOver => replaced(),
-            RegistrationError::Taken => taken(&holder.name),
+            RegistrationError::Taken if claim(request) == Claim::TakeOver => replaced_error(),
+            RegistrationError::Taken => remote_conflict_error(&instance.name),
             other => RegisterError::Unavailable(other.to_string()),
         })
     }
@@ -344,19 +347,19 @@ impl Instances {
         &self,
         name: &Name,
         request: &RegisterRequest,
-        seat: Option<SeatRequest>,
+        record: Option<SeatRequest>,
     ) -> Result<Arc<LocalInstance>, RegisterError> {
-        let holder = self.cx.local_instance(name, request, seat.as_ref());
-        self.cx.locals().announce(&holder);
+        let instance = self.cx.local_instance(name, request, record.as_ref());
+        self.cx.locals().announce(&instance);
         let mut takeover = Takeover {
             cx: &self.cx,
-            holder: &holder,
+            instance: &instance,
             is_done: false,
         };
-        self.commit(&holder, request, seat).await?;
+        self.commit(&instance, request, record).await?;
         // Who came later may have one domain of the name, and leave the others to who had them.
-        let superseded = self.cx.locals().supersede(&holder);
-        let former = superseded.map_err(|Superseded| replaced())?;
+        let superseded = self.cx.locals().supersede(&instance);
+        let former = superseded.map_err(|Superseded| replaced_error())?;
         takeover.is_done = true;
         for former in former {
             let registry = &self.cx.registry;
@@ -364,11 +367,11 @@ impl Instances {
             former.outbox.close(CloseReason::Replaced);
         }
         // Another node may have taken the name before this one was known to hold it here.
-        if !self.cx.registry.holds(name, holder.registration) {
-            self.lose(name, holder.registration);
-            return Err(replaced());
+        if !self.cx.registry.holds(name, instance.registration) {
+            self.close_displaced(name, instance.registration);
+            return Err(replaced_error());
         }
-        Ok(Arc::clone(&holder))
+        Ok(Arc::clone(&instance))
     }
 
     /// Waits, if the name is fought for, and counts the kick that follows. A newcomer that does not
@@ -378,14 +381,14 @@ impl Instances {
         let now = Instant::now();
         let damping = self.damper.lock().next_kick(&domains, now, deadline - now);
         if !damping.delay.is_zero() {
-            self.slow_down(name, damping).await;
+            self.delay_kick(name, damping).await;
         }
-        self.damper.lock().note(&domains, Instant::now());
+        self.damper.lock().record(&domains, Instant::now());
     }
 
-    async fn slow_down(&self, name: &Name, damping: Damping) {
+    async fn delay_kick(&self, name: &Name, damping: Damping) {
         self.damped_kicks.add(1);
-        if damping.is_said {
+        if damping.should_log {
             tracing::warn!(
                 event = "kick_loop",
                 domain = %name.domain,
@@ -397,15 +400,15 @@ impl Instances {
         tokio::time::sleep(damping.delay).await;
     }
 
-    fn lost(&self, loss: &Loss) {
+    fn on_name_lost(&self, loss: &Loss) {
         let own = self.cx.registry.node_id();
         // Kicks by this node are counted before they happen.
         if loss.by != Some(own) {
             let domains = loss.name.domains(self.cx.hosts());
-            self.damper.lock().note(&domains, Instant::now());
+            self.damper.lock().record(&domains, Instant::now());
         }
         if loss.node == own
-            && let Some(instance) = self.lose(&loss.name, loss.registration)
+            && let Some(instance) = self.close_displaced(&loss.name, loss.registration)
             // Nobody took the name, so the instance has resumed on another node.
             && instance.token.is_some()
             && loss.by.is_none()
@@ -416,19 +419,23 @@ impl Instances {
 
     /// Ends the connection that held `name` by `registration`, if it still does: nothing is handed
     /// to it any more.
-    fn lose(&self, name: &Name, registration: RegistrationId) -> Option<Arc<LocalInstance>> {
-        let holder = self.cx.locals().release_registration(name, registration)?;
+    fn close_displaced(
+        &self,
+        name: &Name,
+        registration: RegistrationId,
+    ) -> Option<Arc<LocalInstance>> {
+        let instance = self.cx.locals().release_registration(name, registration)?;
         self.names_lost.add(1);
         tracing::debug!(domain = %name.domain, "Another node has the name, closing its connection here");
-        holder.outbox.close(CloseReason::Replaced);
-        Some(holder)
+        instance.outbox.close(CloseReason::Replaced);
+        Some(instance)
     }
 }
 
 /// A registration under way of a name that somebody holds.
 struct Takeover<'a> {
     cx: &'a InstanceContext,
-    holder: &'a Arc<LocalInstance>,
+    instance: &'a Arc<LocalInstance>,
     is_done: bool,
 }
 
@@ -436,32 +443,32 @@ impl Drop for Takeover<'_> {
     /// It failed, or nobody waits for it any more: the name goes back to who had it.
     fn drop(&mut self) {
         if !self.is_done {
-            self.cx.locals().withdraw(self.holder);
+            self.cx.locals().withdraw(self.instance);
             let LocalInstance {
                 name, registration, ..
-            } = &**self.holder;
+            } = &**self.instance;
             self.cx.registry.unregister(name, *registration);
         }
     }
 }
 
 /// Says as what the name is taken, if that reads differently (contract R4).
-fn taken_here(name: &Name, present: &[Arc<LocalInstance>]) -> RegisterError {
-    let other = present.iter().find(|holder| holder.name != *name);
-    let other = other.map_or_else(String::new, |holder| format!(" as {}", holder.name));
+fn local_conflict_error(name: &Name, present: &[Arc<LocalInstance>]) -> RegisterError {
+    let other = present.iter().find(|instance| instance.name != *name);
+    let other = other.map_or_else(String::new, |instance| format!(" as {}", instance.name));
     RegisterError::Conflict(format!(
         "{} is already connected to this node{other}",
         name.domain
     ))
 }
 
-fn taken(name: &Name) -> RegisterError {
+fn remote_conflict_error(name: &Name) -> RegisterError {
     RegisterError::Conflict(format!(
         "{} is already connected to another node",
         name.domain
     ))
 }
 
-fn replaced() -> RegisterError {
+fn replaced_error() -> RegisterError {
     RegisterError::Conflict("Replaced by new connection".to_owned())
 }

@@ -16,7 +16,7 @@ const BROKEN_HOLD: Duration = Duration::from_secs(1);
 
 /// Gives up the name of `connection`, and waits until the table awaits its instance. A client that reconnects any
 /// sooner would find its old connection listed.
-pub(super) async fn vacate(
+pub(super) async fn suspend(
     cx: &InstanceContext,
     leases: &CommandLeases,
     name: &Name,
@@ -79,8 +79,8 @@ pub(super) async fn resume_instance(
             continue;
         };
         fence(cx, name, &token);
-        let seat = SeatRequest::new(source, Some(token), Succession::Resumes(previous));
-        let instance = cx.local_instance(name, request, Some(&seat));
+        let record = SeatRequest::new(source, Some(token), Succession::Resumes(previous));
+        let instance = cx.local_instance(name, request, Some(&record));
         // It never replaces another copy, and may be accepted by another node.
         if cx.locals().take(&instance).is_err() {
             return Err(RegisterError::Unavailable(format!(
@@ -89,7 +89,7 @@ pub(super) async fn resume_instance(
             )));
         }
         let committed = cx
-            .register_row(&instance, request, claim(request).again(), Some(seat))
+            .register_row(&instance, request, claim(request).again(), Some(record))
             .await;
         if committed.is_ok() && registry.seat(name, instance.registration).is_some() {
             return Ok(instance);

@@ -66,11 +66,14 @@ impl SilenceCheck {
 
     /// Whether this node has a responsive instance of `domain`.
     pub(super) fn has_responsive_instance(&self, domain: &str) -> bool {
-        self.cx.locals().all_at(domain).iter().any(|holder| {
-            let listed = self.cx.registry.instance(&holder.name, holder.registration);
+        self.cx.locals().all_at(domain).iter().any(|instance| {
+            let listed = self
+                .cx
+                .registry
+                .instance(&instance.name, instance.registration);
             listed.is_some_and(|(row, _)| !row.placement.is_draining)
-                && !holder.outbox.is_silent()
-                && holder.outbox.close_reason().is_none()
+                && !instance.outbox.is_silent()
+                && instance.outbox.close_reason().is_none()
         })
     }
 }
@@ -88,7 +91,7 @@ async fn query(
         .map(|(node, domain)| is_responsive_on(&registry, *node, domain))
         .collect();
     if timeout_at(expiry, responses.any(std::future::ready)).await == Ok(true) {
-        queries.lock().note_found(&name);
+        queries.lock().mark_found(&name);
     }
     sleep_until(expiry).await;
     queries.lock().end(&name);
@@ -114,41 +117,42 @@ async fn is_responsive_on(registry: &Registry, node: NodeId, domain: &DomainKey)
 
 /// How long the result of a query counts, from its start. An instance that recovers needs longer than this to time out
 /// again, so no result is applied to an instance that other nodes have seen responsive since the query began.
-pub(crate) const VALIDITY: Duration = Duration::from_secs(2);
+const VALIDITY: Duration = Duration::from_secs(2);
 
 /// The current queries to other nodes, at most one per name.
 #[derive(Debug, Default)]
-pub(crate) struct SilenceQueries(HashMap<Name, Query>);
+struct SilenceQueries(HashMap<Name, SilenceQuery>);
 
 #[derive(Debug)]
-struct Query {
+struct SilenceQuery {
     started: Instant,
     has_found: bool,
 }
 
 impl SilenceQueries {
     /// False if a query for `name` exists already.
-    pub(crate) fn start(&mut self, name: &Name, started: Instant) -> bool {
+    fn start(&mut self, name: &Name, started: Instant) -> bool {
         let is_new = !self.0.contains_key(name);
         if is_new {
             let has_found = false;
-            self.0.insert(name.clone(), Query { started, has_found });
+            self.0
+                .insert(name.clone(), SilenceQuery { started, has_found });
         }
         is_new
     }
 
-    pub(crate) fn note_found(&mut self, name: &Name) {
+    fn mark_found(&mut self, name: &Name) {
         if let Some(query) = self.0.get_mut(name) {
             query.has_found = true;
         }
     }
 
-    pub(crate) fn has_found(&self, name: &Name, now: Instant) -> bool {
+    fn has_found(&self, name: &Name, now: Instant) -> bool {
         let query = self.0.get(name);
         query.is_some_and(|it| it.has_found && now < it.started + VALIDITY)
     }
 
-    pub(crate) fn end(&mut self, name: &Name) {
+    fn end(&mut self, name: &Name) {
         self.0.remove(name);
     }
 }
@@ -163,7 +167,7 @@ mod tests {
         let (mut queries, start) = (SilenceQueries::default(), Instant::now());
         assert!(queries.start(&name, start));
         assert!(!queries.has_found(&name, start));
-        queries.note_found(&name);
+        queries.mark_found(&name);
         assert!(!queries.start(&name, start + VALIDITY / 2));
         assert!(queries.has_found(&name, start + VALIDITY / 2));
         assert!(!queries.has_found(&name, start + VALIDITY));

@@ -20,17 +20,17 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a connection from `source` asks of the table.
 pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> Succession {
-    let mut seats = seats_of(cx, name);
-    seats.retain(|it| {
+    let mut records = records_of(cx, name);
+    records.retain(|it| {
         !it.is_awaited
             && it.seat.is_open_to(source)
             && it.registration.node != cx.registry.node_id()
     });
     // The latest connection of each node stands for the others.
-    seats.sort_by_key(|it| std::cmp::Reverse(it.key()));
-    seats.dedup_by_key(|it| it.registration.node);
-    seats.sort_by_key(|it| it.registration.rank.order);
-    let probes = seats.iter().map(|it| async {
+    records.sort_by_key(|it| std::cmp::Reverse(it.key()));
+    records.dedup_by_key(|it| it.registration.node);
+    records.sort_by_key(|it| it.registration.rank.order);
+    let probes = records.iter().map(|it| async {
         if is_alive(cx, &it.registration).await {
             Succession::Any
         } else if refuses_connections(cx, &it.registration).await {
@@ -47,23 +47,23 @@ pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> S
 }
 
 /// Makes an heir an instance of its own if its predecessor's node recovers and keeps the old connection.
-pub(super) fn watch_predecessor(cx: &InstanceContext, heir: Arc<LocalInstance>) {
+pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstance>) {
     let cx = cx.clone();
     tokio::spawn(async move {
-        let (registry, name) = (&cx.registry, &heir.name);
+        let (registry, name) = (&cx.registry, &successor.name);
         let mut was_alive = false;
         while let Some(key) = registry
-            .seat(name, heir.registration)
+            .seat(name, successor.registration)
             .and_then(|it| it.heir_to)
         {
-            let seats = seats_of(&cx, name);
-            let is_alive = match seats.iter().find(|it| it.key() == key) {
+            let records = records_of(&cx, name);
+            let is_alive = match records.iter().find(|it| it.key() == key) {
                 Some(predecessor) => is_alive(&cx, &predecessor.registration).await,
                 None => false,
             };
             // In between, the node has had time to notice that the old connection is closed.
             if is_alive && was_alive {
-                return registry.disinherit(name, heir.registration);
+                return registry.disinherit(name, successor.registration);
             }
             was_alive = is_alive;
             sleep(PROBE_INTERVAL).await;
@@ -71,13 +71,13 @@ pub(super) fn watch_predecessor(cx: &InstanceContext, heir: Arc<LocalInstance>) 
     });
 }
 
-fn seats_of(cx: &InstanceContext, name: &Name) -> Vec<Seated> {
+fn records_of(cx: &InstanceContext, name: &Name) -> Vec<Seated> {
     let Some(domain) = name.domains(cx.hosts()).into_iter().next() else {
         return Vec::new();
     };
-    let seats = cx.registry.routes().listing(domain.as_str()).seats;
-    let of_name = seats.iter().filter(|it| it.registration.name == *name);
-    of_name.cloned().collect()
+    let records = cx.registry.routes().listing(domain.as_str()).seats;
+    let matching = records.iter().filter(|it| it.registration.name == *name);
+    matching.cloned().collect()
 }
 
 /// A restarted node responds, but has no link to its old incarnation.

@@ -27,7 +27,7 @@ const MIN_HOLD: Duration = Duration::from_secs(15);
 /// A takeover removes the previous row at once. Its connector needs this long to stop its command.
 const KICK_DELAY: Duration = Duration::from_secs(3);
 /// How often to look for the changes that the table does not report.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The `hold` of an instance whose client runs a command.
 pub(super) fn hold(request: &RegisterRequest) -> Duration {
@@ -58,7 +58,7 @@ impl CommandLeases {
         connection: ConnectionId,
     ) -> Option<Arc<dyn Supervision>> {
         let mut present = self.cx.locals().present(name).into_iter();
-        Some(Arc::new(Supervised {
+        Some(Arc::new(SupervisedConnection {
             owner: self.clone(),
             instance: present.find(|it| it.connection == connection)?,
         }))
@@ -180,7 +180,7 @@ impl CommandLeases {
                         let text = "another node must release this instance";
                         return Err(RegisterError::Unavailable(text.to_owned()));
                     }
-                    Some(_) => drop(timeout(POLL, registry.routes().changed(seen)).await),
+                    Some(_) => drop(timeout(POLL_INTERVAL, registry.routes().changed(seen)).await),
                 }
             }
         };
@@ -192,12 +192,12 @@ impl CommandLeases {
         let mut all = Vec::new();
         for domain in name.domains(self.cx.hosts()) {
             let listing = self.cx.registry.routes().listing(domain.as_str());
-            let is_heir = |row: &Registration| {
-                let mut seats = listing.seats.iter();
-                seats.any(|it| it.key() == (row.node, row.id) && it.seat.heir_to.is_some())
+            let is_pending_successor = |row: &Registration| {
+                let mut records = listing.seats.iter();
+                records.any(|it| it.key() == (row.node, row.id) && it.seat.heir_to.is_some())
             };
             let awaited = listing.seats.iter().filter(|it| it.is_awaited);
-            let rows = listing.rows.iter().filter(|it| !is_heir(it));
+            let rows = listing.rows.iter().filter(|it| !is_pending_successor(it));
             all.extend(rows.chain(awaited.map(|it| &it.registration)).cloned());
         }
         all
@@ -222,15 +222,15 @@ impl CommandLeases {
 }
 
 /// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a connector that is cut off.
-const LEASE: Duration = Duration::from_secs(10);
+const LEASE_DURATION: Duration = Duration::from_secs(10);
 
 /// A connection whose client runs a command.
-struct Supervised {
+struct SupervisedConnection {
     owner: CommandLeases,
     instance: Arc<LocalInstance>,
 }
 
-impl Supervision for Supervised {
+impl Supervision for SupervisedConnection {
     fn permit(&self, is_moving: bool) -> Permit {
         let (owner, instance) = (&self.owner, &*self.instance);
         // The table is at least as new as the node's lease if it is read afterwards.
@@ -245,7 +245,11 @@ impl Supervision for Supervised {
             return Permit::Unlimited;
         }
         let now = Instant::now();
-        let wanted = if is_moving { instance.hold } else { LEASE };
+        let wanted = if is_moving {
+            instance.hold
+        } else {
+            LEASE_DURATION
+        };
         let until = kept_until.map(|it| it.min(now + wanted));
         match until.filter(|until| now < *until && !instance.outbox.is_silent()) {
             Some(until) if owner.leases.lock().grant(instance.connection.0, now, until) => {

@@ -20,14 +20,14 @@ const MAX_BYTES: usize = 1024 * 1024;
 const IDLE_CAPACITY: usize = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Unanswered {
+pub(super) struct UnansweredRequests {
     /// Oldest first.
-    requests: VecDeque<Request>,
+    requests: VecDeque<UnansweredRequest>,
     size: usize,
 }
 
 #[derive(Debug)]
-struct Request {
+struct UnansweredRequest {
     id: u64,
     /// The request without its payload, starting with `from`.
     xml: Box<[u8]>,
@@ -36,7 +36,7 @@ struct Request {
     has_failed: bool,
 }
 
-impl Request {
+impl UnansweredRequest {
     const START: &[u8] = b"<iq type='get' from=";
 
     fn from(&self) -> &[u8] {
@@ -48,7 +48,7 @@ impl Request {
     }
 }
 
-impl Unanswered {
+impl UnansweredRequests {
     /// Records a request.
     pub(super) fn insert(&mut self, bytes: &[u8], stanza: &Stanza, now: Instant) {
         let quoted = |span: Option<Span>| {
@@ -58,8 +58,17 @@ impl Unanswered {
         else {
             return;
         };
-        let xml = [Request::START, from, b" to=", to, b" id=", id, b"/>"].concat();
-        let request = Request {
+        let xml = [
+            UnansweredRequest::START,
+            from,
+            b" to=",
+            to,
+            b" id=",
+            id,
+            b"/>",
+        ]
+        .concat();
+        let request = UnansweredRequest {
             id: digest(&id[1..id.len() - 1]),
             xml: xml.into(),
             from_len: from.len() - 2,
@@ -179,12 +188,12 @@ mod tests {
         format!("<iq type='get' from='u{user}@a.test/r' to='b.test' id=\"'{id}\"/>")
     }
 
-    fn insert(unanswered: &mut Unanswered, user: u8, id: u32, now: Instant) {
+    fn insert(unanswered: &mut UnansweredRequests, user: u8, id: u32, now: Instant) {
         let xml = request(user, id).replace("/>", "><q/></iq>").into_bytes();
         unanswered.insert(&xml, &stanzas_in(&xml)[0], now);
     }
 
-    fn respond(unanswered: &mut Unanswered, user: u8, id: u32) -> bool {
+    fn respond(unanswered: &mut UnansweredRequests, user: u8, id: u32) -> bool {
         let xml = format!("<iq type='result' id='&apos;{id}'/>").into_bytes();
         let to = format!("U{user}@A.test/r");
         unanswered.remove(&xml, &stanzas_in(&xml)[0], to.as_bytes())
@@ -194,7 +203,7 @@ mod tests {
     fn contract_b5_exactly_the_open_requests_fail_and_only_once() {
         for seed in 0..100 {
             let (mut random, now) = (fastrand::Rng::with_seed(seed), Instant::now());
-            let (mut unanswered, mut open) = (Unanswered::default(), Vec::new());
+            let (mut unanswered, mut open) = (UnansweredRequests::default(), Vec::new());
             for _ in 0..60 {
                 let (user, id) = (random.u8(..3), random.u32(..3));
                 if random.bool() {
@@ -218,7 +227,7 @@ mod tests {
 
     #[test]
     fn contract_g3_ignored_requests_are_bounded_and_expire() {
-        let (mut unanswered, now) = (Unanswered::default(), Instant::now());
+        let (mut unanswered, now) = (UnansweredRequests::default(), Instant::now());
         (0..20_000).for_each(|id| insert(&mut unanswered, 0, id, now));
         assert!((MAX_BYTES / 2..=MAX_BYTES).contains(&unanswered.size));
         assert!(!unanswered.is_empty(now + EXPIRY / 2) && unanswered.is_empty(now + EXPIRY));

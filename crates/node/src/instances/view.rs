@@ -23,7 +23,7 @@ pub(crate) struct ClusterView {
     /// `general.hosts`.
     pub(crate) hosts: Arc<[Domain]>,
     pub(crate) locals: LocalComponents,
-    pub(crate) fenced: Fenced,
+    pub(crate) fenced: FencedOutboxes,
     pub(crate) topology: Arc<dyn Topology>,
 }
 
@@ -44,7 +44,7 @@ impl ClusterView {
     ) -> Arc<Self> {
         Arc::new(Self {
             locals: LocalComponents::new(Arc::clone(&hosts), first),
-            fenced: Fenced::default(),
+            fenced: FencedOutboxes::default(),
             hosts,
             topology,
         })
@@ -88,9 +88,9 @@ impl ClusterView {
 
 /// By the address of the outbox, which the weak reference keeps unique.
 #[derive(Default)]
-pub(crate) struct Fenced(RwLock<HashMap<usize, Weak<Outbox>>>);
+pub(crate) struct FencedOutboxes(RwLock<HashMap<usize, Weak<Outbox>>>);
 
-impl Fenced {
+impl FencedOutboxes {
     pub(crate) fn insert(&self, outbox: &Arc<Outbox>) {
         let mut fenced = self.0.write();
         if fenced.len() == fenced.capacity() {

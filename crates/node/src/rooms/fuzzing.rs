@@ -7,7 +7,7 @@ use switchyard_listener::{Delivery, Domain, Stanza};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use super::{Member, Notice, Place, Request, Rooms, View};
+use super::{JoinLocation, Member, RoomNotice, Rooms, UserRequest, View};
 use crate::instances::StreamId;
 
 const OWN: NodeId = NodeId(1);
@@ -40,7 +40,7 @@ impl Default for RoomsDriver {
 impl RoomsDriver {
     /// A valid `stanza` of `buffer` reaches the service.
     pub fn user_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
-        let Some(request) = Request::parse(buffer, stanza).filter(|_| self.is_connected) else {
+        let Some(request) = UserRequest::parse(buffer, stanza).filter(|_| self.is_connected) else {
             return;
         };
         let member = self.member();
@@ -48,19 +48,19 @@ impl RoomsDriver {
             let delivery = Delivery::reply(Bytes::copy_from_slice(stanza.span.of(buffer)), 1);
             self.rooms.hold(&request.0, delivery, self.now);
         }
-        let place = Place {
+        let location = JoinLocation {
             moves: 0,
             stream: member.stream,
             connection: member.connection,
             revision: self.connection,
             hold: HOLD,
         };
-        self.rooms.delivered(place, request, (self.now, 0));
+        self.rooms.delivered(location, request, (self.now, 0));
     }
 
     /// The service sends a valid `stanza` of `buffer`.
     pub fn room_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
-        if let Some(notice) = Notice::parse(buffer, stanza) {
+        if let Some(notice) = RoomNotice::parse(buffer, stanza) {
             self.rooms.notice(self.member().stream, notice, self.now);
         }
     }

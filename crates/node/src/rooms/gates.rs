@@ -9,7 +9,7 @@ use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
 use super::join::{Join, JoinId};
-use super::usage::Shares;
+use super::usage::JoinUsage;
 use crate::instances::StreamId;
 
 /// How long stanzas wait for an instance that has sent their user nothing, and for one that has.
@@ -27,7 +27,7 @@ pub(crate) struct Gates {
     closed: HashMap<JoinId, (Instant, Vec<Delivery>)>,
     /// The bare JIDs that instances have written to while any gate was closed.
     addressed: HashSet<Box<str>>,
-    held: Shares,
+    held: JoinUsage,
     released: Vec<Released>,
 }
 
@@ -86,7 +86,7 @@ impl Gates {
         let gate = self.closed.entry(join.id).or_insert((now, Vec::new()));
         gate.1.push(delivery);
         if !was_closed {
-            self.open(join, Some(join.place.stream));
+            self.open(join, Some(join.location.stream));
         }
     }
 
@@ -96,7 +96,7 @@ impl Gates {
     }
 
     /// An instance has sent a stanza to `user`, so it is probably working on the join.
-    pub(crate) fn note_addressed(&mut self, user: &str) {
+    pub(crate) fn mark_addressed(&mut self, user: &str) {
         if self.is_any_closed() && self.addressed.len() < MAX_ADDRESSED {
             self.addressed.insert(user.into());
         }

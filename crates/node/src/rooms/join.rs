@@ -20,7 +20,7 @@ pub(crate) struct JoinId {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum JoinPhase {
     /// The instance has the user's join, and has not responded.
     Requested,
     /// The instance has a replayed join, and has not responded.
@@ -32,7 +32,7 @@ pub(crate) enum Phase {
 
 /// The stream that has a join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct JoinLocation {
     /// The place with more moves wins.
     pub(crate) moves: u32,
     pub(crate) stream: StreamId,
@@ -50,14 +50,14 @@ pub(crate) struct Join {
     pub(crate) occupant: Arc<Occupant>,
     /// The version of `phase` and `presence`, and the node that wrote it.
     pub(crate) edit: (u32, NodeId),
-    pub(crate) phase: Phase,
+    pub(crate) phase: JoinPhase,
     pub(crate) presence: Presence,
-    pub(crate) place: Place,
+    pub(crate) location: JoinLocation,
 }
 
 /// What nodes send each other.
 #[derive(Clone)]
-pub(crate) enum Change {
+pub(crate) enum JoinChange {
     Put(Join),
     /// With the stream that needs no `unavailable`.
     End(JoinId, StreamId),

@@ -4,7 +4,7 @@
 //! - `record` stores each `join`. Every node has a copy, and copies merge in any order.
 //! - [`Rooms`] owns this node's copy. `traffic` updates it from stanzas, and `placement` moves joins between instances.
 //! - `gates` holds a user's stanzas while a replayed join is under way.
-//! - `shares` decides whose join gives way when one of these stores is full.
+//! - `usage` decides whose join gives way when one of these stores is full.
 
 mod fuzzing;
 mod gates;
@@ -24,8 +24,8 @@ mod view;
 
 pub use fuzzing::RoomsDriver;
 pub(crate) use gates::Released;
-pub(crate) use join::{Change, Join, JoinId, Phase, Place};
-pub(crate) use presence::{Notice, Occupant, Presence, Request};
+pub(crate) use join::{Join, JoinChange, JoinId, JoinLocation, JoinPhase};
+pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest};
 pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use state::Rooms;

@@ -9,7 +9,9 @@ use switchyard_listener::{Delivery, Domain, Tree};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use super::{Change, Member, Notice, Occupant, Place, Released, Request, Rooms, View};
+use super::{
+    JoinChange, JoinLocation, Member, Occupant, Released, RoomNotice, Rooms, UserRequest, View,
+};
 use crate::instances::StreamId;
 use crate::stanzas::stanzas_in;
 
@@ -36,7 +38,7 @@ struct World {
     /// What each node has sent to each other.
     copied: [[u64; NODES]; NODES],
     /// Every change that was sent. A node that was cut off can send it again much later.
-    history: Vec<Change>,
+    history: Vec<JoinChange>,
     copies: Vec<Copy>,
     /// Like biboumi, a service takes a while to join, and handles messages at once.
     unhandled: VecDeque<(u64, Bytes)>,
@@ -48,7 +50,7 @@ struct World {
     /// Who should be in which room under which nickname, in order of joining.
     expected: Vec<(Pair, String)>,
     /// What the clients believe.
-    believed: BTreeMap<Pair, String>,
+    client_view: BTreeMap<Pair, String>,
 }
 
 fn serving(policy: Policy, table: &[(u64, usize)], (user, room): (&str, &str)) -> Option<usize> {
@@ -94,7 +96,7 @@ impl World {
             tables: vec![Vec::new()],
             revisions: [0; NODES],
             expected: Vec::new(),
-            believed: BTreeMap::new(),
+            client_view: BTreeMap::new(),
         }
     }
 
@@ -143,7 +145,7 @@ impl World {
             }
         }
         for stanza in self.nodes[node].take_output().to_users {
-            self.tell_client(&stanza);
+            self.deliver_to_client(&stanza);
         }
     }
 
@@ -194,19 +196,19 @@ impl World {
 
     fn emit(&mut self, id: u64, xml: &str) {
         let (node, xml) = (self.copy(id).node, xml.as_bytes());
-        let notice = Notice::parse(xml, &stanzas_in(xml)[0]).unwrap();
+        let notice = RoomNotice::parse(xml, &stanzas_in(xml)[0]).unwrap();
         if self.nodes[node].notice(StreamId(id, 0), notice, self.now) {
-            self.tell_client(xml);
+            self.deliver_to_client(xml);
         }
     }
 
-    fn tell_client(&mut self, xml: &[u8]) {
+    fn deliver_to_client(&mut self, xml: &[u8]) {
         let stanza = Tree::read(xml).unwrap();
         let (room, nick) = stanza.attribute("from").unwrap().split_once('/').unwrap();
         let pair = (stanza.attribute("to").unwrap().to_owned(), room.to_owned());
         match stanza.attribute("type") {
-            None => self.believed.insert(pair, nick.to_owned()),
-            Some("unavailable") => self.believed.remove(&pair),
+            None => self.client_view.insert(pair, nick.to_owned()),
+            Some("unavailable") => self.client_view.remove(&pair),
             Some(_) => None,
         };
     }
@@ -215,7 +217,7 @@ impl World {
         self.copies.iter_mut().find(|it| it.id == id).unwrap()
     }
 
-    fn server(&self, (user, room): &Pair) -> Option<(u64, usize)> {
+    fn target_instance(&self, (user, room): &Pair) -> Option<(u64, usize)> {
         let table = self.tables.last().unwrap();
         Some(table[serving(self.policy, table, (user, room))?])
     }
@@ -224,48 +226,48 @@ impl World {
     fn send(&mut self, pair: &Pair, xml: &str) {
         let (xml, entry) = (xml.as_bytes(), self.rng.usize(..NODES));
         let stanza = stanzas_in(xml)[0];
-        if let Some(occupant) = Request::leaver(xml, &stanza) {
+        if let Some(occupant) = UserRequest::leaving_occupant(xml, &stanza) {
             self.nodes[entry].leave(&occupant, self.now);
         }
-        let Some((id, node)) = self.server(pair) else {
+        let Some((id, node)) = self.target_instance(pair) else {
             return;
         };
-        let (occupant, request) = Request::parse(xml, &stanza).unwrap();
+        let (occupant, request) = UserRequest::parse(xml, &stanza).unwrap();
         self.clock += 1;
         let clock = self.clock;
-        if !matches!(request, Request::Join(_) | Request::Leave) {
+        if !matches!(request, UserRequest::Join(_) | UserRequest::Leave) {
             self.with_view(node, |rooms, view, now| {
                 let member = view.members.iter().find(|it| it.stream.0 == id).unwrap();
                 rooms.catch_up(&occupant, member, view, now);
             });
         }
-        if matches!(request, Request::Other)
+        if matches!(request, UserRequest::Other)
             && self.nodes[node].must_wait(&occupant, StreamId(id, 0))
         {
             self.held += 1;
             let delivery = Delivery::reply(Bytes::copy_from_slice(xml), 1);
             return self.nodes[node].hold(&occupant, delivery, self.now);
         }
-        if !matches!(request, Request::Other) {
+        if !matches!(request, UserRequest::Other) {
             self.work();
         }
         self.with_view(node, |rooms, view, now| {
-            let place = Place {
+            let location = JoinLocation {
                 moves: 0,
                 stream: StreamId(id, 0),
                 connection: (NodeId(node as u64), RegistrationId(id)),
                 revision: view.revision,
                 hold: HOLD,
             };
-            rooms.delivered(place, (occupant, request), (now, clock));
+            rooms.delivered(location, (occupant, request), (now, clock));
         });
         self.handle(id, xml);
     }
 
-    fn replicate(&mut self, from: usize, to: usize, most: usize) {
+    fn replicate(&mut self, from: usize, to: usize, limit: usize) {
         let changes: Vec<_> = self.nodes[from]
             .since(self.copied[from][to])
-            .take(most)
+            .take(limit)
             .collect();
         for (position, change) in changes {
             self.copied[from][to] = position;
@@ -288,8 +290,8 @@ impl World {
         match self.rng.u8(..4) {
             0 => self.revisions[node] = self.tables.len() - 1,
             1 => {
-                let most = self.rng.usize(1..4);
-                self.replicate(node, other, most);
+                let limit = self.rng.usize(1..4);
+                self.replicate(node, other, limit);
             }
             2 => {
                 if let Some(change) = self.rng.choice(&self.history) {
@@ -353,7 +355,7 @@ impl World {
             &pair,
             &format!("<presence type='unavailable' from='{user}' to='{room}/{nick}'/>"),
         );
-        self.believed.remove(&pair);
+        self.client_view.remove(&pair);
     }
 
     fn user_acts(&mut self) {
@@ -374,11 +376,11 @@ impl World {
                 .expected
                 .extend((nick != "taken").then(|| (pair, nick.to_owned())));
         };
-        let holder = self
+        let current_instance = self
             .copies
             .iter()
             .find(|it| it.occupants.contains_key(&pair));
-        let holder = holder.unwrap().id;
+        let current_instance = current_instance.unwrap().id;
         match self.rng.u8(..6) {
             0 => {
                 // Under `local`, a message takes the join to the instance that will get the leave.
@@ -388,9 +390,12 @@ impl World {
             }
             kind @ 1..=3 => {
                 let codes = ["", "<status code='307'/>", "<status code='332'/>"];
-                let nick = self.copy(holder).occupants.remove(&pair).unwrap();
+                let nick = self.copy(current_instance).occupants.remove(&pair).unwrap();
                 self.expected.remove(index);
-                self.emit(holder, &absent(&pair, &nick, codes[usize::from(kind) - 1]));
+                self.emit(
+                    current_instance,
+                    &absent(&pair, &nick, codes[usize::from(kind) - 1]),
+                );
                 if kind == 3 {
                     self.wait(Duration::from_secs(3));
                 }
@@ -416,7 +421,7 @@ impl World {
     fn check(&self) {
         assert_eq!(self.held, 0, "messages still wait");
         let expected: BTreeMap<_, _> = self.expected.iter().cloned().collect();
-        assert_eq!(self.believed, expected, "what the clients believe");
+        assert_eq!(self.client_view, expected, "what the clients believe");
         let mut actual: Vec<_> = self.copies.iter().flat_map(|it| &it.occupants).collect();
         actual.sort();
         assert_eq!(actual, Vec::from_iter(&expected), "who is in the rooms");
@@ -424,7 +429,7 @@ impl World {
             assert!(
                 copy.occupants
                     .keys()
-                    .all(|it| self.server(it).unwrap().0 == copy.id)
+                    .all(|it| self.target_instance(it).unwrap().0 == copy.id)
             );
         }
         let lens: BTreeSet<_> = self.nodes.iter().map(Rooms::len).collect();
@@ -454,7 +459,11 @@ impl World {
         if self.copies.is_empty() {
             if self.rng.bool() {
                 self.wait(HOLD - Duration::from_secs(1));
-                assert_eq!(self.believed.len(), self.expected.len(), "told too early");
+                assert_eq!(
+                    self.client_view.len(),
+                    self.expected.len(),
+                    "told too early"
+                );
             } else {
                 self.wait(HOLD + Duration::from_secs(2));
                 self.expected.clear();
@@ -505,7 +514,7 @@ fn contract_j1_j2_j3_users_are_in_the_rooms_that_they_believe_they_are_in() {
 /// Delivers a join with `padding` bytes of status, and the room's `response` unless that is empty.
 fn request_join(rooms: &mut Rooms, pair: &Pair, padding: usize, response: &str) -> Occupant {
     let (stream, now, (user, room)) = (StreamId(1, 0), Instant::now(), pair);
-    let place = Place {
+    let location = JoinLocation {
         moves: 0,
         stream,
         connection: (NodeId(0), RegistrationId(1)),
@@ -516,15 +525,15 @@ fn request_join(rooms: &mut Rooms, pair: &Pair, padding: usize, response: &str) 
         "<presence from='{user}' to='{room}/n'><status>{}</status><x xmlns='{MUC}'/></presence>",
         "x".repeat(padding)
     );
-    let request = Request::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+    let request = UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
     let occupant = Occupant::clone(&request.0);
-    rooms.delivered(place, request, (now, 0));
+    rooms.delivered(location, request, (now, 0));
     rooms.trim(now);
     if !response.is_empty() {
         let xml = notice(pair, "n", response, "").into_bytes();
         rooms.notice(
             stream,
-            Notice::parse(&xml, &stanzas_in(&xml)[0]).unwrap(),
+            RoomNotice::parse(&xml, &stanzas_in(&xml)[0]).unwrap(),
             now,
         );
         rooms.trim(now);
@@ -578,7 +587,7 @@ fn contract_j4_g3_a_full_record_keeps_and_takes_the_joins_of_others() {
         assert!(
             [before, after]
                 .iter()
-                .all(|it| copy.is_elsewhere(it, StreamId(2, 0)))
+                .all(|it| copy.is_on_other_stream(it, StreamId(2, 0)))
         );
     }
 }
@@ -589,7 +598,7 @@ fn contract_j2_g3_a_flood_behind_one_gate_opens_no_other() {
     let [flooder, other] = ["evil", "ann"].map(|name| {
         let pair = (format!("{name}@a.test/r"), "room@muc.test".to_owned());
         let occupant = request_join(&mut rooms, &pair, 0, "");
-        let id = rooms.record.of(&occupant).unwrap().id;
+        let id = rooms.record.find(&occupant).unwrap().id;
         rooms.gates.close(id, now);
         occupant
     });
@@ -621,7 +630,7 @@ fn contract_j2_a_join_is_retried_although_a_gateway_that_is_logging_in_kicks_its
         &format!("<presence from='{room}/{nick}' to='{user}' type='error'>{error}</presence>"),
     );
     world.emit(id, &absent(&pair, &nick, "<status code='333'/>"));
-    assert_eq!(world.believed.len(), 1);
+    assert_eq!(world.client_view.len(), 1);
     world.wait(Duration::from_secs(2));
     world.check();
 }

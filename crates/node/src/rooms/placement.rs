@@ -9,28 +9,28 @@ use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
-use super::join::{Join, JoinId, Phase, Place};
+use super::join::{Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
 use super::view::{Member, View};
 use crate::instances::StreamId;
 
 /// How long a join stays in the record without the room's confirmation.
-const UNCONFIRMED: Duration = Duration::from_secs(300);
+const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a node waits before it overrules one that had the same table.
-const DISAGREEMENT: Duration = Duration::from_secs(2);
+const OVERRIDE_DELAY: Duration = Duration::from_secs(2);
 /// How long after a move the old copy can still receive stanzas that were routed before it.
-const IN_FLIGHT: Duration = Duration::from_secs(3);
-const RECHECK: Duration = Duration::from_millis(50);
+const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(3);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Nodes report lost joins in turn, so that a user normally gets one notice.
-const TURN: Duration = Duration::from_millis(500);
+const STAGGER: Duration = Duration::from_millis(500);
 /// After `hold` and this time, a join that a connected instance has not taken is dropped. Its node runs an older release.
-const UNCLAIMED: Duration = Duration::from_secs(10);
+const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Rooms {
     /// Checks the joins of `domain` that are due, or all of them if its instances have changed.
     pub(crate) fn reconcile(&mut self, domain: &Domain, view: &View<'_>, now: Instant) {
-        self.expire_dismissals(now);
+        self.expire_injected_leaves(now);
         let Some(state) = self.domains.get_mut(domain) else {
             return;
         };
@@ -54,9 +54,9 @@ impl Rooms {
     }
 
     /// Whether `occupant` has a join in force at another stream.
-    pub(crate) fn is_elsewhere(&self, occupant: &Occupant, stream: StreamId) -> bool {
-        let join = self.record.of(occupant);
-        join.is_some_and(|it| it.place.stream != stream && it.phase != Phase::Refused)
+    pub(crate) fn is_on_other_stream(&self, occupant: &Occupant, stream: StreamId) -> bool {
+        let join = self.record.find(occupant);
+        join.is_some_and(|it| it.location.stream != stream && it.phase != JoinPhase::Refused)
     }
 
     /// A stanza of `occupant` is about to reach `member`, so its join must get there first. The sender's node can have
@@ -70,15 +70,17 @@ impl Rooms {
     ) {
         // A stanza that was under way must not take a join back to the old copy.
         let is_stale = |rooms: &Self, it: &Arc<Occupant>| {
-            let dismissal = rooms.dismissed.get(&(member.stream, Arc::clone(it)));
-            dismissal.is_some_and(|it| now < it.at + IN_FLIGHT)
-                && (view.policy == Policy::Local || view.server(it) != Some(member))
+            let injected = rooms.injected_leaves.get(&(member.stream, Arc::clone(it)));
+            injected.is_some_and(|it| now < it.at + IN_FLIGHT_WINDOW)
+                && (view.policy == Policy::Local || view.target_instance(it) != Some(member))
         };
-        let Some(first) = self.record.of(occupant).cloned() else {
+        let Some(first) = self.record.find(occupant).cloned() else {
             return;
         };
-        let is_orphan = view.holder(&first.place).is_none();
-        if !self.is_elsewhere(occupant, member.stream) || !is_orphan && is_stale(self, occupant) {
+        let is_orphan = view.current_instance(&first.location).is_none();
+        if !self.is_on_other_stream(occupant, member.stream)
+            || !is_orphan && is_stale(self, occupant)
+        {
             return;
         }
         let is_alone = !is_orphan && matches!(view.policy, Policy::Local | Policy::Sender);
@@ -93,29 +95,33 @@ impl Rooms {
                     Policy::Recipient => it.occupant.room == occupant.room,
                     _ => it.id == first.id,
                 };
-                (it.place.stream, it.phase != Phase::Refused) == (first.place.stream, true)
-                    && (has_same_route || is_orphan && view.server(&it.occupant) == Some(member))
+                (it.location.stream, it.phase != JoinPhase::Refused)
+                    == (first.location.stream, true)
+                    && (has_same_route
+                        || is_orphan && view.target_instance(&it.occupant) == Some(member))
             };
             if let Some(join) = self.record.get(id).filter(follows).cloned() {
-                self.take(&join, member, view, now);
+                self.replay_to(&join, member, view, now);
             }
         }
     }
 
     /// Acts on `join`, and returns when it needs the next check.
     fn check(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
-        let is_connected = view.holder(&join.place).is_some_and(|it| it.is_connected);
+        let is_connected = view
+            .current_instance(&join.location)
+            .is_some_and(|it| it.is_connected);
         let (unconfirmed, withheld) = self.update_progress(join.id, |it| {
             let since = |known: Option<Instant>, holds: bool| holds.then(|| known.unwrap_or(now));
-            it.unconfirmed_since = since(it.unconfirmed_since, join.phase != Phase::Joined);
+            it.unconfirmed_since = since(it.unconfirmed_since, join.phase != JoinPhase::Joined);
             it.orphaned_since = since(it.orphaned_since, !is_connected);
             it.withheld.take_if(|(at, _)| *at <= now && !is_connected);
-            let unconfirmed = it.unconfirmed_since.map(|at| at + UNCONFIRMED);
+            let unconfirmed = it.unconfirmed_since.map(|at| at + UNCONFIRMED_TIMEOUT);
             (unconfirmed, it.withheld.as_ref().map(|(at, _)| *at))
         });
-        let unconfirmed = unconfirmed.map(|at| at + self.turn(join, view));
-        if unconfirmed.is_some_and(|at| at <= now) && join.phase == Phase::Replayed {
-            self.lose(join, now);
+        let unconfirmed = unconfirmed.map(|at| at + self.stagger(join, view));
+        if unconfirmed.is_some_and(|at| at <= now) && join.phase == JoinPhase::Replayed {
+            self.end_and_notify(join, now);
             return None;
         }
         let deadline = unconfirmed.into_iter().chain(withheld).min();
@@ -123,53 +129,61 @@ impl Rooms {
             self.end(join, now);
             return None;
         }
-        let is_command = view.holder(&join.place).is_some_and(|it| it.runs_command);
+        let is_command = view
+            .current_instance(&join.location)
+            .is_some_and(|it| it.runs_command);
         let gate = self.gates.deadline(join, is_command);
-        let is_here = is_connected && view.holder(&join.place).is_some_and(|it| it.is_local);
+        let is_here = is_connected
+            && view
+                .current_instance(&join.location)
+                .is_some_and(|it| it.is_local);
         if gate.is_some_and(|at| at <= now || !is_here) {
-            self.gates.open(join, Some(join.place.stream));
+            self.gates.open(join, Some(join.location.stream));
         }
-        let next = (view.is_settled && join.phase != Phase::Refused)
-            .then(|| self.place(join, view, now))
+        let next = (view.is_settled && join.phase != JoinPhase::Refused)
+            .then(|| self.check_location(join, view, now))
             .flatten();
         let gate = self.gates.deadline(join, is_command);
         deadline.into_iter().chain(next).chain(gate).min()
     }
 
-    fn place(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
-        let holder = view.holder(&join.place);
+    fn check_location(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
+        let current_instance = view.current_instance(&join.location);
         // Under `local`, the route depends on the sender's node, so a join stays while its instance can take traffic.
         let stays =
             |it: &&Member| view.policy == Policy::Local && (it.is_active || !it.is_connected);
-        let wanted = holder.filter(stays).or_else(|| view.server(&join.occupant));
+        let wanted = current_instance
+            .filter(stays)
+            .or_else(|| view.target_instance(&join.occupant));
         let deferred = self.update_progress(join.id, |it| it.deferred_since.take());
         match wanted.filter(|it| it.is_local) {
-            Some(member) if member.stream == join.place.stream => {
-                self.keep(join, member, view, now)
+            Some(member) if member.stream == join.location.stream => {
+                self.check_in_place(join, member, view, now)
             }
             Some(member) => {
-                let (since, placed) = (deferred.unwrap_or(now), join.place.revision);
-                if view.revision > placed || view.revision == placed && since + DISAGREEMENT <= now
+                let (since, placed) = (deferred.unwrap_or(now), join.location.revision);
+                if view.revision > placed
+                    || view.revision == placed && since + OVERRIDE_DELAY <= now
                 {
-                    self.take(join, member, view, now);
+                    self.replay_to(join, member, view, now);
                 } else {
                     self.update_progress(join.id, |it| it.deferred_since = Some(since));
                 }
-                Some(now + RECHECK)
+                Some(now + RECHECK_INTERVAL)
             }
-            None if holder.is_some() => None,
+            None if current_instance.is_some() => None,
             None => {
                 let since = self.update_progress(join.id, |it| it.orphaned_since)?;
                 let has_successor = wanted.is_some_and(|it| it.is_connected);
                 let grace = match has_successor {
-                    true => UNCLAIMED,
-                    false => self.turn(join, view),
+                    true => UNCLAIMED_TIMEOUT,
+                    false => self.stagger(join, view),
                 };
-                let deadline = since + join.place.hold + grace;
+                let deadline = since + join.location.hold + grace;
                 match (deadline <= now, has_successor) {
                     (false, _) => {}
                     (true, true) => self.end(join, now),
-                    (true, false) => self.lose(join, now),
+                    (true, false) => self.end_and_notify(join, now),
                 }
                 Some(deadline)
             }
@@ -177,7 +191,7 @@ impl Rooms {
     }
 
     /// Checks a join that is at the right instance, on this node.
-    fn keep(
+    fn check_in_place(
         &mut self,
         join: &Join,
         member: &Member,
@@ -190,24 +204,26 @@ impl Rooms {
             (is_due, it.retry.at)
         });
         // A replay can be lost with the connection of a stream that resumes.
-        let is_in_doubt = is_retry_due || member.connection != join.place.connection;
-        if member.rejoin.is_none() || join.phase == Phase::Replayed && is_in_doubt {
-            self.take(join, member, view, now);
+        let is_in_doubt = is_retry_due || member.connection != join.location.connection;
+        if member.rejoin.is_none() || join.phase == JoinPhase::Replayed && is_in_doubt {
+            self.replay_to(join, member, view, now);
         }
         retry
     }
 
     /// Replays `join` to an instance of this node.
-    fn take(&mut self, join: &Join, member: &Member, view: &View<'_>, now: Instant) {
+    fn replay_to(&mut self, join: &Join, member: &Member, view: &View<'_>, now: Instant) {
         let Some(hold) = member.rejoin else {
             // Nothing would keep the record true.
             return self.end(join, now);
         };
-        let is_contested = view.holder(&join.place).is_some_and(|it| it != member);
+        let is_contested = view
+            .current_instance(&join.location)
+            .is_some_and(|it| it != member);
         let moved = Join {
-            phase: Phase::Replayed,
-            place: Place {
-                moves: join.place.moves.saturating_add(1),
+            phase: JoinPhase::Replayed,
+            location: JoinLocation {
+                moves: join.location.moves.saturating_add(1),
                 stream: member.stream,
                 connection: member.connection,
                 revision: view.revision,
@@ -217,16 +233,16 @@ impl Rooms {
         };
         self.edit(moved.clone(), now);
         // The client of an unconfirmed join does its own waiting.
-        if join.phase != Phase::Requested {
+        if join.phase != JoinPhase::Requested {
             self.gates.close(join.id, now);
         }
         self.update_progress(join.id, |it| it.retry.is_contested |= is_contested);
-        self.send_to_holder(&moved, moved.presence.bytes().clone());
+        self.send_to_current(&moved, moved.presence.bytes().clone());
         self.output.replayed += 1;
     }
 
     /// Ends `join` and tells its user.
-    fn lose(&mut self, join: &Join, now: Instant) {
+    fn end_and_notify(&mut self, join: &Join, now: Instant) {
         self.update_progress(join.id, |it| it.withheld = None);
         self.end(join, now);
         self.output.to_users.push(join.presence.removal());
@@ -234,10 +250,10 @@ impl Rooms {
     }
 
     /// How long this node lets others act first. The node that received the join has the first turn.
-    fn turn(&self, join: &Join, view: &View<'_>) -> Duration {
-        match join.place.connection.0 == self.own {
+    fn stagger(&self, join: &Join, view: &View<'_>) -> Duration {
+        match join.location.connection.0 == self.own {
             true => Duration::ZERO,
-            false => TURN * (view.node_rank + 1),
+            false => STAGGER * (view.node_rank + 1),
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Occupant {
 pub(crate) struct Presence(Bytes);
 
 /// What a user sends to a room.
-pub(crate) enum Request {
+pub(crate) enum UserRequest {
     Join(Presence),
     /// A new status or nickname, without the join element.
     Update(Presence),
@@ -42,17 +42,17 @@ pub(crate) enum Request {
 }
 
 /// A presence that a room sends to a user.
-pub(crate) struct Notice {
+pub(crate) struct RoomNotice {
     /// The nickname that it is about.
     pub(super) nick: Option<String>,
     /// It has status 110.
     pub(super) is_self: bool,
-    pub(super) kind: NoticeKind,
+    pub(super) kind: RoomNoticeKind,
     pub(super) stanza: Bytes,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NoticeKind {
+pub(super) enum RoomNoticeKind {
     Present,
     Renamed(String),
     /// Kicked, banned, no longer a member, or the room was destroyed.
@@ -91,7 +91,7 @@ impl Occupant {
     }
 }
 
-impl Request {
+impl UserRequest {
     /// `None` if `stanza` cannot concern an occupant.
     pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<(Arc<Occupant>, Self)> {
         let to = stanza.recipient_in(buffer);
@@ -111,7 +111,7 @@ impl Request {
     }
 
     /// The occupant that `stanza` takes out of a room, if any. This is cheap for other stanzas.
-    pub(crate) fn leaver(buffer: &[u8], stanza: &Stanza) -> Option<Arc<Occupant>> {
+    pub(crate) fn leaving_occupant(buffer: &[u8], stanza: &Stanza) -> Option<Arc<Occupant>> {
         (stanza.kind == StanzaKind::Presence && stanza.type_in(buffer) == "unavailable")
             .then(|| Occupant::new(stanza.sender_in(buffer), stanza.recipient_in(buffer)))?
     }
@@ -130,7 +130,7 @@ impl Request {
     }
 }
 
-impl Notice {
+impl RoomNotice {
     /// `None` if `stanza` cannot be a room's presence.
     pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<(Arc<Occupant>, Self)> {
         if stanza.kind != StanzaKind::Presence {
@@ -145,19 +145,19 @@ impl Notice {
             details().any(|it| it.name() == "status" && it.attribute("code") == Some(code))
         };
         let kind = match &*stanza.type_in(buffer) {
-            "" => NoticeKind::Present,
+            "" => RoomNoticeKind::Present,
             "unavailable" if has("303") => {
-                NoticeKind::Renamed(details().find_map(|it| it.attribute("nick"))?.to_owned())
+                RoomNoticeKind::Renamed(details().find_map(|it| it.attribute("nick"))?.to_owned())
             }
-            "unavailable" if has("332") && !has("301") && !has("307") => NoticeKind::Shutdown,
-            "unavailable" if has("333") => NoticeKind::Fault,
+            "unavailable" if has("332") && !has("301") && !has("307") => RoomNoticeKind::Shutdown,
+            "unavailable" if has("333") => RoomNoticeKind::Fault,
             "unavailable"
                 if ["301", "307", "321", "322"].into_iter().any(has)
                     || details().any(|it| it.name() == "destroy") =>
             {
-                NoticeKind::Removed
+                RoomNoticeKind::Removed
             }
-            "unavailable" => NoticeKind::Absent,
+            "unavailable" => RoomNoticeKind::Absent,
             "error" => error_kind(&tree),
             _ => return None,
         };
@@ -267,10 +267,10 @@ fn is_session_gone(message: &[u8]) -> bool {
     Tree::read(message).is_some_and(|it| has_condition(&it, "service-unavailable"))
 }
 
-fn error_kind(presence: &Tree) -> NoticeKind {
+fn error_kind(presence: &Tree) -> RoomNoticeKind {
     let has = |name: &str| has_condition(presence, name);
     if has("conflict") {
-        NoticeKind::Conflict
+        RoomNoticeKind::Conflict
     } else if [
         "internal-server-error",
         "recipient-unavailable",
@@ -279,9 +279,9 @@ fn error_kind(presence: &Tree) -> NoticeKind {
     .into_iter()
     .any(has)
     {
-        NoticeKind::Deferred
+        RoomNoticeKind::Deferred
     } else {
-        NoticeKind::Refused
+        RoomNoticeKind::Refused
     }
 }
 
@@ -313,13 +313,13 @@ fn without_join_element(presence: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn request(xml: &str) -> Option<(Arc<Occupant>, Request)> {
-        Request::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])
+    fn request(xml: &str) -> Option<(Arc<Occupant>, UserRequest)> {
+        UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])
     }
 
     fn join(xml: &str) -> Presence {
         match request(xml) {
-            Some((_, Request::Join(it))) => it,
+            Some((_, UserRequest::Join(it))) => it,
             _ => panic!("not a join: {xml}"),
         }
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use switchyard_registry::NodeId;
 
-use super::join::{Change, Join, JoinId, Phase};
+use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::presence::Occupant;
-use super::usage::Shares;
+use super::usage::JoinUsage;
 use crate::instances::StreamId;
 
 /// Bound on the joins, by [`Join::size`].
@@ -18,7 +18,7 @@ const MAX_CONFIRMED_BYTES: usize = MAX_BYTES / 8 * 7;
 const MAX_ENDED: usize = 64 * 1024;
 
 /// What a merge did.
-pub(super) enum Merged {
+pub(super) enum MergeResult {
     Unchanged,
     /// With the occupant's earlier join, or the earlier version of this one.
     Stored(Option<Join>),
@@ -26,7 +26,7 @@ pub(super) enum Merged {
 }
 
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct JoinRecord {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
     ended: HashMap<JoinId, (StreamId, u64)>,
@@ -35,12 +35,12 @@ pub(super) struct Record {
     /// The latest change of each join.
     log: BTreeMap<u64, JoinId>,
     head: u64,
-    confirmed: Shares,
-    unconfirmed: Shares,
+    confirmed: JoinUsage,
+    unconfirmed: JoinUsage,
     latest: u64,
 }
 
-impl Record {
+impl JoinRecord {
     pub(super) fn len(&self) -> usize {
         self.joins.len()
     }
@@ -49,7 +49,7 @@ impl Record {
         self.joins.get(&id).map(|(join, _)| join)
     }
 
-    pub(super) fn of(&self, occupant: &Occupant) -> Option<&Join> {
+    pub(super) fn find(&self, occupant: &Occupant) -> Option<&Join> {
         self.get(*self.by_occupant.get(occupant)?)
     }
 
@@ -65,10 +65,10 @@ impl Record {
     }
 
     /// The changes after position `seen`, each with its position.
-    pub(super) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, Change)> {
+    pub(super) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
         self.log.range(seen + 1..).filter_map(|(position, id)| {
-            let ended = || Some(Change::End(*id, self.ended.get(id)?.0));
-            let change = self.get(*id).cloned().map(Change::Put).or_else(ended)?;
+            let ended = || Some(JoinChange::End(*id, self.ended.get(id)?.0));
+            let change = self.get(*id).cloned().map(JoinChange::Put).or_else(ended)?;
             Some((*position, change))
         })
     }
@@ -80,49 +80,49 @@ impl Record {
         self.get(confirmed.or_else(|| self.unconfirmed.oldest_over(rest))?)
     }
 
-    pub(super) fn merge(&mut self, change: Change) -> Merged {
+    pub(super) fn merge(&mut self, change: JoinChange) -> MergeResult {
         match change {
-            Change::Put(join) => self.put(join),
-            Change::End(id, stream) => self
+            JoinChange::Put(join) => self.put(join),
+            JoinChange::End(id, stream) => self
                 .end(id, stream)
-                .map_or(Merged::Unchanged, Merged::Ended),
+                .map_or(MergeResult::Unchanged, MergeResult::Ended),
         }
     }
 
-    fn put(&mut self, mut join: Join) -> Merged {
+    fn put(&mut self, mut join: Join) -> MergeResult {
         self.latest = self.latest.max(join.id.time);
         if self.ended.contains_key(&join.id) {
-            return Merged::Unchanged;
+            return MergeResult::Unchanged;
         }
-        let earlier = self.of(&join.occupant).cloned();
+        let earlier = self.find(&join.occupant).cloned();
         match &earlier {
             Some(known) if known.id > join.id => {
-                self.end(join.id, join.place.stream);
-                return Merged::Unchanged;
+                self.end(join.id, join.location.stream);
+                return MergeResult::Unchanged;
             }
             Some(known) if known.id == join.id => {
                 // A move on one node must not undo a nickname change on another.
-                join.place = join.place.max(known.place);
+                join.location = join.location.max(known.location);
                 if join.edit <= known.edit {
                     join = Join {
-                        place: join.place,
+                        location: join.location,
                         ..known.clone()
                     };
                 }
                 if join == *known {
-                    return Merged::Unchanged;
+                    return MergeResult::Unchanged;
                 }
             }
             _ => {}
         }
         let is_confirmed = match join.phase {
-            Phase::Joined => true,
-            Phase::Refused => false,
-            Phase::Requested => self.confirmed.contains(join.id),
-            Phase::Replayed => !self.unconfirmed.contains(join.id),
+            JoinPhase::Joined => true,
+            JoinPhase::Refused => false,
+            JoinPhase::Requested => self.confirmed.contains(join.id),
+            JoinPhase::Replayed => !self.unconfirmed.contains(join.id),
         };
         match &earlier {
-            Some(known) if known.id != join.id => self.end(known.id, known.place.stream),
+            Some(known) if known.id != join.id => self.end(known.id, known.location.stream),
             _ => self.take(join.id),
         };
         match is_confirmed {
@@ -132,7 +132,7 @@ impl Record {
         self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
         let position = self.append(join.id);
         self.joins.insert(join.id, (join, position));
-        Merged::Stored(earlier)
+        MergeResult::Stored(earlier)
     }
 
     fn end(&mut self, id: JoinId, stream: StreamId) -> Option<Join> {

@@ -14,8 +14,8 @@ use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Outbox, Stanza, 
 use tokio::time::{Instant, sleep_until};
 
 use super::gates::Released;
-use super::join::Place;
-use super::presence::{Notice, Request};
+use super::join::JoinLocation;
+use super::presence::{RoomNotice, UserRequest};
 use super::state::Rooms;
 use super::view::View;
 use crate::instances::{ClusterView, LocalInstance, RouteGeneration, StreamId};
@@ -25,7 +25,7 @@ use crate::telemetry::metrics::Count;
 use crate::undeliverable::{Rejections, Undeliverable};
 
 /// Stanzas are sent in deliveries of at most this many.
-const BATCH: usize = 128;
+const MAX_BATCH: usize = 128;
 
 /// What rooms need from the router.
 pub(crate) trait RoomRouter: Send + Sync {
@@ -61,7 +61,7 @@ pub(crate) trait RoomRouter: Send + Sync {
 /// The room joins that this node knows, shared between tasks (contract J).
 pub(crate) struct Rejoin {
     cluster: Arc<ClusterView>,
-    pub(super) state: Mutex<Joins>,
+    pub(super) state: Mutex<RejoinState>,
     /// The number of joins, readable without the lock.
     len: AtomicUsize,
     /// Whether a replayed join is under way here.
@@ -76,7 +76,7 @@ pub(crate) struct Rejoin {
     pub(crate) unrecorded: Count,
 }
 
-pub(super) struct Joins {
+pub(super) struct RejoinState {
     pub(super) rooms: Rooms,
     /// The routes that all joins were last checked against.
     checked: Option<RouteGeneration>,
@@ -88,7 +88,7 @@ pub(super) struct Joins {
 impl Rejoin {
     pub(crate) fn new(cluster: Arc<ClusterView>) -> Self {
         Self {
-            state: Mutex::new(Joins {
+            state: Mutex::new(RejoinState {
                 rooms: Rooms::new(cluster.topology.own_node()),
                 checked: None,
                 unsent: Vec::new(),
@@ -129,7 +129,7 @@ impl Rejoin {
     pub(super) fn with_rooms<T>(
         &self,
         router: &dyn RoomRouter,
-        change: impl FnOnce(&mut Joins) -> T,
+        change: impl FnOnce(&mut RejoinState) -> T,
     ) -> T {
         let mut joins = self.state.lock();
         let before = joins.rooms.version();
@@ -150,7 +150,7 @@ impl Rejoin {
         for (delivery, why) in rejected {
             router.bounce(&delivery, why);
         }
-        for stanzas in output.to_users.chunks(BATCH) {
+        for stanzas in output.to_users.chunks(MAX_BATCH) {
             let (bytes, count) = concat(stanzas.iter());
             router.send(Delivery::reply(bytes, count));
         }
@@ -176,7 +176,7 @@ impl Rejoin {
     }
 
     /// Checks the domains that are due, or all if the routes have changed.
-    fn reconcile(&self, router: &dyn RoomRouter, joins: &mut Joins) {
+    fn reconcile(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
         let (generation, now) = (Some(self.cluster.generation()), Instant::now());
         let is_stale = std::mem::replace(&mut joins.checked, generation) != generation;
         let domains: Vec<_> = joins
@@ -192,7 +192,7 @@ impl Rejoin {
         }
     }
 
-    fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut Joins) {
+    fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
         // Before the instance can respond.
         let is_replaying = joins.rooms.gates.is_any_closed();
         self.is_replaying.store(is_replaying, Ordering::Release);
@@ -200,7 +200,7 @@ impl Rejoin {
         for run in output.chunk_by(|a, b| (&a.0, a.1) == (&b.0, b.1)) {
             let (domain, stream, _) = &run[0];
             let mut batches = run
-                .chunks(BATCH)
+                .chunks(MAX_BATCH)
                 .map(|it| concat(it.iter().map(|it| &it.2)));
             router.announce(domain, *stream, &mut batches);
         }
@@ -229,25 +229,27 @@ impl Rejoin {
                 .iter()
                 .filter_map(|it| jid::bare_prepared(it.recipient_in(bytes)).ok());
             let gates = &mut self.state.lock().rooms.gates;
-            users.for_each(|it| gates.note_addressed(&it));
+            users.for_each(|it| gates.mark_addressed(&it));
         }
         if stanzas.iter().all(|it| it.kind != StanzaKind::Presence) {
             return None;
         }
         if self.recorded_joins() > 0 {
-            let leavers = stanzas.iter().filter_map(|it| Request::leaver(bytes, it));
-            let leavers: Vec<_> = leavers.collect();
-            if !leavers.is_empty() {
+            let leaving = stanzas
+                .iter()
+                .filter_map(|it| UserRequest::leaving_occupant(bytes, it));
+            let leaving: Vec<_> = leaving.collect();
+            if !leaving.is_empty() {
                 let now = Instant::now();
                 self.with_rooms(router, |joins| {
-                    leavers.iter().for_each(|it| joins.rooms.leave(it, now))
+                    leaving.iter().for_each(|it| joins.rooms.leave(it, now))
                 });
             }
         }
         let outbox = component.filter(|it| it.instance_options().rejoin)?;
         let cluster = &self.cluster;
         let notices = stanzas.iter().map(|stanza| {
-            let notice = Notice::parse(bytes, stanza)?;
+            let notice = RoomNotice::parse(bytes, stanza)?;
             let (locals, domain) = (&cluster.locals, notice.0.domain.as_str());
             let instance = locals
                 .with_outbox(domain, outbox)
@@ -256,11 +258,13 @@ impl Rejoin {
         });
         let (notices, now): (Vec<_>, _) = (notices.collect(), Instant::now());
         let (routed, withheld): (Vec<_>, Vec<_>) = self.with_rooms(router, |joins| {
-            let verdicts = notices.into_iter().map(|it| {
+            let decisions = notices.into_iter().map(|it| {
                 it.is_none_or(|(stream, notice)| joins.rooms.notice(stream, notice, now))
             });
             let stanzas = stanzas.iter().map(|it| bytes.slice_ref(it.span.of(bytes)));
-            stanzas.zip(verdicts).partition(|(_, is_routed)| *is_routed)
+            stanzas
+                .zip(decisions)
+                .partition(|(_, is_routed)| *is_routed)
         });
         for (stanza, _) in &withheld {
             let stanza = Delivery::reply(stanza.clone(), 1);
@@ -302,10 +306,10 @@ impl Rejoin {
         };
         let stanzas = stanzas_in(bytes).into_iter().filter(|it| !is_denied(it));
         let requests: Vec<_> = stanzas
-            .filter_map(|it| Request::parse(bytes, &it))
+            .filter_map(|it| UserRequest::parse(bytes, &it))
             .collect();
         let topology = &self.cluster.topology;
-        let place = Place {
+        let location = JoinLocation {
             moves: 0,
             stream: instance.stream().id(topology.own_node()),
             connection: (topology.own_node(), instance.registration),
@@ -317,7 +321,7 @@ impl Rejoin {
         // The lock is held throughout, so that the instance's response finds the join in the record.
         self.with_rooms(router, |joins| {
             for (occupant, request) in &requests {
-                if matches!(request, Request::Leave) {
+                if matches!(request, UserRequest::Leave) {
                     joins.rooms.leave(occupant, now);
                 }
             }
@@ -326,12 +330,12 @@ impl Rejoin {
             }
             let rooms = &mut joins.rooms;
             for (occupant, request) in &requests {
-                if !matches!(request, Request::Join(_))
-                    && rooms.is_elsewhere(occupant, place.stream)
+                if !matches!(request, UserRequest::Join(_))
+                    && rooms.is_on_other_stream(occupant, location.stream)
                 {
                     router.view(&occupant.domain, &mut |view| {
                         if let Some(member) =
-                            view.members.iter().find(|it| it.stream == place.stream)
+                            view.members.iter().find(|it| it.stream == location.stream)
                         {
                             rooms.catch_up(occupant, member, view, now);
                         }
@@ -342,17 +346,17 @@ impl Rejoin {
             let rooms = &mut joins.rooms;
             let waiting = requests
                 .iter()
-                .find(|it| rooms.must_wait(&it.0, place.stream));
+                .find(|it| rooms.must_wait(&it.0, location.stream));
             let result = match waiting {
                 Some((first, _)) if !instance.outbox.is_congested() => {
-                    hold(router, rooms, (&first.domain, place.stream), delivery);
+                    hold(router, rooms, (&first.domain, location.stream), delivery);
                     taken
                 }
                 _ => push(delivery),
             };
             if is_taken(&result) {
                 for request in requests {
-                    rooms.delivered(place, request, (now, time));
+                    rooms.delivered(location, request, (now, time));
                 }
             }
             result
@@ -365,7 +369,7 @@ impl Rejoin {
             return;
         }
         for stanza in stanzas.iter().filter(|it| it.kind == StanzaKind::Presence) {
-            if let Some((occupant, Request::Join(_))) = Request::parse(bytes, stanza) {
+            if let Some((occupant, UserRequest::Join(_))) = UserRequest::parse(bytes, stanza) {
                 let mut joins = self.state.lock();
                 joins.rooms.join_bounced(&occupant, Instant::now());
                 // The task that follows the rooms sends any output.
@@ -389,7 +393,7 @@ fn hold(
     }
     let bytes = delivery.bytes.clone();
     let parts = split(delivery, |stanza| {
-        let (occupant, _) = Request::parse(&bytes, stanza)?;
+        let (occupant, _) = UserRequest::parse(&bytes, stanza)?;
         rooms.must_wait(&occupant, stream).then_some(occupant)
     });
     for (occupant, mut delivery) in parts {

@@ -16,7 +16,7 @@ use super::proto::joins_client::JoinsClient;
 use super::proto::joins_server::{Joins, JoinsServer};
 use super::proto::{MergeRequest, MergeResponse, join};
 use super::rejoin::{Rejoin, RoomRouter};
-use super::{Change, Join, JoinId, Occupant, Phase, Place, Presence, proto};
+use super::{Join, JoinChange, JoinId, JoinLocation, JoinPhase, Occupant, Presence, proto};
 use crate::instances::{StreamId, millis};
 
 /// A request takes changes until it has this size.
@@ -124,8 +124,8 @@ impl Replication {
         let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
         for (position, change) in self.rejoin.state.lock().rooms.since(copied) {
             bytes += match &change {
-                Change::Put(join) => join.size(),
-                Change::End(..) => ENDED_BYTES,
+                JoinChange::Put(join) => join.size(),
+                JoinChange::End(..) => ENDED_BYTES,
             };
             last = position;
             changes.push(encode(change));
@@ -158,10 +158,10 @@ impl Joins for Replication {
     }
 }
 
-fn encode(change: Change) -> proto::Change {
+fn encode(change: JoinChange) -> proto::Change {
     let (id, stream, join) = match change {
-        Change::End(id, stream) => (id, stream, None),
-        Change::Put(join) => (join.id, join.place.stream, Some(join)),
+        JoinChange::End(id, stream) => (id, stream, None),
+        JoinChange::Put(join) => (join.id, join.location.stream, Some(join)),
     };
     let join = join.map(|it| proto::Join {
         room: it.occupant.room.to_string(),
@@ -169,17 +169,17 @@ fn encode(change: Change) -> proto::Change {
         edits: it.edit.0,
         editor: it.edit.1.0,
         phase: i32::from(match it.phase {
-            Phase::Requested => join::Phase::Requested,
-            Phase::Replayed => join::Phase::Replayed,
-            Phase::Joined => join::Phase::Joined,
-            Phase::Refused => join::Phase::Refused,
+            JoinPhase::Requested => join::Phase::Requested,
+            JoinPhase::Replayed => join::Phase::Replayed,
+            JoinPhase::Joined => join::Phase::Joined,
+            JoinPhase::Refused => join::Phase::Refused,
         }),
         presence: it.presence.bytes().to_vec(),
-        moves: it.place.moves,
-        node: it.place.connection.0.0,
-        registration: it.place.connection.1.0,
-        revision: it.place.revision,
-        hold_ms: millis(it.place.hold),
+        moves: it.location.moves,
+        node: it.location.connection.0.0,
+        registration: it.location.connection.1.0,
+        revision: it.location.revision,
+        hold_ms: millis(it.location.hold),
     });
     proto::Change {
         time: id.time,
@@ -191,23 +191,23 @@ fn encode(change: Change) -> proto::Change {
 }
 
 /// `None` for a change that this release does not understand.
-fn decode(change: proto::Change) -> Option<Change> {
+fn decode(change: proto::Change) -> Option<JoinChange> {
     let id = JoinId {
         time: change.time,
         node: NodeId(change.first_node),
     };
     let stream = StreamId(change.stream_high, change.stream_low);
     let Some(it) = change.join else {
-        return Some(Change::End(id, stream));
+        return Some(JoinChange::End(id, stream));
     };
-    Some(Change::Put(Join {
+    Some(JoinChange::Put(Join {
         id,
         phase: match it.phase() {
             join::Phase::Unspecified => return None,
-            join::Phase::Requested => Phase::Requested,
-            join::Phase::Replayed => Phase::Replayed,
-            join::Phase::Joined => Phase::Joined,
-            join::Phase::Refused => Phase::Refused,
+            join::Phase::Requested => JoinPhase::Requested,
+            join::Phase::Replayed => JoinPhase::Replayed,
+            join::Phase::Joined => JoinPhase::Joined,
+            join::Phase::Refused => JoinPhase::Refused,
         },
         occupant: Arc::new(Occupant {
             domain: jid::prepared_domain(it.room.as_bytes()).ok()?,
@@ -216,7 +216,7 @@ fn decode(change: proto::Change) -> Option<Change> {
         }),
         edit: (it.edits, NodeId(it.editor)),
         presence: Presence::stored(it.presence.into()),
-        place: Place {
+        location: JoinLocation {
             moves: it.moves,
             stream,
             connection: (NodeId(it.node), RegistrationId(it.registration)),

@@ -10,37 +10,37 @@ use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::gates::Gates;
-use super::join::{Change, Join, JoinId, Phase};
+use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::presence::{Occupant, Presence};
-use super::record::{Merged, Record};
-use super::usage::Shares;
+use super::record::{JoinRecord, MergeResult};
+use super::usage::JoinUsage;
 use super::view::Member;
 use crate::instances::StreamId;
 
 /// How long an instance may take to respond to the `unavailable` for a join that has moved away.
-const DISMISSAL: Duration = Duration::from_secs(30);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bound on the presence that waits for a room's response or for the end of a stream.
 const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
 
 pub(crate) struct Rooms {
     pub(super) own: NodeId,
-    pub(super) record: Record,
+    pub(super) record: JoinRecord,
     pub(crate) gates: Gates,
-    pub(super) progress: HashMap<JoinId, Progress>,
+    pub(super) progress: HashMap<JoinId, JoinProgress>,
     pub(super) domains: HashMap<Domain, DomainState>,
     /// The joins that have left a stream of this node.
-    pub(super) dismissed: HashMap<(StreamId, Arc<Occupant>), Dismissal>,
-    dismissed_order: VecDeque<(Instant, (StreamId, Arc<Occupant>))>,
+    pub(super) injected_leaves: HashMap<(StreamId, Arc<Occupant>), InjectedLeave>,
+    injected_order: VecDeque<(Instant, (StreamId, Arc<Occupant>))>,
     /// The presence in `progress`.
-    waiting: Shares,
+    waiting: JoinUsage,
     /// How often a check was requested for right away.
     wakeups: u64,
     to_instances: Vec<(Domain, StreamId, Bytes)>,
-    pub(super) output: Output,
+    pub(super) output: RoomOutput,
 }
 
 #[derive(Default)]
-pub(crate) struct Output {
+pub(crate) struct RoomOutput {
     pub(crate) to_users: Vec<Bytes>,
     pub(crate) replayed: u64,
     /// Joins that ended because no instance took them.
@@ -59,7 +59,7 @@ pub(super) struct DomainState {
     pub(super) is_settled: bool,
 }
 
-pub(super) struct Dismissal {
+pub(super) struct InjectedLeave {
     pub(super) at: Instant,
     /// The instance has yet to confirm that the user has left.
     pub(super) is_pending: bool,
@@ -67,14 +67,14 @@ pub(super) struct Dismissal {
 
 /// What only this node knows about a join.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct JoinProgress {
     pub(super) due: Option<Instant>,
     pub(super) unconfirmed_since: Option<Instant>,
     /// Since when its stream has no connection.
     pub(super) orphaned_since: Option<Instant>,
     /// Since when this node would move it, but for its revision.
     pub(super) deferred_since: Option<Instant>,
-    pub(super) retry: Retry,
+    pub(super) retry: JoinRetry,
     /// It replaces the recorded presence when the room accepts it.
     pub(super) update: Option<Presence>,
     /// A shutdown notice, and when the user gets it if the stream is still open.
@@ -82,14 +82,14 @@ pub(super) struct Progress {
 }
 
 #[derive(Default)]
-pub(super) struct Retry {
+pub(super) struct JoinRetry {
     pub(super) count: u8,
     pub(super) at: Option<Instant>,
     /// The old copy was still connected, so it may have the nickname for a moment.
     pub(super) is_contested: bool,
 }
 
-impl Progress {
+impl JoinProgress {
     fn waiting_bytes(&self) -> usize {
         let withheld = self.withheld.as_ref().and_then(|it| it.1.as_ref());
         let update = self.update.as_ref().map(Presence::bytes);
@@ -101,16 +101,16 @@ impl Rooms {
     pub(crate) fn new(own: NodeId) -> Self {
         Self {
             own,
-            record: Record::default(),
+            record: JoinRecord::default(),
             gates: Gates::default(),
             progress: HashMap::new(),
             domains: HashMap::new(),
-            dismissed: HashMap::new(),
-            dismissed_order: VecDeque::new(),
-            waiting: Shares::default(),
+            injected_leaves: HashMap::new(),
+            injected_order: VecDeque::new(),
+            waiting: JoinUsage::default(),
             wakeups: 0,
             to_instances: Vec::new(),
-            output: Output::default(),
+            output: RoomOutput::default(),
         }
     }
 
@@ -131,7 +131,7 @@ impl Rooms {
     }
 
     /// The changes that a node needs if it has those up to position `seen`.
-    pub(crate) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, Change)> {
+    pub(crate) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
         self.record.since(seen)
     }
 
@@ -145,7 +145,7 @@ impl Rooms {
         std::mem::take(&mut self.to_instances)
     }
 
-    pub(crate) fn take_output(&mut self) -> Output {
+    pub(crate) fn take_output(&mut self) -> RoomOutput {
         std::mem::take(&mut self.output)
     }
 
@@ -164,23 +164,23 @@ impl Rooms {
             });
         }
         while let Some(join) = self.gates.excess().and_then(|id| self.record.get(id)) {
-            self.gates.open(join, Some(join.place.stream));
+            self.gates.open(join, Some(join.location.stream));
         }
     }
 
     /// Applies a change, from this node or another.
-    pub(crate) fn merge(&mut self, change: Change, now: Instant) {
-        let (id, spared) = match &change {
-            Change::Put(join) => (join.id, None),
-            Change::End(id, stream) => (*id, Some(*stream)),
+    pub(crate) fn merge(&mut self, change: JoinChange, now: Instant) {
+        let (id, exempt) = match &change {
+            JoinChange::Put(join) => (join.id, None),
+            JoinChange::End(id, stream) => (*id, Some(*stream)),
         };
         match self.record.merge(change) {
-            Merged::Unchanged => {}
-            Merged::Stored(earlier) => self.stored(id, earlier, now),
-            Merged::Ended(join) => {
+            MergeResult::Unchanged => {}
+            MergeResult::Stored(earlier) => self.stored(id, earlier, now),
+            MergeResult::Ended(join) => {
                 // It was replayed here before this node knew of its end.
-                if spared != Some(join.place.stream) && self.is_local(&join) {
-                    self.send_to_holder(&join, join.presence.leave());
+                if exempt != Some(join.location.stream) && self.is_local(&join) {
+                    self.send_to_current(&join, join.presence.leave());
                 }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
@@ -197,14 +197,14 @@ impl Rooms {
         let domain = self.domains.entry(join.occupant.domain.clone());
         domain.or_default().joins.insert(id);
         if let Some(earlier) = earlier {
-            if earlier.place.stream != join.place.stream {
+            if earlier.location.stream != join.location.stream {
                 self.gates.open(&earlier, None);
-                self.dismiss(&earlier, now);
+                self.inject_leave(&earlier, now);
                 self.update_progress(id, |it| {
-                    *it = Progress {
+                    *it = JoinProgress {
                         due: it.due,
                         unconfirmed_since: it.unconfirmed_since,
-                        ..Progress::default()
+                        ..JoinProgress::default()
                     };
                 });
             }
@@ -212,33 +212,37 @@ impl Rooms {
                 self.forget(&earlier);
             }
         }
-        if matches!(join.phase, Phase::Joined | Phase::Refused) {
-            self.gates.open(&join, Some(join.place.stream));
+        if matches!(join.phase, JoinPhase::Joined | JoinPhase::Refused) {
+            self.gates.open(&join, Some(join.location.stream));
         }
         self.check_soon(&join, now);
     }
 
     /// Takes the user out of the room at the copy that had `join`, if that is connected to this node.
-    fn dismiss(&mut self, join: &Join, now: Instant) {
-        if !self.is_local(join) || join.phase == Phase::Refused {
+    fn inject_leave(&mut self, join: &Join, now: Instant) {
+        if !self.is_local(join) || join.phase == JoinPhase::Refused {
             return;
         }
-        self.send_to_holder(join, join.presence.leave());
-        self.expire_dismissals(now);
-        let key = (join.place.stream, Arc::clone(&join.occupant));
-        self.dismissed_order.push_back((now, key.clone()));
-        let dismissal = Dismissal {
+        self.send_to_current(join, join.presence.leave());
+        self.expire_injected_leaves(now);
+        let key = (join.location.stream, Arc::clone(&join.occupant));
+        self.injected_order.push_back((now, key.clone()));
+        let injected = InjectedLeave {
             at: now,
             is_pending: true,
         };
-        self.dismissed.insert(key, dismissal);
+        self.injected_leaves.insert(key, injected);
     }
 
-    pub(super) fn expire_dismissals(&mut self, now: Instant) {
-        let is_over = |at: Instant| at + DISMISSAL <= now;
-        while let Some((_, key)) = self.dismissed_order.pop_front_if(|(at, _)| is_over(*at)) {
-            if self.dismissed.get(&key).is_some_and(|it| is_over(it.at)) {
-                self.dismissed.remove(&key);
+    pub(super) fn expire_injected_leaves(&mut self, now: Instant) {
+        let is_over = |at: Instant| at + LEAVE_TIMEOUT <= now;
+        while let Some((_, key)) = self.injected_order.pop_front_if(|(at, _)| is_over(*at)) {
+            if self
+                .injected_leaves
+                .get(&key)
+                .is_some_and(|it| is_over(it.at))
+            {
+                self.injected_leaves.remove(&key);
             }
         }
     }
@@ -246,12 +250,12 @@ impl Rooms {
     fn is_local(&self, join: &Join) -> bool {
         let domain = self.domains.get(&join.occupant.domain);
         let mut members = domain.into_iter().flat_map(|it| &it.members);
-        members.any(|it| it.is_local && it.stream == join.place.stream)
+        members.any(|it| it.is_local && it.stream == join.location.stream)
     }
 
-    fn forget(&mut self, join: &Join) -> Progress {
+    fn forget(&mut self, join: &Join) -> JoinProgress {
         self.schedule(join, None);
-        self.gates.open(join, Some(join.place.stream));
+        self.gates.open(join, Some(join.location.stream));
         let domain = &join.occupant.domain;
         if let Some(state) = self.domains.get_mut(domain) {
             state.joins.remove(&join.id);
@@ -263,8 +267,8 @@ impl Rooms {
         self.progress.remove(&join.id).unwrap_or_default()
     }
 
-    pub(super) fn send_to_holder(&mut self, join: &Join, stanza: Bytes) {
-        let (domain, stream) = (join.occupant.domain.clone(), join.place.stream);
+    pub(super) fn send_to_current(&mut self, join: &Join, stanza: Bytes) {
+        let (domain, stream) = (join.occupant.domain.clone(), join.location.stream);
         self.to_instances.push((domain, stream, stanza));
     }
 
@@ -272,12 +276,12 @@ impl Rooms {
     pub(super) fn edit(&mut self, join: Join, now: Instant) {
         if self.record.get(join.id) != Some(&join) {
             let edit = (join.edit.0.saturating_add(1), self.own);
-            self.merge(Change::Put(Join { edit, ..join }), now);
+            self.merge(JoinChange::Put(Join { edit, ..join }), now);
         }
     }
 
     pub(super) fn end(&mut self, join: &Join, now: Instant) {
-        self.merge(Change::End(join.id, join.place.stream), now);
+        self.merge(JoinChange::End(join.id, join.location.stream), now);
     }
 
     pub(super) fn check_soon(&mut self, join: &Join, now: Instant) {
@@ -300,7 +304,7 @@ impl Rooms {
     pub(super) fn update_progress<T>(
         &mut self,
         id: JoinId,
-        change: impl FnOnce(&mut Progress) -> T,
+        change: impl FnOnce(&mut JoinProgress) -> T,
     ) -> T {
         let progress = self.progress.entry(id).or_default();
         let before = progress.waiting_bytes();

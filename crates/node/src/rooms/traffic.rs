@@ -7,8 +7,8 @@ use switchyard_listener::Delivery;
 use tokio::time::Instant;
 
 use super::gates::Released;
-use super::join::{Change, Join, Phase, Place};
-use super::presence::{Notice, NoticeKind, Occupant, Presence, Request};
+use super::join::{Join, JoinChange, JoinLocation, JoinPhase};
+use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
 use crate::instances::StreamId;
 
@@ -22,27 +22,27 @@ const CONFLICT_RETRIES: u8 = 5;
 impl Rooms {
     /// A user has sent `unavailable`. Every node on its way calls this, so that it counts while it is queued.
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
-        if let Some(join) = self.record.of(occupant).cloned() {
+        if let Some(join) = self.record.find(occupant).cloned() {
             self.end(&join, now);
         }
     }
 
     /// The user has been told that a join did not arrive.
     pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
-        if self.record.of(occupant).map(|it| it.phase) == Some(Phase::Requested) {
+        if self.record.find(occupant).map(|it| it.phase) == Some(JoinPhase::Requested) {
             self.leave(occupant, now);
         }
     }
 
     /// Whether the stanzas of `occupant` for `stream` must wait for a replayed join.
     pub(crate) fn must_wait(&self, occupant: &Occupant, stream: StreamId) -> bool {
-        let join = self.record.of(occupant);
-        join.is_some_and(|it| it.place.stream == stream && self.gates.is_closed(it.id))
+        let join = self.record.find(occupant);
+        join.is_some_and(|it| it.location.stream == stream && self.gates.is_closed(it.id))
     }
 
     /// Keeps stanzas that [must wait](Self::must_wait).
     pub(crate) fn hold(&mut self, occupant: &Occupant, delivery: Delivery, now: Instant) {
-        match self.record.of(occupant) {
+        match self.record.find(occupant) {
             Some(join) => self.gates.hold(join, delivery, now),
             None => self.gates.pass(Released {
                 domain: occupant.domain.clone(),
@@ -52,41 +52,41 @@ impl Rooms {
         }
     }
 
-    /// The instance at `place` has received `request`. `time` is the wall clock in microseconds.
+    /// The instance at `location` has received `request`. `time` is the wall clock in microseconds.
     pub(crate) fn delivered(
         &mut self,
-        place: Place,
-        (occupant, request): (Arc<Occupant>, Request),
+        location: JoinLocation,
+        (occupant, request): (Arc<Occupant>, UserRequest),
         (now, time): (Instant, u64),
     ) {
-        let known = self.record.of(&occupant).cloned();
-        let known =
-            known.filter(|it| it.place.stream == place.stream && it.phase != Phase::Refused);
+        let known = self.record.find(&occupant).cloned();
+        let known = known
+            .filter(|it| it.location.stream == location.stream && it.phase != JoinPhase::Refused);
         match (request, known) {
-            (Request::Leave, _) => self.leave(&occupant, now),
-            (Request::Join(presence), Some(join)) => {
+            (UserRequest::Leave, _) => self.leave(&occupant, now),
+            (UserRequest::Join(presence), Some(join)) => {
                 let was_out = self.update_progress(join.id, |it| it.withheld.take().is_some());
-                if join.phase == Phase::Joined && !was_out {
+                if join.phase == JoinPhase::Joined && !was_out {
                     self.update_progress(join.id, |it| it.update = Some(presence));
                 } else {
-                    self.set(join, Phase::Requested, Some(presence), now);
+                    self.set(join, JoinPhase::Requested, Some(presence), now);
                 }
             }
-            (Request::Join(presence), None) => {
+            (UserRequest::Join(presence), None) => {
                 let join = Join {
                     id: self.record.next_id(self.own, time),
                     occupant,
                     edit: (0, self.own),
-                    phase: Phase::Requested,
+                    phase: JoinPhase::Requested,
                     presence,
-                    place,
+                    location,
                 };
-                self.merge(Change::Put(join), now);
+                self.merge(JoinChange::Put(join), now);
             }
-            (Request::Update(presence), Some(join)) => {
+            (UserRequest::Update(presence), Some(join)) => {
                 self.update_progress(join.id, |it| it.update = presence.rejoining(&join.presence));
             }
-            (Request::Update(_) | Request::Other, _) => {}
+            (UserRequest::Update(_) | UserRequest::Other, _) => {}
         }
     }
 
@@ -94,55 +94,55 @@ impl Rooms {
     pub(crate) fn notice(
         &mut self,
         stream: StreamId,
-        (occupant, notice): (Arc<Occupant>, Notice),
+        (occupant, notice): (Arc<Occupant>, RoomNotice),
         now: Instant,
     ) -> bool {
-        self.expire_dismissals(now);
-        let join = self.record.of(&occupant).cloned();
+        self.expire_injected_leaves(now);
+        let join = self.record.find(&occupant).cloned();
         // Old room services do not send status 110.
         let has_own_nick = |it: &Join| notice.nick.is_some() && it.presence.nick() == notice.nick;
         let is_self = notice.is_self || join.as_ref().is_some_and(has_own_nick);
         let is_leave = is_self
             && matches!(
                 notice.kind,
-                NoticeKind::Absent | NoticeKind::Fault | NoticeKind::Shutdown
+                RoomNoticeKind::Absent | RoomNoticeKind::Fault | RoomNoticeKind::Shutdown
             );
-        if is_self && notice.kind == NoticeKind::Removed {
+        if is_self && notice.kind == RoomNoticeKind::Removed {
             if let Some(join) = join {
                 self.update_progress(join.id, |it| it.withheld = None);
-                self.merge(Change::End(join.id, stream), now);
+                self.merge(JoinChange::End(join.id, stream), now);
             }
             return true;
         }
-        let is_holder = join.as_ref().is_some_and(|it| it.place.stream == stream);
-        let dismissal = self.dismissed.get_mut(&(stream, occupant));
+        let is_current = join.as_ref().is_some_and(|it| it.location.stream == stream);
+        let injected = self.injected_leaves.get_mut(&(stream, occupant));
         // The old copy's response to its dismissal would tell the client that it has left the room.
-        if let Some(dismissal) = dismissal.filter(|it| it.is_pending) {
-            dismissal.is_pending = !(is_leave || is_holder && is_self);
-            if is_leave || !is_holder {
+        if let Some(injected) = injected.filter(|it| it.is_pending) {
+            injected.is_pending = !(is_leave || is_current && is_self);
+            if is_leave || !is_current {
                 return false;
             }
         }
         match join {
-            Some(join) if is_holder => self.notice_of_holder(join, notice, is_self, now),
-            Some(join) => !is_leave || join.phase == Phase::Refused,
+            Some(join) if is_current => self.on_current_notice(join, notice, is_self, now),
+            Some(join) => !is_leave || join.phase == JoinPhase::Refused,
             None => true,
         }
     }
 
-    fn notice_of_holder(
+    fn on_current_notice(
         &mut self,
         join: Join,
-        notice: Notice,
+        notice: RoomNotice,
         is_self: bool,
         now: Instant,
     ) -> bool {
         match notice.kind {
-            NoticeKind::Conflict | NoticeKind::Deferred | NoticeKind::Refused => {
+            RoomNoticeKind::Conflict | RoomNoticeKind::Deferred | RoomNoticeKind::Refused => {
                 return self.refused(join, &notice, now);
             }
             _ if !is_self => {}
-            NoticeKind::Present => {
+            RoomNoticeKind::Present => {
                 let update = self.update_progress(join.id, |it| {
                     (it.withheld, it.retry) = Default::default();
                     it.update.take()
@@ -154,13 +154,13 @@ impl Rooms {
                 {
                     presence = presence.renamed(&nick).unwrap_or(presence);
                 }
-                self.set(join, Phase::Joined, Some(presence), now);
+                self.set(join, JoinPhase::Joined, Some(presence), now);
             }
-            NoticeKind::Renamed(nick) => {
+            RoomNoticeKind::Renamed(nick) => {
                 let (phase, presence) = (join.phase, join.presence.renamed(&nick));
                 self.set(join, phase, presence, now);
             }
-            NoticeKind::Shutdown if join.phase != Phase::Refused => {
+            RoomNoticeKind::Shutdown if join.phase != JoinPhase::Refused => {
                 let withheld = (now + SHUTDOWN_GRACE, Some(notice.stanza));
                 self.update_progress(join.id, |it| {
                     it.withheld.get_or_insert(withheld);
@@ -169,28 +169,28 @@ impl Rooms {
                 return false;
             }
             // A message has overtaken the join, whose own response is still to come.
-            NoticeKind::Fault if join.phase == Phase::Replayed => return false,
+            RoomNoticeKind::Fault if join.phase == JoinPhase::Replayed => return false,
             // A second notice waits with the first.
             _ if self.update_progress(join.id, |it| it.withheld.is_some()) => return false,
-            _ if join.phase == Phase::Joined => self.end(&join, now),
+            _ if join.phase == JoinPhase::Joined => self.end(&join, now),
             // It can be the response to a leave that came just before this join.
-            _ => self.set(join, Phase::Refused, None, now),
+            _ => self.set(join, JoinPhase::Refused, None, now),
         }
         true
     }
 
-    fn refused(&mut self, join: Join, notice: &Notice, now: Instant) -> bool {
+    fn refused(&mut self, join: Join, notice: &RoomNotice, now: Instant) -> bool {
         let update = self.update_progress(join.id, |it| it.update.take());
         let is_nick_change =
             update.is_some_and(|it| it.nick() == notice.nick && it.nick() != join.presence.nick());
-        if is_nick_change || matches!(join.phase, Phase::Joined | Phase::Refused) {
+        if is_nick_change || matches!(join.phase, JoinPhase::Joined | JoinPhase::Refused) {
             return true;
         }
-        if join.phase == Phase::Replayed {
+        if join.phase == JoinPhase::Replayed {
             let is_retried = self.update_progress(join.id, |it| {
                 let limit = match notice.kind {
-                    NoticeKind::Deferred => LOGIN_RETRIES,
-                    NoticeKind::Conflict if it.retry.is_contested => CONFLICT_RETRIES,
+                    RoomNoticeKind::Deferred => LOGIN_RETRIES,
+                    RoomNoticeKind::Conflict if it.retry.is_contested => CONFLICT_RETRIES,
                     _ => 0,
                 };
                 it.retry.at = (it.retry.count < limit).then(|| now + RETRY_INTERVAL);
@@ -204,11 +204,11 @@ impl Rooms {
             self.output.to_users.push(join.presence.removal());
             self.output.lost += 1;
         }
-        self.set(join, Phase::Refused, None, now);
+        self.set(join, JoinPhase::Refused, None, now);
         true
     }
 
-    fn set(&mut self, mut join: Join, phase: Phase, presence: Option<Presence>, now: Instant) {
+    fn set(&mut self, mut join: Join, phase: JoinPhase, presence: Option<Presence>, now: Instant) {
         join.phase = phase;
         join.presence = presence.unwrap_or(join.presence);
         self.edit(join, now);

@@ -12,35 +12,35 @@ use super::join::JoinId;
 use super::presence::Occupant;
 
 /// A keyed hash of the addresses that the members of a group have in common.
-type Group = u64;
+type GroupKey = u64;
 /// The parent of each user's group across all domains, and that of each domain's.
-const USERS: Group = 0;
-const DOMAINS: Group = 1;
+const USERS: GroupKey = 0;
+const DOMAINS: GroupKey = 1;
 /// A group is large above this part of the limit. A large user gives way first.
 const LARGE_PART: usize = 32;
 
 /// The bytes that the joins have in one store.
 #[derive(Default)]
-pub(super) struct Shares {
+pub(super) struct JoinUsage {
     hasher: RandomState,
-    joins: HashMap<JoinId, (Groups, usize)>,
-    members: BTreeSet<(Group, JoinId)>,
-    totals: HashMap<Group, usize>,
+    joins: HashMap<JoinId, (GroupKeys, usize)>,
+    members: BTreeSet<(GroupKey, JoinId)>,
+    totals: HashMap<GroupKey, usize>,
     /// Each group under its parent, by its total.
-    ranking: BTreeSet<(Group, usize, Group)>,
+    ranking: BTreeSet<(GroupKey, usize, GroupKey)>,
     bytes: usize,
 }
 
 #[derive(Clone, Copy)]
-struct Groups {
-    user: Group,
-    domain: Group,
-    server_in_domain: Group,
-    user_in_domain: Group,
+struct GroupKeys {
+    user: GroupKey,
+    domain: GroupKey,
+    server_in_domain: GroupKey,
+    user_in_domain: GroupKey,
 }
 
-impl Groups {
-    const fn with_parents(self) -> [(Group, Group); 4] {
+impl GroupKeys {
+    const fn with_parents(self) -> [(GroupKey, GroupKey); 4] {
         [
             (USERS, self.user),
             (DOMAINS, self.domain),
@@ -50,7 +50,7 @@ impl Groups {
     }
 }
 
-impl Shares {
+impl JoinUsage {
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -64,7 +64,7 @@ impl Shares {
         let (groups, size) = self.joins.entry(id).or_insert_with(|| {
             let (domain, user) = (occupant.domain.as_str(), occupant.bare_user());
             let server = user.rsplit('@').next();
-            let groups = Groups {
+            let groups = GroupKeys {
                 user: self.hasher.hash_one((0, user)),
                 domain: self.hasher.hash_one((1, domain)),
                 server_in_domain: self.hasher.hash_one((2, domain, server)),
@@ -112,7 +112,7 @@ impl Shares {
             return None;
         }
         let largest = |parent, floor: usize| {
-            let children = (parent, floor + 1, 0)..=(parent, usize::MAX, Group::MAX);
+            let children = (parent, floor + 1, 0)..=(parent, usize::MAX, GroupKey::MAX);
             Some(self.ranking.range(children).next_back()?.2)
         };
         let mut group = largest(USERS, limit / LARGE_PART).or_else(|| largest(DOMAINS, 0))?;
@@ -126,7 +126,12 @@ impl Shares {
         Some(self.members.range(first..=last).map(|it| it.1))
     }
 
-    fn change_total(&mut self, parent: Group, group: Group, change: impl FnOnce(usize) -> usize) {
+    fn change_total(
+        &mut self,
+        parent: GroupKey,
+        group: GroupKey,
+        change: impl FnOnce(usize) -> usize,
+    ) {
         let before = self.totals.remove(&group).unwrap_or(0);
         self.ranking.remove(&(parent, before, group));
         if let total @ 1.. = change(before) {
@@ -158,19 +163,19 @@ mod tests {
     fn is_fair(model: &Model, victim: [u8; 3], floor: usize) -> bool {
         let all = || model.values().map(|it| it.0);
         let of_user = |user: [u8; 3]| total(model, |it| it[1..] == user[1..]);
-        if let Some(most) = all()
+        if let Some(largest) = all()
             .map(of_user)
             .max()
             .filter(|it| *it > LIMIT / LARGE_PART)
         {
-            return of_user(victim) == most;
+            return of_user(victim) == largest;
         }
         for level in 0..3 {
             let size = |group: [u8; 3]| total(model, |it| it[..=level] == group[..=level]);
             let siblings = all().filter(|it| it[..level] == victim[..level]);
             match siblings.map(size).max().unwrap() {
-                most if level > 0 && most <= floor => break,
-                most if size(victim) < most => return false,
+                largest if level > 0 && largest <= floor => break,
+                largest if size(victim) < largest => return false,
                 _ => {}
             }
         }
@@ -178,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn contract_g3_the_largest_share_gives_way() {
+    fn contract_g3_the_largest_group_is_evicted_from() {
         for seed in 0..20 {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let (mut shares, mut model) = (Shares::default(), Model::new());
+            let (mut usage, mut model) = (JoinUsage::default(), Model::new());
             let (servers, users, mut victims) = (rng.u8(1..30), rng.u8(1..=u8::MAX), 0);
             for time in 0..200 {
                 let (node, owner) = (NodeId(1), [rng.u8(..3), rng.u8(..servers), rng.u8(..users)]);
@@ -191,25 +196,25 @@ mod tests {
                     user: format!("{}@s{}.test/{time}", owner[2], owner[1]).into(),
                 };
                 let size = rng.usize(1..120);
-                shares.add(JoinId { time, node }, &occupant, size);
+                usage.add(JoinId { time, node }, &occupant, size);
                 model.insert(JoinId { time, node }, (owner, size));
                 loop {
                     let (victim, floor) = match seed % 2 {
-                        0 => (shares.newest_over(LIMIT), 0),
-                        _ => (shares.oldest_over(LIMIT), LIMIT / LARGE_PART),
+                        0 => (usage.newest_over(LIMIT), 0),
+                        _ => (usage.oldest_over(LIMIT), LIMIT / LARGE_PART),
                     };
                     assert_eq!(victim.is_some(), total(&model, |_| true) > LIMIT);
                     let Some(victim) = victim else { break };
                     assert!(is_fair(&model, model[&victim].0, floor), "seed {seed}");
-                    shares.remove(victim);
+                    usage.remove(victim);
                     model.remove(&victim);
                     victims += 1;
                 }
             }
             assert!(victims > 10, "seed {seed}");
-            model.keys().for_each(|it| shares.remove(*it));
-            assert!(shares.members.is_empty() && shares.totals.is_empty());
-            assert!(shares.ranking.is_empty() && shares.bytes() == 0);
+            model.keys().for_each(|it| usage.remove(*it));
+            assert!(usage.members.is_empty() && usage.totals.is_empty());
+            assert!(usage.ranking.is_empty() && usage.bytes() == 0);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchyard_registry::{ConnectionKey, Policy};
 
-use super::join::Place;
+use super::join::JoinLocation;
 use super::presence::Occupant;
 use crate::instances::StreamId;
 
@@ -36,17 +36,17 @@ pub(crate) struct Member {
 
 impl Member {
     /// Below cluster version 4, other nodes know a resumable stream only by its connection.
-    pub(super) fn is_at(&self, place: &Place) -> bool {
-        self.stream == place.stream || self.connection == place.connection
+    pub(super) fn is_at(&self, location: &JoinLocation) -> bool {
+        self.stream == location.stream || self.connection == location.connection
     }
 }
 
 impl View<'_> {
-    pub(super) fn holder(&self, place: &Place) -> Option<&Member> {
-        self.members.iter().find(|it| it.is_at(place))
+    pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&Member> {
+        self.members.iter().find(|it| it.is_at(location))
     }
 
-    pub(super) fn server(&self, occupant: &Occupant) -> Option<&Member> {
+    pub(super) fn target_instance(&self, occupant: &Occupant) -> Option<&Member> {
         self.members.get((self.serving)(occupant)?)
     }
 }

@@ -58,7 +58,7 @@ struct Entry {
     stanza: Bytes,
     received_at: Instant,
     /// The instance that has the query, and since when.
-    asked: Option<(StreamKey, Instant)>,
+    sent_to: Option<(StreamKey, Instant)>,
     /// A hash of the first response to the query.
     response: Option<u64>,
 }
@@ -105,7 +105,7 @@ impl Announcements {
                 announcement,
                 stanza,
                 received_at: Instant::now(),
-                asked: None,
+                sent_to: None,
                 response: None,
             },
         );
@@ -129,7 +129,7 @@ impl Announcements {
 
     /// Whether the server sends the presence of online users to a component that connects.
     pub(crate) fn tracks_presence(&self) -> bool {
-        let granted = Kind::Grant {
+        let granted = AnnouncementKind::Grant {
             includes_presence: true,
         };
         self.reconnect.is_none()
@@ -200,7 +200,7 @@ impl Announcements {
         stanzas.shrink_to_fit();
         for query in entries
             .iter_mut()
-            .filter(|it| it.is_query() && it.asked.is_none())
+            .filter(|it| it.is_query() && it.sent_to.is_none())
         {
             match (&self.reconnect, query.response) {
                 (None, Some(_)) => {}
@@ -209,7 +209,7 @@ impl Announcements {
                 }
                 _ => {
                     send(query.stanza.clone())?;
-                    query.asked = Some((instance, Instant::now()));
+                    query.sent_to = Some((instance, Instant::now()));
                 }
             }
         }
@@ -228,15 +228,18 @@ impl Announcements {
         primed.retain(|it| unsent.contains_key(it));
         for entry in entries {
             entry
-                .asked
+                .sent_to
                 .take_if(|(instance, _)| !unsent.contains_key(instance));
         }
     }
 
     /// Records the responses in `stanzas`. The server ignores a second response, so a changed one needs a new connection.
-    pub(super) fn note_responses(&self, stanzas: &[u8]) {
+    pub(super) fn record_responses(&self, stanzas: &[u8]) {
         let mut state = self.state.lock();
-        let is_recent = |it: &Entry| it.asked.is_some_and(|(_, at)| at.elapsed() < QUERY_TIMEOUT);
+        let is_recent = |it: &Entry| {
+            it.sent_to
+                .is_some_and(|(_, at)| at.elapsed() < QUERY_TIMEOUT)
+        };
         if !state.entries.iter().any(is_recent) {
             return;
         }
@@ -245,7 +248,7 @@ impl Announcements {
             .filter(|it| it.kind == StanzaKind::Iq)
         {
             let id = stanza.id.map(|id| id.of(stanzas));
-            let is_its_query = |it: &&mut Entry| matches!(&it.announcement.kind, Kind::Query { id: asked } if Some(asked.as_bytes()) == id);
+            let is_its_query = |it: &&mut Entry| matches!(&it.announcement.kind, AnnouncementKind::Query { id: query_id } if Some(query_id.as_bytes()) == id);
             if let Some(query) = state.entries.iter_mut().find(is_its_query) {
                 let response = hash_features(stanza.span.of(stanzas));
                 if *query.response.get_or_insert(response) != response
@@ -263,7 +266,10 @@ impl Announcements {
         let mut state = self.state.lock();
         let mut entries = std::mem::take(&mut state.entries);
         entries.retain(|it| {
-            self.reconnect.is_none() && it.is_query() && it.response.is_none() && it.asked.is_none()
+            self.reconnect.is_none()
+                && it.is_query()
+                && it.response.is_none()
+                && it.sent_to.is_none()
         });
         *state = State {
             entries,
@@ -276,7 +282,7 @@ impl Announcements {
     /// Whether the connection has ended and nothing is left to send.
     pub(crate) fn is_finished(&self) -> bool {
         let state = self.state.lock();
-        state.is_closed && state.entries.iter().all(|it| it.asked.is_some())
+        state.is_closed && state.entries.iter().all(|it| it.sent_to.is_some())
     }
 
     /// Drops the queries left from an ended connection, because the server has restarted and asks again.
@@ -328,13 +334,13 @@ const MAX_SIZE: usize = 64 * 1024;
 /// A grant or a query. A later one with the same sender and subject replaces it.
 #[derive(Debug)]
 pub(crate) struct Announcement {
-    pub(super) from: String,
-    pub(super) subject: String,
-    pub(super) kind: Kind,
+    from: String,
+    subject: String,
+    kind: AnnouncementKind,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+enum AnnouncementKind {
     /// XEP-0356 §4 or XEP-0355 §4.
     Grant { includes_presence: bool },
     /// A disco query for a delegated namespace (XEP-0355 §7.2).
@@ -343,7 +349,7 @@ pub(super) enum Kind {
 
 impl Announcement {
     pub(crate) fn is_query(&self) -> bool {
-        matches!(self.kind, Kind::Query { .. })
+        matches!(self.kind, AnnouncementKind::Query { .. })
     }
 
     pub(crate) fn is_privilege(&self) -> bool {
@@ -373,7 +379,7 @@ impl Announcement {
     }
 }
 
-fn grant(message: &Tree) -> Option<(String, Kind)> {
+fn grant(message: &Tree) -> Option<(String, AnnouncementKind)> {
     let is_grant = |child: &&Tree| {
         let (namespace, item) = match child.name() {
             "privilege" => (PRIVILEGE, "perm"),
@@ -395,17 +401,20 @@ fn grant(message: &Tree) -> Option<(String, Kind)> {
     let includes_presence = grant.children.iter().any(|it| {
         it.attribute("access") == Some("presence") && it.attribute("type") != Some("none")
     });
-    Some((subject.join(" "), Kind::Grant { includes_presence }))
+    Some((
+        subject.join(" "),
+        AnnouncementKind::Grant { includes_presence },
+    ))
 }
 
-fn query(iq: &Tree) -> Option<(String, Kind)> {
+fn query(iq: &Tree) -> Option<(String, AnnouncementKind)> {
     let node = iq
         .child("query", DISCO_INFO)?
         .attribute("node")
         .filter(|node| node.starts_with(DELEGATION))?;
     Some((
         node.to_owned(),
-        Kind::Query {
+        AnnouncementKind::Query {
             id: iq.attribute("id")?.to_owned(),
         },
     ))
@@ -454,7 +463,7 @@ mod tests {
         let features = features
             .map(|var| format!("<feature var='{var}'/>"))
             .concat();
-        announcements.note_responses(
+        announcements.record_responses(
             format!("<iq type='result' id='q'><query>{features}</query></iq>").as_bytes(),
         );
     }

@@ -14,25 +14,25 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::UplinkRouter;
 use super::host_session::HostSession;
-use super::machine::Event;
-use super::overlap::{self, Overlap};
-use super::rows::Table;
+use super::machine::UplinkEvent;
+use super::overlap::{self, ConnectionOverlap};
+use super::rows::UplinkRows;
 use crate::stanzas::stanzas_in;
 
-pub(super) struct Exchange {
+pub(super) struct ConnectionTask {
     pub(super) server: ServerType,
     pub(super) outbox: Arc<Outbox>,
-    pub(super) overlap: Arc<Overlap>,
+    pub(super) overlap: Arc<ConnectionOverlap>,
     pub(super) probes: Arc<Probes>,
-    pub(super) events: BoxStream<'static, Event>,
+    pub(super) events: BoxStream<'static, UplinkEvent>,
     stop: CancellationToken,
     abandon: CancellationToken,
 }
 
-impl Exchange {
+impl ConnectionTask {
     /// `inherited` holds the announcements that the previous connection received for this one.
     pub(super) fn start(
-        Table { cx, uplink }: &Table,
+        UplinkRows { cx, uplink }: &UplinkRows,
         router: &Arc<impl UplinkRouter>,
         server: ServerType,
         (metrics, outboxes): (Arc<ListenerMetrics>, &Arc<OutboxAccount>),
@@ -41,7 +41,7 @@ impl Exchange {
         inherited: Bytes,
     ) -> Self {
         let [stop, abandon] = std::array::from_fn(|_| CancellationToken::new());
-        let overlap = Arc::<Overlap>::default();
+        let overlap = Arc::<ConnectionOverlap>::default();
         let probes = Probes::new(&uplink.spelling, server, Arc::clone(outboxes));
         cx.table.add_probes(&probes);
         let mut session = HostSession::new(cx, router, uplink, server, &outbox, &overlap, &probes);
@@ -51,7 +51,7 @@ impl Exchange {
             false => overlap::marker(uplink),
         };
         let stream = stream
-            .read_only_after(overlap.begun.clone(), last)
+            .read_only_after(overlap.started.clone(), last)
             .probed_by(&probes);
         let task = tokio::spawn({
             let (router, outbox) = (Arc::clone(router), Arc::clone(&outbox));
@@ -78,13 +78,13 @@ impl Exchange {
             end.unwrap_or_else(|error| HostEnd::new(HostFault::Closed, error.to_string()))
         });
         let events = select_all([
-            once(&overlap.flushed, Event::Flushed),
-            once(&overlap.forbidden, Event::Privileged),
-            once(&overlap.reconnect, Event::QueriesExpired),
+            once(&overlap.flushed, UplinkEvent::Flushed),
+            once(&overlap.privileged, UplinkEvent::Privileged),
+            once(&overlap.reconnect, UplinkEvent::QueriesExpired),
             WatchStream::from_changes(probes.reports())
-                .map(Event::Probed)
+                .map(UplinkEvent::Probed)
                 .boxed(),
-            ended.map(Event::Ended).into_stream().boxed(),
+            ended.map(UplinkEvent::Ended).into_stream().boxed(),
         ]);
         Self {
             server,

@@ -118,7 +118,7 @@ impl UplinkContext {
     }
 
     /// Sends `stanzas` about `domain` to the node of `row`. They are dropped if they do not arrive.
-    pub(super) fn tell_node(
+    pub(super) fn send_to_node(
         &self,
         router: &impl UplinkRouter,
         row: &Registration,
@@ -148,7 +148,7 @@ impl UplinkContext {
                     name: Name::of_domain(DomainKey::prepared(PROBES)),
                     registration: row.id,
                 };
-                self.tell_node(router, row, to, domain, probe.clone());
+                self.send_to_node(router, row, to, domain, probe.clone());
             }
         }
     }

@@ -27,11 +27,13 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::connection_task::Exchange;
+use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
-use super::machine::{Command, Event, Machine, Notice, Record, View};
-use super::rows::{Row, Table};
-use super::status::Progress;
+use super::machine::{
+    StatusChange, UplinkCommand, UplinkEvent, UplinkMachine, UplinkRecord, UplinkView,
+};
+use super::rows::{OwnedRow, UplinkRows};
+use super::status::StatusTracker;
 use super::{overlap, rows};
 use crate::config;
 use crate::instances::LocalInstance;
@@ -41,13 +43,13 @@ use crate::telemetry::meters::Kind;
 const FLAG_RETRY: Duration = Duration::from_secs(1);
 
 /// Holds one uplink, or waits until no other node does.
-pub(super) struct Driver {
-    pub(super) table: Table,
+pub(super) struct UplinkDriver {
+    pub(super) table: UplinkRows,
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) outboxes: Arc<OutboxAccount>,
     pub(super) settings: config::Uplink,
     pub(super) tls: ClientTls,
-    pub(super) progress: Arc<Progress>,
+    pub(super) tracker: Arc<StatusTracker>,
     pub(super) stop: CancellationToken,
     /// The parent of `stop`. It is cancelled when the node drains or stops, but not by a reload.
     pub(super) draining: CancellationToken,
@@ -55,40 +57,43 @@ pub(super) struct Driver {
 
 /// What the commands have created.
 #[derive(Default)]
-struct Resources {
-    operation: Option<BoxFuture<'static, Outcome>>,
+struct DriverResources {
+    operation: Option<BoxFuture<'static, OperationResult>>,
     /// In the order of registration. Dropping a value withdraws the record.
-    records: Vec<(Record, Box<dyn Send>)>,
+    records: Vec<(UplinkRecord, Box<dyn Send>)>,
     report: Option<oneshot::Receiver<Bytes>>,
     /// The announcements that the previous connection received for the next one.
     inherited: Bytes,
     dialled: Option<HostStream>,
     /// The outbox of the next or the current connection.
     outbox: Option<Arc<Outbox>>,
-    exchange: Option<Exchange>,
+    task: Option<ConnectionTask>,
     /// The type of the server on the last connection.
     server: Option<ServerType>,
 }
 
 /// The result of an operation.
-enum Outcome {
-    Event(Event),
+enum OperationResult {
+    Event(UplinkEvent),
     Accepted(Box<HostStream>),
 }
 
 /// Lets this node's router send to an outbox until it is dropped.
-struct Announced(UplinkContext, Arc<LocalInstance>);
+struct AnnouncedOutbox(UplinkContext, Arc<LocalInstance>);
 
-impl Drop for Announced {
+impl Drop for AnnouncedOutbox {
     fn drop(&mut self) {
         self.0.cluster.locals.withdraw(&self.1);
     }
 }
 
-impl Driver {
+impl UplinkDriver {
     pub(super) async fn run(self, router: Arc<impl UplinkRouter>) {
         let (table, cluster) = (&self.table, &self.table.cx.cluster);
-        let (mut machine, mut held) = (Machine::new(fastrand::u64(..)), Resources::default());
+        let (mut machine, mut resources) = (
+            UplinkMachine::new(fastrand::u64(..)),
+            DriverResources::default(),
+        );
         let mut incarnation = table.cx.registry.incarnation();
         let (mut event, mut is_stopping) = (None, false);
         loop {
@@ -99,37 +104,36 @@ impl Driver {
                 None => machine.poll(table, Instant::now()),
             }
             while let Some(command) = machine.next_command() {
-                self.execute(&router, command, &mut held);
+                self.execute(&router, command, &mut resources);
             }
             if machine.is_stopped() {
                 return;
             }
-            if let Some(exchange) = &held.exchange {
-                let shares = exchange.server.shares_connections();
-                exchange
-                    .probes
+            if let Some(task) = &resources.task {
+                let shares = task.server.shares_connections();
+                task.probes
                     .set_lenient(shares && !table.forwards_probes() && table.siblings() > 0);
             }
             event = tokio::select! {
                 biased;
                 () = self.stop.cancelled(), if !is_stopping => {
                     is_stopping = true;
-                    Some(Event::Stop { hands_over: self.draining.is_cancelled() })
+                    Some(UplinkEvent::Stop { hands_over: self.draining.is_cancelled() })
                 }
-                report = finish(&mut held.report) => report.ok().map(|report| {
-                    held.inherited = overlap::without_marker(&report);
-                    Event::Reported
+                report = finish(&mut resources.report) => report.ok().map(|report| {
+                    resources.inherited = overlap::without_marker(&report);
+                    UplinkEvent::Reported
                 }),
-                outcome = finish(&mut held.operation) => Some(match outcome {
-                    Outcome::Accepted(stream) => {
-                        let guess = stream.server_type().or(held.server);
+                outcome = finish(&mut resources.operation) => Some(match outcome {
+                    OperationResult::Accepted(stream) => {
+                        let guess = stream.server_type().or(resources.server);
                         let server = self.settings.server_type.or(guess).unwrap_or(ServerType::Prosody);
-                        (held.dialled, held.server) = (Some(*stream), Some(server));
-                        Event::Dialled(Ok(server))
+                        (resources.dialled, resources.server) = (Some(*stream), Some(server));
+                        UplinkEvent::Dialled(Ok(server))
                     }
-                    Outcome::Event(event) => event,
+                    OperationResult::Event(event) => event,
                 }),
-                Some(event) = async { held.exchange.as_mut()?.events.next().await } => Some(event),
+                Some(event) = async { resources.task.as_mut()?.events.next().await } => Some(event),
                 Some(()) = async { sleep_until(machine.deadline()?).map(Some).await } => None,
                 () = cluster.changed(seen) => None,
                 Ok(()) = incarnation.changed() => None,
@@ -137,32 +141,39 @@ impl Driver {
         }
     }
 
-    fn execute(&self, router: &Arc<impl UplinkRouter>, command: Command, held: &mut Resources) {
-        let Table { cx, uplink } = &self.table;
+    fn execute(
+        &self,
+        router: &Arc<impl UplinkRouter>,
+        command: UplinkCommand,
+        resources: &mut DriverResources,
+    ) {
+        let UplinkRows { cx, uplink } = &self.table;
         match command {
-            Command::Register(record, claim) => self.register(record, claim, held),
-            Command::Flag(record) => {
-                if held.records.iter().all(|(it, _)| *it != record) {
+            UplinkCommand::Register(record, claim) => self.register(record, claim, resources),
+            UplinkCommand::Flag(record) => {
+                if resources.records.iter().all(|(it, _)| *it != record) {
                     let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
-                    let task = tokio::spawn(flag(Table { cx, uplink }, record));
-                    held.records
+                    let task = tokio::spawn(flag(UplinkRows { cx, uplink }, record));
+                    resources
+                        .records
                         .push((record, Box::new(AbortOnDropHandle::new(task))));
                 }
             }
-            Command::Release(record) => {
-                held.records
+            UplinkCommand::Release(record) => {
+                resources
+                    .records
                     .retain(|(it, _)| discriminant(it) != discriminant(&record));
             }
-            Command::ReleaseAll => {
-                while held.records.pop().is_some() {}
-                let server = held.server;
-                *held = Resources {
+            UplinkCommand::ReleaseAll => {
+                while resources.records.pop().is_some() {}
+                let server = resources.server;
+                *resources = DriverResources {
                     server,
-                    ..Resources::default()
+                    ..DriverResources::default()
                 };
             }
-            Command::Dial => {
-                self.progress.connecting();
+            UplinkCommand::Dial => {
+                self.tracker.connecting();
                 let joining = Joining {
                     domain: uplink.spelling.clone(),
                     secret: self.settings.secret.clone(),
@@ -172,32 +183,33 @@ impl Driver {
                     joining,
                     Arc::clone(&self.tls),
                 );
-                held.operation = Some(Box::pin(dialling.map(|outcome| match outcome {
-                    Ok(stream) => Outcome::Accepted(Box::new(stream)),
-                    Err(error) => Outcome::Event(Event::Dialled(Err(error))),
+                resources.operation = Some(Box::pin(dialling.map(|outcome| match outcome {
+                    Ok(stream) => OperationResult::Accepted(Box::new(stream)),
+                    Err(error) => OperationResult::Event(UplinkEvent::Dialled(Err(error))),
                 })));
             }
-            Command::WaitUntilRefused(node) => {
+            UplinkCommand::WaitUntilRefused(node) => {
                 let refused = until_refused(cx.registry.clone(), node);
-                held.operation = Some(Box::pin(
-                    refused.map(|()| Outcome::Event(Event::PortRefused)),
+                resources.operation = Some(Box::pin(
+                    refused.map(|()| OperationResult::Event(UplinkEvent::PortRefused)),
                 ));
             }
-            Command::Cancel => held.operation = None,
-            Command::Start { inherits } => self.start(router, inherits, held),
-            Command::Verify => held.exchange.iter().for_each(|it| it.probes.verify()),
-            Command::StopWriting => held
-                .exchange
+            UplinkCommand::Cancel => resources.operation = None,
+            UplinkCommand::Start { inherits } => self.start(router, inherits, resources),
+            UplinkCommand::Verify => resources.task.iter().for_each(|it| it.probes.verify()),
+            UplinkCommand::StopWriting => resources
+                .task
                 .iter()
-                .for_each(|it| it.overlap.begun.cancel()),
-            Command::Close { flushes } => held.exchange.iter().for_each(|it| it.close(flushes)),
-            Command::Report => {
+                .for_each(|it| it.overlap.started.cancel()),
+            UplinkCommand::Close { flushes } => {
+                resources.task.iter().for_each(|it| it.close(flushes))
+            }
+            UplinkCommand::Report => {
                 let successor = rows::find(cx, &uplink.successor_name());
-                if let Some((row, exchange)) = successor.zip(held.exchange.as_ref()) {
+                if let Some((row, task)) = successor.zip(resources.task.as_ref()) {
                     // The marker keeps the batch from being empty. The link is faster than a commit.
-                    let report =
-                        [overlap::marker(uplink), exchange.overlap.take_captured()].concat();
-                    cx.tell_node(
+                    let report = [overlap::marker(uplink), task.overlap.take_captured()].concat();
+                    cx.send_to_node(
                         &**router,
                         &row,
                         Destination::of(&row),
@@ -206,58 +218,64 @@ impl Driver {
                     );
                 }
             }
-            Command::Notify(Notice::Opened) => {
-                if let Some(exchange) = &held.exchange {
+            UplinkCommand::Notify(StatusChange::Opened) => {
+                if let Some(task) = &resources.task {
                     let (server, domain) = (&uplink.server, Some(&uplink.domain));
-                    cx.meters
-                        .add(Kind::Uplink, server, domain, &exchange.outbox);
-                    self.progress
-                        .opened(uplink, exchange.server, Arc::clone(&exchange.outbox));
+                    cx.meters.add(Kind::Uplink, server, domain, &task.outbox);
+                    self.tracker
+                        .opened(uplink, task.server, Arc::clone(&task.outbox));
                 }
             }
-            Command::Notify(notice) => self.progress.note(uplink, notice),
+            UplinkCommand::Notify(change) => self.tracker.apply(uplink, change),
         }
     }
 
-    fn register(&self, record: Record, claim: Claim, held: &mut Resources) {
-        let Table { cx, uplink } = &self.table;
-        let row = Row::new(cx, uplink, record);
+    fn register(&self, record: UplinkRecord, claim: Claim, resources: &mut DriverResources) {
+        let UplinkRows { cx, uplink } = &self.table;
+        let row = OwnedRow::new(cx, uplink, record);
         let registering = row
             .register(claim)
-            .map(|it| Outcome::Event(Event::Registered(it)));
-        held.operation = Some(Box::pin(registering));
+            .map(|it| OperationResult::Event(UplinkEvent::Registered(it)));
+        resources.operation = Some(Box::pin(registering));
         let mut announced = None;
         match record {
             // Other nodes can send before the registration returns.
-            Record::Open(_) => {
-                let outbox = Arc::clone(held.outbox.insert(self.new_outbox()));
-                let holder = Arc::new(LocalInstance::new(
+            UplinkRecord::Open(_) => {
+                let outbox = Arc::clone(resources.outbox.insert(self.new_outbox()));
+                let instance = Arc::new(LocalInstance::new(
                     uplink.name.clone(),
                     ConnectionId(0),
                     row.id,
                     outbox,
                 ));
-                cx.cluster.locals.announce(&holder);
-                announced = Some(Announced(cx.clone(), holder));
+                cx.cluster.locals.announce(&instance);
+                announced = Some(AnnouncedOutbox(cx.clone(), instance));
             }
-            Record::Ready => held.report = Some(cx.table.expect_report(uplink.successor_name())),
+            UplinkRecord::Ready => {
+                resources.report = Some(cx.table.expect_report(uplink.successor_name()))
+            }
             _ => {}
         }
-        held.records.push((record, Box::new((announced, row))));
+        resources.records.push((record, Box::new((announced, row))));
     }
 
-    fn start(&self, router: &Arc<impl UplinkRouter>, inherits: bool, held: &mut Resources) {
-        let Some((stream, server)) = held.dialled.take().zip(held.server) else {
+    fn start(
+        &self,
+        router: &Arc<impl UplinkRouter>,
+        inherits: bool,
+        resources: &mut DriverResources,
+    ) {
+        let Some((stream, server)) = resources.dialled.take().zip(resources.server) else {
             return;
         };
-        let inherited = match held.exchange.take() {
+        let inherited = match resources.task.take() {
             Some(previous) => previous.overlap.take_captured(),
-            None => std::mem::take(&mut held.inherited),
+            None => std::mem::take(&mut resources.inherited),
         };
         let inherited = if inherits { inherited } else { Bytes::new() };
-        let outbox = held.outbox.take().unwrap_or_else(|| self.new_outbox());
+        let outbox = resources.outbox.take().unwrap_or_else(|| self.new_outbox());
         let accounts = (Arc::clone(&self.metrics), &self.outboxes);
-        held.exchange = Some(Exchange::start(
+        resources.task = Some(ConnectionTask::start(
             &self.table,
             router,
             server,
@@ -285,9 +303,9 @@ async fn finish<F: Future + Unpin>(slot: &mut Option<F>) -> F::Output {
 }
 
 /// Keeps `record` registered until the future is dropped.
-async fn flag(Table { cx, uplink }: Table, record: Record) {
+async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord) {
     loop {
-        let row = Row::new(&cx, &uplink, record);
+        let row = OwnedRow::new(&cx, &uplink, record);
         if rows::supports_handover(&cx) && row.register(Claim::TakeOver).await.is_ok() {
             return pending().await;
         }
@@ -297,7 +315,7 @@ async fn flag(Table { cx, uplink }: Table, record: Record) {
 }
 
 /// How long it may take until the server has accepted the connection.
-const NEGOTIATION: Duration = Duration::from_secs(10);
+const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before another TCP connection is tried beside a pending one.
 const STAGGER: Duration = Duration::from_secs(1);
 /// The delay before each check of a peer port. It lets a link reconnect through a relay if a firewall rejects the
@@ -313,7 +331,7 @@ async fn dial_server(
     joining: Joining,
     tls: ClientTls,
 ) -> Result<HostStream, HostError> {
-    let deadline = Instant::now() + NEGOTIATION;
+    let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
     let socket = timeout_at(deadline, connect(&address)).await;
     let socket = socket.map_err(|_| DialError::TimedOut)?;
     let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::announcements::{Announcement, Announcements};
 use super::context::{UplinkContext, UplinkRouter};
-use super::overlap::{Overlap, QueryGate};
+use super::overlap::{ConnectionOverlap, QueryGate};
 use super::table::Uplink;
 use super::{overlap, rows};
 use crate::stanzas::{canonical_sender, rewrite_addresses};
@@ -35,10 +35,10 @@ pub(super) struct HostSession<R: UplinkRouter> {
     outbox: Arc<Outbox>,
     session: R::Session,
     server: ServerType,
-    hosts: Hosts,
+    hosts: ServerHosts,
     probes: Arc<Probes>,
     announced: HashMap<Domain, Arc<Announcements>>,
-    overlap: Arc<Overlap>,
+    overlap: Arc<ConnectionOverlap>,
     queries: QueryGate,
     log: LogLimit,
     /// The connection has carried a stanza for another domain.
@@ -46,7 +46,7 @@ pub(super) struct HostSession<R: UplinkRouter> {
 }
 
 /// What to do with a stanza from the server.
-enum Action {
+enum StanzaAction {
     Route,
     Announce(Domain, Announcement),
     TrackPresence(Arc<Announcements>),
@@ -63,7 +63,7 @@ impl<R: UplinkRouter> HostSession<R> {
         uplink: &Arc<Uplink>,
         server: ServerType,
         outbox: &Arc<Outbox>,
-        overlap: &Arc<Overlap>,
+        overlap: &Arc<ConnectionOverlap>,
         probes: &Arc<Probes>,
     ) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl<R: UplinkRouter> HostSession<R> {
             outbox: Arc::clone(outbox),
             session: router.server_session(Arc::clone(outbox.meter())),
             server,
-            hosts: Hosts::new(Instant::now()),
+            hosts: ServerHosts::new(Instant::now()),
             probes: Arc::clone(probes),
             announced: HashMap::new(),
             overlap: Arc::clone(overlap),
@@ -84,7 +84,12 @@ impl<R: UplinkRouter> HostSession<R> {
     }
 
     /// `checked` is the last sender domain that was found to be remote.
-    fn classify<'a>(&self, bytes: &'a [u8], stanza: &Stanza, checked: &mut &'a [u8]) -> Action {
+    fn classify<'a>(
+        &self,
+        bytes: &'a [u8],
+        stanza: &Stanza,
+        checked: &mut &'a [u8],
+    ) -> StanzaAction {
         let (from, to) = (
             domain_of(stanza.sender_in(bytes)),
             stanza.recipient_in(bytes),
@@ -103,9 +108,9 @@ impl<R: UplinkRouter> HostSession<R> {
                 .ok()
                 .filter(|to| to == domain || shares_server(to))
             else {
-                return Action::Unroutable;
+                return StanzaAction::Unroutable;
             };
-            self.note_sibling(&found);
+            self.warn_if_mixed(&found);
             sibling = found;
             domain = &sibling;
         }
@@ -114,14 +119,15 @@ impl<R: UplinkRouter> HostSession<R> {
                 .ok()
                 .filter(|it| !self.router.is_local(it))
             else {
-                return Action::Forged;
+                return StanzaAction::Forged;
             };
             self.router.note_remote(&remote);
             *checked = from;
         }
         if stanza.kind != StanzaKind::Presence {
-            return Announcement::parse(bytes, stanza)
-                .map_or(Action::Route, |it| Action::Announce(domain.clone(), it));
+            return Announcement::parse(bytes, stanza).map_or(StanzaAction::Route, |it| {
+                StanzaAction::Announce(domain.clone(), it)
+            });
         }
         let is_tracked = |it: &&Arc<Announcements>| {
             jid::is_domain(to)
@@ -132,15 +138,15 @@ impl<R: UplinkRouter> HostSession<R> {
             .get(domain)
             .filter(is_tracked)
             .cloned()
-            .map_or(Action::Route, Action::TrackPresence)
+            .map_or(StanzaAction::Route, StanzaAction::TrackPresence)
     }
 
     /// Warns once per server that it spreads a domain's stanzas over the connections of other domains.
-    fn note_sibling(&self, other: &Domain) {
+    fn warn_if_mixed(&self, other: &Domain) {
         let Uplink { server, domain, .. } = &*self.uplink;
         if other != domain
             && !self.has_siblings.swap(true, Ordering::Relaxed)
-            && self.cx.table.note_mixing(server)
+            && self.cx.table.mark_mixing(server)
         {
             tracing::warn!(
                 event = "uplink_order_not_guaranteed",
@@ -157,7 +163,8 @@ impl<R: UplinkRouter> HostSession<R> {
             let is_dialling = rows::find(cx, &it.name).is_some_and(|row| row.hidden);
             let group = cx.table.of(&it.domain);
             let opened_at = group.and_then(|it| cx.observe_uplinks(&it, now).opened_at);
-            it.name != own.name && (is_dialling || opened_at.is_some_and(|at| now < at + GREETING))
+            it.name != own.name
+                && (is_dialling || opened_at.is_some_and(|at| now < at + GREETING_PERIOD))
         };
         let greets_sibling = || cx.table.at_server(&own.server).iter().any(is_connecting);
         let has_answered = self.probes.has_answered();
@@ -168,22 +175,26 @@ impl<R: UplinkRouter> HostSession<R> {
     /// Carries out `action`. True if that is the stanza's outcome, false if it must still be routed.
     fn intercept(
         &mut self,
-        action: Action,
+        action: StanzaAction,
         is_trusted: bool,
         bytes: &[u8],
         stanza: &Stanza,
     ) -> bool {
         let is_stored = match action {
-            Action::Route => false,
-            Action::Announce(..) if is_trusted && self.overlap.capture(stanza.span.of(bytes)) => {
+            StanzaAction::Route => false,
+            StanzaAction::Announce(..)
+                if is_trusted && self.overlap.capture(stanza.span.of(bytes)) =>
+            {
                 true
             }
             // A stored query can cause a reconnect.
-            Action::Announce(_, announcement) if !is_trusted && announcement.is_query() => false,
-            Action::Announce(domain, announcement) => {
+            StanzaAction::Announce(_, announcement) if !is_trusted && announcement.is_query() => {
+                false
+            }
+            StanzaAction::Announce(domain, announcement) => {
                 if is_trusted && self.server.grants_per_connection() && announcement.is_privilege()
                 {
-                    self.overlap.forbidden.cancel();
+                    self.overlap.privileged.cancel();
                 }
                 for earlier in self.cx.table.announcements(domain.as_str()) {
                     earlier.supersede(&announcement);
@@ -191,22 +202,22 @@ impl<R: UplinkRouter> HostSession<R> {
                 self.announcements(domain)
                     .store(announcement, stanza.span.of(bytes))
             }
-            Action::TrackPresence(announcements) => {
+            StanzaAction::TrackPresence(announcements) => {
                 self.track_presence(&announcements, bytes, stanza)
             }
-            Action::Unroutable => {
+            StanzaAction::Unroutable => {
                 let (condition, text) = Undeliverable::UnknownDomain.error();
                 self.refuse(bytes, stanza, condition, text);
                 return true;
             }
-            Action::Forged
-                if self.overlap.begun.is_cancelled() && overlap::is_marker(bytes, stanza) =>
+            StanzaAction::Forged
+                if self.overlap.started.is_cancelled() && overlap::is_marker(bytes, stanza) =>
             {
                 self.probes.acknowledge_all();
                 self.overlap.flushed.cancel();
                 return true;
             }
-            Action::Forged => {
+            StanzaAction::Forged => {
                 self.refuse(
                     bytes,
                     stanza,
@@ -307,7 +318,7 @@ impl<R: UplinkRouter> RouteSession for HostSession<R> {
         let (mut start, mut checked) = (0, &[][..]);
         for (index, stanza) in stanzas.iter().enumerate() {
             let action = self.classify(bytes, stanza, &mut checked);
-            if !matches!(action, Action::Route) {
+            if !matches!(action, StanzaAction::Route) {
                 self.session
                     .route(StanzaBatch {
                         bytes,
@@ -315,13 +326,13 @@ impl<R: UplinkRouter> RouteSession for HostSession<R> {
                     })
                     .await;
                 let mut is_trusted = true;
-                if let Action::Announce(domain, announcement) = &action
+                if let StanzaAction::Announce(domain, announcement) = &action
                     && self.server.grants_per_connection()
                 {
                     is_trusted = self.is_from_host(stanza.sender_in(bytes), domain);
                     if is_trusted && announcement.is_query() {
                         let gate = self.queries.wait(&self.uplink.server);
-                        self.overlap.begun.run_until_cancelled(gate).await;
+                        self.overlap.started.run_until_cancelled(gate).await;
                     }
                 }
                 start = index + usize::from(self.intercept(action, is_trusted, bytes, stanza));
@@ -354,7 +365,7 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
     }
 
     fn pass_probe(&self, domain: &Domain, probe: Bytes) {
-        self.note_sibling(domain);
+        self.warn_if_mixed(domain);
         self.cx.pass_probe(&*self.router, domain, probe);
     }
 }
@@ -403,16 +414,16 @@ async fn run_replay(
 }
 
 /// A server announces everything within this time after a connection opens.
-const GREETING: Duration = Duration::from_secs(2);
+const GREETING_PERIOD: Duration = Duration::from_secs(2);
 const MAX_HOSTS: usize = 64;
 
 /// The domains that one connection's server hosts. XEP-0114 does not name them.
-struct Hosts {
+struct ServerHosts {
     opened_at: Instant,
     known: Vec<Box<[u8]>>,
 }
 
-impl Hosts {
+impl ServerHosts {
     const fn new(now: Instant) -> Self {
         Self {
             opened_at: now,
@@ -439,7 +450,8 @@ impl Hosts {
         if is_parent || self.known.iter().any(|it| **it == *from) {
             return true;
         }
-        let is_greeting = (!has_answered && now < self.opened_at + GREETING) || greets_sibling();
+        let is_greeting =
+            (!has_answered && now < self.opened_at + GREETING_PERIOD) || greets_sibling();
         if is_greeting && self.known.len() < MAX_HOSTS {
             self.known.push(from.into());
         }
@@ -453,8 +465,8 @@ mod tests {
 
     #[test]
     fn contract_u5_only_a_parent_domain_or_one_in_the_greeting_is_a_host() {
-        let (start, later) = (Instant::now(), Instant::now() + GREETING);
-        let mut hosts = Hosts::new(start);
+        let (start, later) = (Instant::now(), Instant::now() + GREETING_PERIOD);
+        let mut hosts = ServerHosts::new(start);
         for (from, has_answered, greets_sibling, now, expected) in [
             ("chat.example", true, false, later, true),
             ("at.example", true, false, start, false),

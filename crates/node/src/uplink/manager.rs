@@ -8,10 +8,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::context::{UplinkContext, UplinkRouter};
-use super::driver::{ClientTls, Driver};
+use super::driver::{ClientTls, UplinkDriver};
 use super::reset;
-use super::rows::Table;
-use super::status::Progress;
+use super::rows::UplinkRows;
+use super::status::StatusTracker;
 use super::table::Uplink;
 use crate::config;
 use crate::config::FromFiles;
@@ -21,23 +21,23 @@ use crate::telemetry::meters::StreamStatus;
 pub(crate) struct Connections {
     cx: UplinkContext,
     /// Runs a driver with the router.
-    run: Box<dyn Fn(Driver) -> BoxFuture<'static, ()> + Send + Sync>,
+    run: Box<dyn Fn(UplinkDriver) -> BoxFuture<'static, ()> + Send + Sync>,
     metrics: Arc<ListenerMetrics>,
     outboxes: Arc<OutboxAccount>,
     tasks: TaskTracker,
     stop: Mutex<CancellationToken>,
-    driven: Mutex<Vec<Driven>>,
+    handles: Mutex<Vec<DriverHandle>>,
     /// The domains with `reset_components`.
     reset_domains: watch::Sender<Vec<Domain>>,
 }
 
 /// One that a task sees to.
-struct Driven {
+struct DriverHandle {
     /// What the configuration says.
     settings: FromFiles<config::Uplink>,
     tls: ClientTls,
     uplink: Arc<Uplink>,
-    progress: Arc<Progress>,
+    tracker: Arc<StatusTracker>,
     stop: CancellationToken,
 }
 
@@ -58,7 +58,7 @@ impl Connections {
             outboxes,
             tasks: TaskTracker::new(),
             stop: Mutex::default(),
-            driven: Mutex::default(),
+            handles: Mutex::default(),
             reset_domains,
         })
     }
@@ -70,25 +70,25 @@ impl Connections {
             let domains = settings.value.domains.iter();
             wanted.extend(domains.map(|(domain, spelling)| (settings, domain, spelling)));
         }
-        let mut driven = self.driven.lock();
-        let mut former = std::mem::take(&mut *driven);
+        let mut handles = self.handles.lock();
+        let mut former = std::mem::take(&mut *handles);
         for (settings, domain, spelling) in wanted {
-            let is_it = |it: &Driven| it.is(settings, domain, spelling);
-            let same = former.iter().position(is_it);
-            driven.push(match same {
+            let matches = |it: &DriverHandle| it.is(settings, domain, spelling);
+            let same = former.iter().position(matches);
+            handles.push(match same {
                 Some(same) => {
                     let mut same = former.swap_remove(same);
                     // The system trust store may have changed.
                     same.renew(settings);
                     same
                 }
-                None => self.drive(settings, domain, spelling),
+                None => self.spawn_driver(settings, domain, spelling),
             });
         }
         for gone in former {
             gone.stop.cancel();
         }
-        self.route_by(&driven);
+        self.publish(&handles);
     }
 
     /// Replaces each of `old` by its counterpart in `new`, which differs only in its TLS files. Open connections stay.
@@ -97,66 +97,66 @@ impl Connections {
         old: &[FromFiles<config::Uplink>],
         new: &[FromFiles<config::Uplink>],
     ) {
-        for driven in self.driven.lock().iter_mut() {
+        for handle in self.handles.lock().iter_mut() {
             let is_own = |old: &FromFiles<config::Uplink>| {
                 let mut domains = old.value.domains.iter();
-                domains.any(|(domain, spelling)| driven.is(old, domain, spelling))
+                domains.any(|(domain, spelling)| handle.is(old, domain, spelling))
             };
             if let Some((_, new)) = old.iter().zip(new).find(|(old, _)| is_own(old)) {
-                driven.renew(new);
+                handle.renew(new);
             }
         }
     }
 
-    fn route_by(&self, driven: &[Driven]) {
-        let uplinks: Vec<_> = driven.iter().map(|it| Arc::clone(&it.uplink)).collect();
+    fn publish(&self, handles: &[DriverHandle]) {
+        let uplinks: Vec<_> = handles.iter().map(|it| Arc::clone(&it.uplink)).collect();
         self.cx.set(&uplinks);
-        let resetting = driven
+        let resetting = handles
             .iter()
             .filter(|it| it.settings.value.reset_components);
         self.reset_domains
             .send_replace(resetting.map(|it| it.uplink.domain.clone()).collect());
     }
 
-    fn drive(
+    fn spawn_driver(
         &self,
         settings: &FromFiles<config::Uplink>,
         domain: &Domain,
         spelling: &str,
-    ) -> Driven {
+    ) -> DriverHandle {
         let uplink = Uplink::new(domain.clone(), spelling.to_owned(), &settings.value);
-        let driven = Driven {
+        let handle = DriverHandle {
             settings: settings.clone(),
             tls: Arc::new(Mutex::new(settings.value.tls.clone())),
             uplink: Arc::new(uplink),
-            progress: Arc::default(),
+            tracker: Arc::default(),
             stop: self.stop.lock().child_token(),
         };
-        let driver = Driver {
-            table: Table {
+        let driver = UplinkDriver {
+            table: UplinkRows {
                 cx: self.cx.clone(),
-                uplink: Arc::clone(&driven.uplink),
+                uplink: Arc::clone(&handle.uplink),
             },
             metrics: Arc::clone(&self.metrics),
             outboxes: Arc::clone(&self.outboxes),
             settings: settings.value.clone(),
-            tls: Arc::clone(&driven.tls),
-            progress: Arc::clone(&driven.progress),
-            stop: driven.stop.clone(),
+            tls: Arc::clone(&handle.tls),
+            tracker: Arc::clone(&handle.tracker),
+            stop: handle.stop.clone(),
             draining: self.stop.lock().clone(),
         };
         self.tasks.spawn((self.run)(driver));
-        driven
+        handle
     }
 
     /// How it is with each of them.
     pub(crate) fn status(&self) -> Vec<StreamStatus> {
-        let driven = self.driven.lock();
-        let status = |it: &Driven| {
+        let handles = self.handles.lock();
+        let status = |it: &DriverHandle| {
             let Uplink { server, domain, .. } = &*it.uplink;
-            it.progress.status(server, domain)
+            it.tracker.status(server, domain)
         };
-        driven.iter().map(status).collect()
+        handles.iter().map(status).collect()
     }
 
     /// Gives all of them up, to other nodes. Returns when that is done, which takes a few seconds at most.
@@ -170,15 +170,15 @@ impl Connections {
     pub(crate) fn resume(&self) {
         *self.stop.lock() = CancellationToken::new();
         self.tasks.reopen();
-        let mut driven = self.driven.lock();
-        for it in driven.iter_mut() {
-            *it = self.drive(&it.settings, &it.uplink.domain, &it.uplink.spelling);
+        let mut handles = self.handles.lock();
+        for it in handles.iter_mut() {
+            *it = self.spawn_driver(&it.settings, &it.uplink.domain, &it.uplink.spelling);
         }
-        self.route_by(&driven);
+        self.publish(&handles);
     }
 }
 
-impl Driven {
+impl DriverHandle {
     fn renew(&mut self, settings: &FromFiles<config::Uplink>) {
         self.tls.lock().clone_from(&settings.value.tls);
         self.settings = settings.clone();

@@ -21,24 +21,24 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that the old connection's session shares with its driver.
 #[derive(Default)]
-pub(super) struct Overlap {
+pub(super) struct ConnectionOverlap {
     /// The connection takes no more stanzas, and only reads.
-    pub(super) begun: CancellationToken,
+    pub(super) started: CancellationToken,
     /// The server has returned the [`marker`], so it has processed all earlier stanzas.
     pub(super) flushed: CancellationToken,
     /// ejabberd has granted privileges, which an overlap would revoke.
-    pub(super) forbidden: CancellationToken,
+    pub(super) privileged: CancellationToken,
     /// The server must repeat its delegation queries (contract U5).
     pub(super) reconnect: CancellationToken,
     captured: Mutex<BytesMut>,
 }
 
-impl Overlap {
+impl ConnectionOverlap {
     /// Keeps an announcement for the replacement, because ejabberd sends each to either connection. False if not kept.
     pub(super) fn capture(&self, stanza: &[u8]) -> bool {
         let mut captured = self.captured.lock();
         let is_kept =
-            self.begun.is_cancelled() && captured.len() + stanza.len() <= MAX_CAPTURED_BYTES;
+            self.started.is_cancelled() && captured.len() + stanza.len() <= MAX_CAPTURED_BYTES;
         if is_kept {
             captured.extend_from_slice(stanza);
         }

@@ -33,7 +33,7 @@ pub(super) async fn watch_gaps(
     loop {
         let seen = routes.generation();
         for (domain, gaps) in &mut watched {
-            if Gaps::observe(gaps, open_epochs(&cx, domain), Instant::now()) {
+            if GapDetector::observe(gaps, open_epochs(&cx, domain), Instant::now()) {
                 for outbox in router.streams(domain).into_iter().filter_map(|it| it.1) {
                     outbox.reset(GAP_TEXT);
                 }
@@ -49,7 +49,7 @@ pub(super) async fn watch_gaps(
                 watched.retain(|domain, _| domains.contains(domain));
                 for domain in domains.iter() {
                     let hold = cx.table.of(domain).map(|it| it.hold()).unwrap_or_default();
-                    watched.entry(domain.clone()).or_insert_with(|| Gaps::new(Instant::now(), hold));
+                    watched.entry(domain.clone()).or_insert_with(|| GapDetector::new(Instant::now(), hold));
                 }
             }
         }
@@ -72,13 +72,13 @@ fn open_epochs(cx: &UplinkContext, domain: &Domain) -> Vec<(Option<Epoch>, Optio
 }
 
 /// `T` identifies a series of connections without a gap.
-struct Gaps<T> {
+struct GapDetector<T> {
     /// A component loses no stanza if the first connection opens before this time.
     startup_ends_at: Instant,
     last_open: Vec<T>,
 }
 
-impl<T: PartialEq> Gaps<T> {
+impl<T: PartialEq> GapDetector<T> {
     fn new(now: Instant, hold: Duration) -> Self {
         Self {
             // The hold began a little earlier, when the process started.
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn contract_u6_a_gap_is_reported_once_and_only_if_no_uplink_stayed_open() {
         let (now, hold) = (Instant::now(), Duration::from_secs(30));
-        let mut gaps = Gaps::new(now, hold);
+        let mut gaps = GapDetector::new(now, hold);
         for (open, is_gap) in [
             (vec![1], false),
             (vec![], false),
@@ -152,6 +152,6 @@ mod tests {
         ] {
             assert_eq!(gaps.observe(open.clone(), now), is_gap, "{open:?}");
         }
-        assert!(Gaps::new(now, hold).observe(vec![1], now + hold));
+        assert!(GapDetector::new(now, hold).observe(vec![1], now + hold));
     }
 }

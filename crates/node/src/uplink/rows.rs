@@ -8,20 +8,20 @@ use switchyard_registry::{
 };
 
 use super::context::UplinkContext;
-use super::machine::{Epoch, Listed, Owner, Record, RowError, View};
+use super::machine::{Epoch, ListedRecord, RecordOwner, RowError, UplinkRecord, UplinkView};
 use super::table::Uplink;
 
 /// The name, the `hidden` flag and the epoch of a record's row.
-fn encode(uplink: &Uplink, record: Record) -> (Name, bool, Option<Epoch>) {
+fn encode(uplink: &Uplink, record: UplinkRecord) -> (Name, bool, Option<Epoch>) {
     match record {
-        Record::Turn => (uplink.name.clone(), true, None),
-        Record::Open(epoch) => (uplink.name.clone(), false, epoch),
-        Record::Reconnecting => (uplink.offer_name(), true, None),
-        Record::Offer(epoch) => (uplink.offer_name(), false, epoch),
-        Record::Elected => (uplink.successor_name(), true, None),
-        Record::Ready => (uplink.successor_name(), false, None),
-        Record::Privileged => (uplink.privileged_name(), true, None),
-        Record::Lossy => (uplink.lossy_name(), true, None),
+        UplinkRecord::Turn => (uplink.name.clone(), true, None),
+        UplinkRecord::Open(epoch) => (uplink.name.clone(), false, epoch),
+        UplinkRecord::Reconnecting => (uplink.offer_name(), true, None),
+        UplinkRecord::Offer(epoch) => (uplink.offer_name(), false, epoch),
+        UplinkRecord::Elected => (uplink.successor_name(), true, None),
+        UplinkRecord::Ready => (uplink.successor_name(), false, None),
+        UplinkRecord::Privileged => (uplink.privileged_name(), true, None),
+        UplinkRecord::Lossy => (uplink.lossy_name(), true, None),
     }
 }
 
@@ -31,7 +31,7 @@ pub(super) fn epoch_of(row: &Registration) -> Option<Epoch> {
 }
 
 /// An exclusive registration of this node. Dropping it restores the node's earlier row of that name, if any.
-pub(super) struct Row {
+pub(super) struct OwnedRow {
     cx: UplinkContext,
     name: Name,
     is_hidden: bool,
@@ -39,8 +39,8 @@ pub(super) struct Row {
     pub(super) id: RegistrationId,
 }
 
-impl Row {
-    pub(super) fn new(cx: &UplinkContext, uplink: &Uplink, record: Record) -> Self {
+impl OwnedRow {
+    pub(super) fn new(cx: &UplinkContext, uplink: &Uplink, record: UplinkRecord) -> Self {
         let (name, is_hidden, epoch) = encode(uplink, record);
         Self {
             cx: cx.clone(),
@@ -81,27 +81,27 @@ impl Row {
     }
 }
 
-impl Drop for Row {
+impl Drop for OwnedRow {
     fn drop(&mut self) {
         self.cx.registry.unregister(&self.name, self.id);
     }
 }
 
 /// The records of one uplink in this node's copy of the registry.
-pub(super) struct Table {
+pub(super) struct UplinkRows {
     pub(super) cx: UplinkContext,
     pub(super) uplink: Arc<Uplink>,
 }
 
-impl Table {
+impl UplinkRows {
     fn decode(
         &self,
         name: &Name,
-        hidden: Record,
-        visible: fn(Option<Epoch>) -> Record,
-    ) -> Option<Listed> {
+        hidden: UplinkRecord,
+        visible: fn(Option<Epoch>) -> UplinkRecord,
+    ) -> Option<ListedRecord> {
         let row = find(&self.cx, name)?;
-        Some(Listed {
+        Some(ListedRecord {
             record: if row.hidden {
                 hidden
             } else {
@@ -118,12 +118,12 @@ impl Table {
     }
 }
 
-impl View for Table {
+impl UplinkView for UplinkRows {
     fn incarnation(&self) -> Option<Incarnation> {
         *self.cx.registry.incarnation().borrow()
     }
 
-    fn is_joined(&self, (node, incarnation): Owner) -> bool {
+    fn is_joined(&self, (node, incarnation): RecordOwner) -> bool {
         let node = self.cx.registry.routes().node(node);
         node.is_some_and(|it| it.incarnation == incarnation)
     }
@@ -143,21 +143,21 @@ impl View for Table {
         self.cx.cluster.topology.is_last_node()
     }
 
-    fn holder(&self) -> Option<Listed> {
-        self.decode(&self.uplink.name, Record::Turn, Record::Open)
+    fn holder(&self) -> Option<ListedRecord> {
+        self.decode(&self.uplink.name, UplinkRecord::Turn, UplinkRecord::Open)
     }
 
-    fn offer(&self) -> Option<Listed> {
+    fn offer(&self) -> Option<ListedRecord> {
         self.decode(
             &self.uplink.offer_name(),
-            Record::Reconnecting,
-            Record::Offer,
+            UplinkRecord::Reconnecting,
+            UplinkRecord::Offer,
         )
     }
 
-    fn successor(&self) -> Option<Listed> {
-        self.decode(&self.uplink.successor_name(), Record::Elected, |_| {
-            Record::Ready
+    fn successor(&self) -> Option<ListedRecord> {
+        self.decode(&self.uplink.successor_name(), UplinkRecord::Elected, |_| {
+            UplinkRecord::Ready
         })
     }
 

@@ -155,7 +155,7 @@ impl Uplinks {
     }
 
     /// True the first time that `server` is seen to send one domain's stanzas on another's connection.
-    pub(crate) fn note_mixing(&self, server: &str) -> bool {
+    pub(crate) fn mark_mixing(&self, server: &str) -> bool {
         self.mixing.insert(server.to_owned())
     }
 
@@ -232,7 +232,7 @@ impl Uplinks {
     /// Looks for responses to the server's queries in `stanzas`, which `domain` sends on its uplink.
     pub(crate) fn note_sent(&self, domain: &str, stanzas: &[u8]) {
         for announcements in self.announcements(domain) {
-            announcements.note_responses(stanzas);
+            announcements.record_responses(stanzas);
         }
     }
 }

@@ -7,25 +7,26 @@ use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    Acquiring, Command, Connection, Dialled, Epoch, Event, Failure, Machine, Notice, Owner, Record,
-    RowError, STEP_TIMEOUT, State, Vacancy, View,
+    Acquiring, Availability, DialledConnection, Epoch, RecordOwner, RowError, STEP_TIMEOUT,
+    StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
+    UplinkMachine, UplinkRecord, UplinkView,
 };
 
 /// The longest random delay before a node asks for a free uplink. It spreads the uplinks over the nodes.
-const HESITATION: Duration = Duration::from_millis(200);
+const MAX_CLAIM_DELAY: Duration = Duration::from_millis(200);
 /// How long after an overlap the grants for the new connection can still arrive.
 const REGRANT_WINDOW: Duration = Duration::from_secs(3);
 
-impl Machine {
+impl UplinkMachine {
     pub(super) fn poll_acquiring(
         &mut self,
         step: Acquiring,
         is_due: bool,
-        view: &impl View,
+        view: &impl UplinkView,
         now: Instant,
     ) {
         match step {
-            Acquiring::Paused | Acquiring::Watching(_) | Acquiring::Hesitating(_) => {
+            Acquiring::Paused | Acquiring::Watching(_) | Acquiring::Delaying(_) => {
                 self.stand_by(step, is_due, view, now);
             }
             // The predecessor may close at any time, so only a failure ends these steps.
@@ -48,29 +49,29 @@ impl Machine {
         }
     }
 
-    fn stand_by(&mut self, step: Acquiring, is_due: bool, view: &impl View, now: Instant) {
+    fn stand_by(&mut self, step: Acquiring, is_due: bool, view: &impl UplinkView, now: Instant) {
         if self.stop.is_some() {
-            return self.fail(Failure::Stopped, now);
+            return self.fail(UplinkFailure::Stopped, now);
         }
         if let Some(holder) = view.holder()
-            && matches!(holder.record, Record::Open(_))
+            && matches!(holder.record, UplinkRecord::Open(_))
             && !holder.is_own
         {
             (self.last_holder, self.suspects_stale) = (Some(holder.owner), false);
-            self.notify(Notice::Standby);
+            self.notify(StatusChange::Standby);
         }
         match step {
             Acquiring::Paused if is_due => self.step(Acquiring::Watching(None)),
-            Acquiring::Hesitating(vacancy) if is_due => self.fill(vacancy, view),
-            Acquiring::Watching(checked) => match vacancy(view) {
-                Some(Vacancy::Orphaned(holder)) if checked == Some(holder) => {}
-                Some(Vacancy::Orphaned(holder)) => {
-                    self.command(Command::WaitUntilRefused(holder.0));
+            Acquiring::Delaying(availability) if is_due => self.acquire(availability, view),
+            Acquiring::Watching(checked) => match availability(view) {
+                Some(Availability::Orphaned(holder)) if checked == Some(holder) => {}
+                Some(Availability::Orphaned(holder)) => {
+                    self.command(UplinkCommand::WaitUntilRefused(holder.0));
                     self.step(Acquiring::Watching(Some(holder)));
                 }
-                Some(vacancy) => self.hesitate(vacancy, now),
+                Some(availability) => self.delay_claim(availability, now),
                 None if checked.is_some() => {
-                    self.command(Command::Cancel);
+                    self.command(UplinkCommand::Cancel);
                     self.step(Acquiring::Watching(None));
                 }
                 None => {}
@@ -82,71 +83,71 @@ impl Machine {
     pub(super) fn on_acquiring(
         &mut self,
         step: Acquiring,
-        event: Event,
-        view: &impl View,
+        event: UplinkEvent,
+        view: &impl UplinkView,
         now: Instant,
     ) {
         match (step, event) {
-            (Acquiring::Watching(Some(holder)), Event::PortRefused) => {
-                self.hesitate(Vacancy::Orphaned(holder), now);
+            (Acquiring::Watching(Some(holder)), UplinkEvent::PortRefused) => {
+                self.delay_claim(Availability::Orphaned(holder), now);
             }
-            (Acquiring::Electing(predecessor, vacancy), Event::Registered(Ok(()))) => {
+            (Acquiring::Electing(predecessor, availability), UplinkEvent::Registered(Ok(()))) => {
                 // An earlier successor may have finished before this election was committed.
                 if !has_turn(view, predecessor) {
                     return self.fail(RowError::Taken.into(), now);
                 }
-                match vacancy {
-                    Vacancy::Offered(_, Some(epoch)) => {
+                match availability {
+                    Availability::Offered(_, Some(epoch)) => {
                         self.dial(Acquiring::DiallingEarly(predecessor, epoch));
                     }
-                    Vacancy::Offered(_, None) => self.request_close(predecessor, None),
+                    Availability::Offered(_, None) => self.request_close(predecessor, None),
                     _ => self.claim(Claim::TakeOver),
                 }
             }
-            (Acquiring::DiallingEarly(predecessor, epoch), Event::Dialled(Ok(server))) => {
+            (Acquiring::DiallingEarly(predecessor, epoch), UplinkEvent::Dialled(Ok(server))) => {
                 self.accept(server);
                 self.request_close(predecessor, Some(epoch));
             }
-            (Acquiring::DiallingEarly(predecessor, _), Event::Dialled(Err(error)))
+            (Acquiring::DiallingEarly(predecessor, _), UplinkEvent::Dialled(Err(error)))
                 if error.fault != HostFault::Unreachable =>
             {
                 self.request_close(predecessor, None);
             }
-            (Acquiring::AwaitingClose(..), Event::Registered(Ok(()))) => {
+            (Acquiring::AwaitingClose(..), UplinkEvent::Registered(Ok(()))) => {
                 self.deadline = Some(now + STEP_TIMEOUT);
             }
-            (Acquiring::AwaitingClose(predecessor, _), Event::Registered(Err(_))) => {
+            (Acquiring::AwaitingClose(predecessor, _), UplinkEvent::Registered(Err(_))) => {
                 self.after_close(predecessor, None, view);
             }
-            (Acquiring::AwaitingClose(predecessor, epoch), Event::Reported) => {
+            (Acquiring::AwaitingClose(predecessor, epoch), UplinkEvent::Reported) => {
                 self.last_holder = None;
                 self.after_close(predecessor, epoch, view);
             }
-            (Acquiring::DiallingLate(predecessor), Event::Dialled(Ok(server))) => {
+            (Acquiring::DiallingLate(predecessor), UplinkEvent::Dialled(Ok(server))) => {
                 self.accept(server);
-                self.succeed(predecessor, view);
+                self.take_over(predecessor, view);
             }
-            (Acquiring::Claiming, Event::Registered(Ok(()))) => {
-                self.command(Command::Release(Record::Elected));
-                self.command(Command::Release(Record::Ready));
+            (Acquiring::Claiming, UplinkEvent::Registered(Ok(()))) => {
+                self.command(UplinkCommand::Release(UplinkRecord::Elected));
+                self.command(UplinkCommand::Release(UplinkRecord::Ready));
                 match self.dialled {
                     Some(_) => self.publish(),
                     None => self.dial(Acquiring::Dialling),
                 }
             }
-            (Acquiring::Dialling, Event::Dialled(Ok(server))) => {
+            (Acquiring::Dialling, UplinkEvent::Dialled(Ok(server))) => {
                 self.accept(server);
                 self.publish();
             }
-            (Acquiring::Publishing, Event::Registered(Ok(()))) => self.open(view, now),
-            (_, Event::Registered(Err(error))) if self.dialled.is_some() => {
+            (Acquiring::Publishing, UplinkEvent::Registered(Ok(()))) => self.open(view, now),
+            (_, UplinkEvent::Registered(Err(error))) if self.dialled.is_some() => {
                 // Routes the stanzas that the server has already sent.
-                self.command(Command::Release(Record::Open(None)));
+                self.command(UplinkCommand::Release(UplinkRecord::Open(None)));
                 self.start(now);
                 self.close(error.into());
             }
-            (_, Event::Registered(Err(error))) => self.fail(error.into(), now),
-            (_, Event::Dialled(Err(error))) => self.fail(error.into(), now),
+            (_, UplinkEvent::Registered(Err(error))) => self.fail(error.into(), now),
+            (_, UplinkEvent::Dialled(Err(error))) => self.fail(error.into(), now),
             _ => {}
         }
     }
@@ -155,39 +156,42 @@ impl Machine {
         self.enter(State::Acquiring(step), None);
     }
 
-    fn hesitate(&mut self, vacancy: Vacancy, now: Instant) {
-        let longest = match vacancy {
-            Vacancy::Free => HESITATION,
-            Vacancy::Offered(..) | Vacancy::Orphaned(_) => HESITATION / 10,
+    fn delay_claim(&mut self, availability: Availability, now: Instant) {
+        let max_delay = match availability {
+            Availability::Free => MAX_CLAIM_DELAY,
+            Availability::Offered(..) | Availability::Orphaned(_) => MAX_CLAIM_DELAY / 10,
         };
-        let until = now + longest.mul_f64(self.random.f64());
-        self.command(Command::Cancel);
+        let until = now + max_delay.mul_f64(self.random.f64());
+        self.command(UplinkCommand::Cancel);
         self.enter(
-            State::Acquiring(Acquiring::Hesitating(vacancy)),
+            State::Acquiring(Acquiring::Delaying(availability)),
             Some(until),
         );
     }
 
-    fn fill(&mut self, vacancy: Vacancy, view: &impl View) {
+    fn acquire(&mut self, availability: Availability, view: &impl UplinkView) {
         self.incarnation = view.incarnation();
-        match vacancy {
-            Vacancy::Free if view.holder().is_some() => self.step(Acquiring::Watching(None)),
-            Vacancy::Free => self.claim(Claim::Exclusive),
-            Vacancy::Offered(holder, _) | Vacancy::Orphaned(holder) => {
-                self.command(Command::Register(Record::Elected, Claim::Exclusive));
-                self.step(Acquiring::Electing(holder, vacancy));
+        match availability {
+            Availability::Free if view.holder().is_some() => self.step(Acquiring::Watching(None)),
+            Availability::Free => self.claim(Claim::Exclusive),
+            Availability::Offered(holder, _) | Availability::Orphaned(holder) => {
+                self.command(UplinkCommand::Register(
+                    UplinkRecord::Elected,
+                    Claim::Exclusive,
+                ));
+                self.step(Acquiring::Electing(holder, availability));
             }
         }
     }
 
     fn dial(&mut self, step: Acquiring) {
-        self.command(Command::Dial);
+        self.command(UplinkCommand::Dial);
         self.step(step);
     }
 
     /// Notes a dialled connection, which starts a new epoch unless that is changed.
     pub(super) fn accept(&mut self, server: ServerType) {
-        self.dialled = Some(Dialled {
+        self.dialled = Some(DialledConnection {
             server,
             epoch: self.new_epoch(),
             inherits: false,
@@ -195,23 +199,31 @@ impl Machine {
         });
     }
 
-    fn request_close(&mut self, predecessor: Owner, epoch: Option<Epoch>) {
-        self.command(Command::Register(Record::Ready, Claim::Exclusive));
+    fn request_close(&mut self, predecessor: RecordOwner, epoch: Option<Epoch>) {
+        self.command(UplinkCommand::Register(
+            UplinkRecord::Ready,
+            Claim::Exclusive,
+        ));
         self.step(Acquiring::AwaitingClose(predecessor, epoch));
     }
 
     /// `continued` is the predecessor's epoch if the two connections are known to have overlapped.
-    fn after_close(&mut self, predecessor: Owner, continued: Option<Epoch>, view: &impl View) {
+    fn after_close(
+        &mut self,
+        predecessor: RecordOwner,
+        continued: Option<Epoch>,
+        view: &impl UplinkView,
+    ) {
         let Some(dialled) = &mut self.dialled else {
             return self.dial(Acquiring::DiallingLate(predecessor));
         };
         if let Some(epoch) = continued {
             (dialled.epoch, dialled.inherits) = (epoch, true);
         }
-        self.succeed(predecessor, view);
+        self.take_over(predecessor, view);
     }
 
-    fn succeed(&mut self, predecessor: Owner, view: &impl View) {
+    fn take_over(&mut self, predecessor: RecordOwner, view: &impl UplinkView) {
         self.claim(match has_turn(view, predecessor) {
             true => Claim::TakeOver,
             false => Claim::Exclusive,
@@ -219,13 +231,16 @@ impl Machine {
     }
 
     fn claim(&mut self, claim: Claim) {
-        self.command(Command::Register(Record::Turn, claim));
+        self.command(UplinkCommand::Register(UplinkRecord::Turn, claim));
         self.step(Acquiring::Claiming);
     }
 
     pub(super) fn publish(&mut self) {
         let epoch = self.dialled.map(|it| it.epoch);
-        self.command(Command::Register(Record::Open(epoch), Claim::Exclusive));
+        self.command(UplinkCommand::Register(
+            UplinkRecord::Open(epoch),
+            Claim::Exclusive,
+        ));
         self.step(Acquiring::Publishing);
     }
 
@@ -234,8 +249,8 @@ impl Machine {
             return;
         };
         let inherits = dialled.inherits;
-        self.command(Command::Start { inherits });
-        self.connection = Some(Connection {
+        self.command(UplinkCommand::Start { inherits });
+        self.connection = Some(StartedConnection {
             server: dialled.server,
             epoch: dialled.epoch,
             since: now,
@@ -247,7 +262,7 @@ impl Machine {
         });
     }
 
-    fn open(&mut self, view: &impl View, now: Instant) {
+    fn open(&mut self, view: &impl UplinkView, now: Instant) {
         self.suspects_stale |= self
             .last_holder
             .take()
@@ -257,33 +272,33 @@ impl Machine {
             .is_some_and(|it| it.server.shares_connections());
         self.start(now);
         if self.suspects_stale {
-            self.command(Command::Verify);
+            self.command(UplinkCommand::Verify);
         }
-        self.notify(Notice::Opened);
+        self.notify(StatusChange::Opened);
         self.enter(State::Open, None);
     }
 }
 
-fn has_turn(view: &impl View, owner: Owner) -> bool {
+fn has_turn(view: &impl UplinkView, owner: RecordOwner) -> bool {
     view.holder().is_some_and(|it| it.owner == owner)
 }
 
-/// The holder's peer port must still confirm [`Vacancy::Orphaned`].
-fn vacancy(view: &impl View) -> Option<Vacancy> {
+/// The holder's peer port must still confirm [`Availability::Orphaned`].
+fn availability(view: &impl UplinkView) -> Option<Availability> {
     view.incarnation()?;
     let successor = view.successor();
     let Some(holder) = view.holder() else {
         let is_claimed = successor.is_some_and(|it| it.is_reachable);
-        return (!is_claimed).then_some(Vacancy::Free);
+        return (!is_claimed).then_some(Availability::Free);
     };
     if successor.is_some() || holder.is_own || !view.supports_handover() {
         return None;
     }
     if !holder.is_reachable {
-        return Some(Vacancy::Orphaned(holder.owner));
+        return Some(Availability::Orphaned(holder.owner));
     }
     match view.offer().filter(|it| it.owner == holder.owner)?.record {
-        Record::Offer(epoch) => Some(Vacancy::Offered(holder.owner, epoch)),
+        UplinkRecord::Offer(epoch) => Some(Availability::Offered(holder.owner, epoch)),
         _ => None,
     }
 }

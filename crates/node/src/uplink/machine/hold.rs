@@ -7,28 +7,28 @@ use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    Command, Event, Failure, Goal, Machine, Notice, Record, Replacing, RowError, STEP_TIMEOUT,
-    State, View,
+    ReplaceReason, Replacing, RowError, STEP_TIMEOUT, State, StatusChange, UplinkCommand,
+    UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord, UplinkView,
 };
 
 /// How long an offer waits for a successor. All other nodes may be drained or stopping.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Missing probes that indicate a stale connection. Fewer can be lost while another domain's connection closes.
-const LOSSES: u32 = 3;
+const LOSS_THRESHOLD: u32 = 3;
 
 /// Consecutive returned probes that rule out a stale connection. Each sibling lowers its share of the probes.
-fn proof(siblings: usize) -> u32 {
+fn required_streak(siblings: usize) -> u32 {
     15 + 10 * siblings.min(4) as u32
 }
 
-impl Machine {
-    pub(super) fn poll_open(&mut self, view: &impl View, now: Instant) {
+impl UplinkMachine {
+    pub(super) fn poll_open(&mut self, view: &impl UplinkView, now: Instant) {
         let Some(connection) = &self.connection else {
             return;
         };
         if let Some(end) = connection.end.clone() {
             let lasted = now - connection.since;
-            return self.fail(Failure::Ended { end, lasted }, now);
+            return self.fail(UplinkFailure::Ended { end, lasted }, now);
         }
         // Without a lease, this node cannot tell a lost quorum from a partition (contract R6).
         let incarnation = view.incarnation();
@@ -36,42 +36,44 @@ impl Machine {
             && (incarnation.is_some() || !view.serves_without_lease());
         let failure = match self.stop {
             Some(true) if view.supports_handover() && !view.is_last_node() => {
-                return self.replace(Goal::HandOver, view, now);
+                return self.replace(ReplaceReason::HandOver, view, now);
             }
-            Some(_) => Failure::Stopped,
-            None if is_superseded => Failure::Lapsed,
+            Some(_) => UplinkFailure::Stopped,
+            None if is_superseded => UplinkFailure::Expired,
             None if view.holder().is_some_and(|it| !it.is_own) => RowError::Taken.into(),
             None => {
                 let regrants = connection.regrants_until.is_some_and(|until| now < until);
                 if regrants && (connection.is_privileged || view.has_privileges()) {
-                    self.replace(Goal::RestoreGrants, view, now);
+                    self.replace(ReplaceReason::RestoreGrants, view, now);
                 }
                 return;
             }
         };
-        self.command(Command::Release(Record::Open(None)));
+        self.command(UplinkCommand::Release(UplinkRecord::Open(None)));
         self.close(failure);
     }
 
-    pub(super) fn on_open(&mut self, event: Event, view: &impl View, now: Instant) {
+    pub(super) fn on_open(&mut self, event: UplinkEvent, view: &impl UplinkView, now: Instant) {
         match (event, &mut self.connection) {
-            (Event::Privileged, Some(connection)) => {
+            (UplinkEvent::Privileged, Some(connection)) => {
                 connection.is_privileged = true;
-                self.command(Command::Flag(Record::Privileged));
+                self.command(UplinkCommand::Flag(UplinkRecord::Privileged));
             }
-            (Event::QueriesExpired, _) => self.replace(Goal::RepeatQueries, view, now),
-            (Event::Probed(report), _) => self.on_probes(report, view, now),
+            (UplinkEvent::QueriesExpired, _) => {
+                self.replace(ReplaceReason::RepeatQueries, view, now)
+            }
+            (UplinkEvent::Probed(report), _) => self.on_probes(report, view, now),
             _ => {}
         }
     }
 
     /// Reports a stale connection while it takes probes, and restores the grants that its end has revoked.
-    fn on_probes(&mut self, report: ProbeReport, view: &impl View, now: Instant) {
+    fn on_probes(&mut self, report: ProbeReport, view: &impl UplinkView, now: Instant) {
         let Some(connection) = self.connection.as_mut() else {
             return;
         };
         let (server, was_lossy) = (connection.server, connection.is_lossy);
-        let is_watched = was_lossy || self.suspects_stale || report.missing >= LOSSES;
+        let is_watched = was_lossy || self.suspects_stale || report.missing >= LOSS_THRESHOLD;
         if !server.shares_connections() || !is_watched {
             return;
         }
@@ -79,27 +81,27 @@ impl Machine {
         if siblings > 0 && !view.forwards_probes() {
             return;
         }
-        let is_proven = report.streak >= proof(siblings);
-        let is_lossy = !is_proven && report.missing >= if was_lossy { 1 } else { LOSSES };
+        let is_proven = report.streak >= required_streak(siblings);
+        let is_lossy = !is_proven && report.missing >= if was_lossy { 1 } else { LOSS_THRESHOLD };
         connection.is_lossy = is_lossy;
         if is_lossy != was_lossy {
             self.command(match is_lossy {
-                true => Command::Flag(Record::Lossy),
-                false => Command::Release(Record::Lossy),
+                true => UplinkCommand::Flag(UplinkRecord::Lossy),
+                false => UplinkCommand::Release(UplinkRecord::Lossy),
             });
-            self.notify(Notice::Lossy(is_lossy));
+            self.notify(StatusChange::Lossy(is_lossy));
         }
         if is_proven {
             // Probes that were only delayed have returned by now, and are not missing.
             let was_stale = self.suspects_stale || (was_lossy && report.missing > 0);
             self.suspects_stale = false;
             if was_stale && server.grants_per_connection() {
-                self.replace(Goal::RestoreGrants, view, now);
+                self.replace(ReplaceReason::RestoreGrants, view, now);
             }
         }
     }
 
-    fn replace(&mut self, goal: Goal, view: &impl View, now: Instant) {
+    fn replace(&mut self, goal: ReplaceReason, view: &impl UplinkView, now: Instant) {
         let Some(connection) = self.connection.as_mut() else {
             return;
         };
@@ -109,11 +111,11 @@ impl Machine {
         connection.closes_first = closes_first;
         self.suspects_stale |= connection.is_lossy;
         // From here on, stanzas for the server queue on their senders' nodes.
-        self.command(Command::Release(Record::Open(None)));
-        self.command(Command::Release(Record::Lossy));
+        self.command(UplinkCommand::Release(UplinkRecord::Open(None)));
+        self.command(UplinkCommand::Release(UplinkRecord::Lossy));
         match goal {
-            Goal::HandOver => {
-                self.command(Command::StopWriting);
+            ReplaceReason::HandOver => {
+                self.command(UplinkCommand::StopWriting);
                 self.enter(
                     State::Replacing(goal, Replacing::Flushing),
                     Some(now + STEP_TIMEOUT),
@@ -126,27 +128,35 @@ impl Machine {
             _ if closes_first => self.close_old(goal),
             _ => {
                 // This delays the server's queries on all nodes, and attracts no successor.
-                self.command(Command::Register(Record::Reconnecting, Claim::TakeOver));
+                self.command(UplinkCommand::Register(
+                    UplinkRecord::Reconnecting,
+                    Claim::TakeOver,
+                ));
                 self.enter(State::Replacing(goal, Replacing::Offering), None);
             }
         }
     }
 
     fn offer(&mut self, epoch: Option<super::Epoch>) {
-        self.command(Command::Register(Record::Offer(epoch), Claim::TakeOver));
-        self.state = State::Replacing(Goal::HandOver, Replacing::Offering);
+        self.command(UplinkCommand::Register(
+            UplinkRecord::Offer(epoch),
+            Claim::TakeOver,
+        ));
+        self.state = State::Replacing(ReplaceReason::HandOver, Replacing::Offering);
     }
 
-    fn close_old(&mut self, goal: Goal) {
-        self.commands
-            .extend([Command::Cancel, Command::Close { flushes: true }]);
+    fn close_old(&mut self, goal: ReplaceReason) {
+        self.commands.extend([
+            UplinkCommand::Cancel,
+            UplinkCommand::Close { flushes: true },
+        ]);
         self.enter(State::Replacing(goal, Replacing::Closing), None);
     }
 
     /// Both connections are open. ejabberd discards the grants and queries that it routes to a closing connection.
-    fn overlap(&mut self, goal: Goal, view: &impl View, now: Instant) {
+    fn overlap(&mut self, goal: ReplaceReason, view: &impl UplinkView, now: Instant) {
         let may_grant =
-            goal == Goal::RestoreGrants || view.has_announcements() || view.siblings() > 0;
+            goal == ReplaceReason::RestoreGrants || view.has_announcements() || view.siblings() > 0;
         let connection = self
             .connection
             .as_ref()
@@ -162,10 +172,10 @@ impl Machine {
 
     pub(super) fn on_replacing(
         &mut self,
-        goal: Goal,
+        goal: ReplaceReason,
         step: Replacing,
-        event: Event,
-        view: &impl View,
+        event: UplinkEvent,
+        view: &impl UplinkView,
         now: Instant,
     ) {
         let Some(old) = &self.connection else {
@@ -173,10 +183,10 @@ impl Machine {
         };
         let (epoch, closes_first) = (old.epoch, old.closes_first);
         match (goal, step, event) {
-            (_, Replacing::Flushing, Event::Flushed) => {
+            (_, Replacing::Flushing, UplinkEvent::Flushed) => {
                 self.offer(Some(epoch).filter(|_| !closes_first));
             }
-            (Goal::HandOver, Replacing::Offering, Event::Registered(Ok(()))) => {
+            (ReplaceReason::HandOver, Replacing::Offering, UplinkEvent::Registered(Ok(()))) => {
                 let last = self.deadline.unwrap_or(now);
                 let step = Replacing::AwaitingSuccessor(last);
                 self.enter(
@@ -184,23 +194,28 @@ impl Machine {
                     Some(last.min(now + OFFER_TIMEOUT)),
                 );
             }
-            (Goal::HandOver, Replacing::Offering, Event::Registered(Err(_))) => {
-                self.give_up_offer()
+            (ReplaceReason::HandOver, Replacing::Offering, UplinkEvent::Registered(Err(_))) => {
+                self.withdraw_offer()
             }
-            (_, Replacing::Offering, Event::Registered(Ok(()))) => {
-                self.commands.extend([Command::StopWriting, Command::Dial]);
+            (_, Replacing::Offering, UplinkEvent::Registered(Ok(()))) => {
+                self.commands
+                    .extend([UplinkCommand::StopWriting, UplinkCommand::Dial]);
                 self.enter(State::Replacing(goal, Replacing::DiallingEarly), None);
             }
-            (_, Replacing::Offering, Event::Registered(Err(_)))
-            | (_, Replacing::DiallingEarly, Event::Dialled(Err(_))) => self.close_old(goal),
-            (_, Replacing::DiallingEarly | Replacing::DiallingLate, Event::Dialled(Ok(server))) => {
+            (_, Replacing::Offering, UplinkEvent::Registered(Err(_)))
+            | (_, Replacing::DiallingEarly, UplinkEvent::Dialled(Err(_))) => self.close_old(goal),
+            (
+                _,
+                Replacing::DiallingEarly | Replacing::DiallingLate,
+                UplinkEvent::Dialled(Ok(server)),
+            ) => {
                 let overlaps = step == Replacing::DiallingEarly;
                 self.accept(server);
                 if let Some(dialled) = &mut self.dialled {
                     dialled.inherits = true;
-                    dialled.restores = overlaps && goal == Goal::RestoreGrants;
+                    dialled.restores = overlaps && goal == ReplaceReason::RestoreGrants;
                     // A reconnect for the queries keeps the epoch despite a gap: a reset could cause the next one.
-                    if overlaps || goal == Goal::RepeatQueries {
+                    if overlaps || goal == ReplaceReason::RepeatQueries {
                         dialled.epoch = epoch;
                     }
                 }
@@ -209,7 +224,7 @@ impl Machine {
                     false => self.reopen(),
                 }
             }
-            (_, Replacing::DiallingLate, Event::Dialled(Err(error))) => {
+            (_, Replacing::DiallingLate, UplinkEvent::Dialled(Err(error))) => {
                 self.fail(error.into(), now)
             }
             _ => {}
@@ -218,10 +233,10 @@ impl Machine {
 
     pub(super) fn poll_replacing(
         &mut self,
-        goal: Goal,
+        goal: ReplaceReason,
         step: Replacing,
         is_due: bool,
-        view: &impl View,
+        view: &impl UplinkView,
         now: Instant,
     ) {
         let Some(old) = &self.connection else {
@@ -235,21 +250,25 @@ impl Machine {
             .as_ref()
             .is_some_and(|it| it.fault != HostFault::Conflict);
         match (goal, step) {
-            (Goal::HandOver, Replacing::Flushing | Replacing::Offering) if has_failed || is_due => {
-                self.give_up_offer();
+            (ReplaceReason::HandOver, Replacing::Flushing | Replacing::Offering)
+                if has_failed || is_due =>
+            {
+                self.withdraw_offer();
             }
             (_, Replacing::AwaitingSuccessor(last)) => match successor().map(|it| it.record) {
-                _ if has_failed => self.give_up_offer(),
-                Some(Record::Ready) => self.overlap(goal, view, now),
+                _ if has_failed => self.withdraw_offer(),
+                Some(UplinkRecord::Ready) => self.overlap(goal, view, now),
                 Some(_) if now < last => self.deadline = Some(last),
-                _ if is_due => self.give_up_offer(),
+                _ if is_due => self.withdraw_offer(),
                 _ => {}
             },
             (_, Replacing::DiallingEarly) if self.interruption(view).is_some() => {
                 self.close_old(goal)
             }
             (_, Replacing::Overlapping) if is_due => self.close_old(goal),
-            (Goal::HandOver, Replacing::Closing) if old.end.is_some() && !old.closes_first => {
+            (ReplaceReason::HandOver, Replacing::Closing)
+                if old.end.is_some() && !old.closes_first =>
+            {
                 self.report(cleaned_at);
             }
             (_, Replacing::Closing) if old.end.is_some() => {
@@ -258,16 +277,16 @@ impl Machine {
                     Some(cleaned_at),
                 );
             }
-            (Goal::HandOver, Replacing::CleaningUp) if is_due => self.report(cleaned_at),
+            (ReplaceReason::HandOver, Replacing::CleaningUp) if is_due => self.report(cleaned_at),
             (_, Replacing::CleaningUp) if is_due => {
-                self.notify(Notice::Closed(String::from(match goal {
-                    Goal::RestoreGrants => "reconnecting to restore the grants that a stale connection may have revoked",
+                self.notify(StatusChange::Closed(String::from(match goal {
+                    ReplaceReason::RestoreGrants => "reconnecting to restore the grants that a stale connection may have revoked",
                     _ => "reconnecting so that the server repeats its delegation queries",
                 })));
                 if self.dialled.is_some() {
                     return self.reopen();
                 }
-                self.command(Command::Dial);
+                self.command(UplinkCommand::Dial);
                 self.enter(State::Replacing(goal, Replacing::DiallingLate), None);
             }
             (_, Replacing::DiallingLate) => {
@@ -275,33 +294,38 @@ impl Machine {
                     self.fail(failure, now);
                 }
             }
-            (_, Replacing::Lingering(least)) if now >= least => {
-                let last = least + STEP_TIMEOUT;
+            (_, Replacing::Lingering(earliest)) if now >= earliest => {
+                let last = earliest + STEP_TIMEOUT;
                 self.deadline = Some(last);
                 if successor().is_none() || now >= last {
-                    self.enter(State::Closing(Failure::Stopped), None);
+                    self.enter(State::Closing(UplinkFailure::Stopped), None);
                 }
             }
             _ => {}
         }
     }
 
-    fn give_up_offer(&mut self) {
-        self.commands
-            .extend([Command::Cancel, Command::Release(Record::Offer(None))]);
-        self.close(Failure::Stopped);
+    fn withdraw_offer(&mut self) {
+        self.commands.extend([
+            UplinkCommand::Cancel,
+            UplinkCommand::Release(UplinkRecord::Offer(None)),
+        ]);
+        self.close(UplinkFailure::Stopped);
     }
 
     /// If the report is lost, the successor times out.
     fn report(&mut self, cleaned_at: Instant) {
-        self.command(Command::Report);
+        self.command(UplinkCommand::Report);
         let step = Replacing::Lingering(cleaned_at);
-        self.enter(State::Replacing(Goal::HandOver, step), Some(cleaned_at));
+        self.enter(
+            State::Replacing(ReplaceReason::HandOver, step),
+            Some(cleaned_at),
+        );
     }
 
     fn reopen(&mut self) {
         self.connection = None;
-        self.command(Command::Release(Record::Reconnecting));
+        self.command(UplinkCommand::Release(UplinkRecord::Reconnecting));
         self.publish();
     }
 }

@@ -10,11 +10,11 @@ use switchyard_registry::{Claim, Incarnation, NodeId};
 pub(crate) type Epoch = NonZeroU32;
 
 /// One incarnation of a node.
-pub(crate) type Owner = (NodeId, Incarnation);
+pub(crate) type RecordOwner = (NodeId, Incarnation);
 
 /// What a node publishes about an uplink in the registry. One node at a time holds each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Record {
+pub(crate) enum UplinkRecord {
     /// The node has the exclusive right to connect. Stanzas for the server queue.
     Turn,
     /// The connection is open. Nodes below cluster version 3 publish no epoch.
@@ -35,32 +35,32 @@ pub(crate) enum Record {
 
 /// A record in this node's copy of the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Listed {
-    pub(crate) record: Record,
-    pub(crate) owner: Owner,
+pub(crate) struct ListedRecord {
+    pub(crate) record: UplinkRecord,
+    pub(crate) owner: RecordOwner,
     pub(crate) is_own: bool,
     /// It belongs to this node or to a node with an open link.
     pub(crate) is_reachable: bool,
 }
 
 /// This node's knowledge of the cluster. No method blocks or changes anything.
-pub(crate) trait View {
+pub(crate) trait UplinkView {
     /// `None` without a lease.
     fn incarnation(&self) -> Option<Incarnation>;
     /// Whether `owner` has neither left nor lost its lease.
-    fn is_joined(&self, owner: Owner) -> bool;
+    fn is_joined(&self, owner: RecordOwner) -> bool;
     /// Whether this node has an instance of the domain to deliver to without a lease (contract R6).
     fn serves_without_lease(&self) -> bool;
     /// Whether all members act on offers and notice when their uplink is taken over.
     fn supports_handover(&self) -> bool;
     fn is_last_node(&self) -> bool;
-    /// [`Record::Turn`] or [`Record::Open`].
-    fn holder(&self) -> Option<Listed>;
-    /// [`Record::Reconnecting`] or [`Record::Offer`].
-    fn offer(&self) -> Option<Listed>;
-    /// [`Record::Elected`] or [`Record::Ready`].
-    fn successor(&self) -> Option<Listed>;
-    /// Whether any uplink to this server has [`Record::Privileged`].
+    /// [`UplinkRecord::Turn`] or [`UplinkRecord::Open`].
+    fn holder(&self) -> Option<ListedRecord>;
+    /// [`UplinkRecord::Reconnecting`] or [`UplinkRecord::Offer`].
+    fn offer(&self) -> Option<ListedRecord>;
+    /// [`UplinkRecord::Elected`] or [`UplinkRecord::Ready`].
+    fn successor(&self) -> Option<ListedRecord>;
+    /// Whether any uplink to this server has [`UplinkRecord::Privileged`].
     fn has_privileges(&self) -> bool;
     /// Whether the server has announced anything to this domain.
     fn has_announcements(&self) -> bool;
@@ -72,18 +72,18 @@ pub(crate) trait View {
 
 /// At most one *operation* runs at a time: `Register`, `Dial` or `WaitUntilRefused`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Command {
-    /// Results in [`Event::Registered`]. After [`Record::Ready`], [`Event::Reported`] can follow.
-    Register(Record, Claim),
+pub(crate) enum UplinkCommand {
+    /// Results in [`UplinkEvent::Registered`]. After [`UplinkRecord::Ready`], [`UplinkEvent::Reported`] can follow.
+    Register(UplinkRecord, Claim),
     /// Registers in the background, and retries until it succeeds.
-    Flag(Record),
+    Flag(UplinkRecord),
     /// Withdraws a record of this kind, if this node has one.
-    Release(Record),
+    Release(UplinkRecord),
     /// Withdraws all records, and drops a dialled connection that has not started.
     ReleaseAll,
-    /// Results in [`Event::Dialled`].
+    /// Results in [`UplinkEvent::Dialled`].
     Dial,
-    /// Results in [`Event::PortRefused`] when the node's peer port refuses a connection.
+    /// Results in [`UplinkEvent::PortRefused`] when the node's peer port refuses a connection.
     WaitUntilRefused(NodeId),
     /// Drops the running operation.
     Cancel,
@@ -93,33 +93,33 @@ pub(crate) enum Command {
     },
     /// Probes every second, even while the connection is idle.
     Verify,
-    /// Flushes the outbox and continues to read. Results in [`Event::Flushed`] if the server confirms.
+    /// Flushes the outbox and continues to read. Results in [`UplinkEvent::Flushed`] if the server confirms.
     StopWriting,
-    /// Results in [`Event::Ended`]. Unless it `flushes`, unwritten stanzas return to the router.
+    /// Results in [`UplinkEvent::Ended`]. Unless it `flushes`, unwritten stanzas return to the router.
     Close {
         flushes: bool,
     },
     /// Tells the successor that the connection has closed.
     Report,
-    Notify(Notice),
+    Notify(StatusChange),
 }
 
 /// For the log and the status.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Notice {
+pub(crate) enum StatusChange {
     Standby,
     Opened,
     /// This node closed the connection for that reason.
     Closed(String),
     Failed {
-        failure: Failure,
+        failure: UplinkFailure,
         pause: Duration,
     },
     Lossy(bool),
 }
 
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum UplinkEvent {
     /// The uplink is no longer wanted on this node. A draining or stopping node `hands_over`, and a reload does not.
     Stop {
         hands_over: bool,
@@ -149,13 +149,13 @@ pub(crate) enum RowError {
 
 /// Why this node has no connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum UplinkFailure {
     #[error(transparent)]
     Row(#[from] RowError),
     #[error(transparent)]
     Dial(#[from] HostError),
     #[error("this node is rejoining the cluster")]
-    Lapsed,
+    Expired,
     #[error("closed by this node")]
     Stopped,
     #[error("{}", end.reason)]

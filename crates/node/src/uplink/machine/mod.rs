@@ -1,7 +1,7 @@
 //! Decides when this node holds one uplink. It has no I/O and no clock. See docs/internals/uplinks.md.
 //!
-//! The driver passes each event to [`Machine::handle`], calls [`Machine::poll`] when the [`View`] changes or the
-//! [`Machine::deadline`] passes, and executes the commands in order.
+//! The driver passes each event to [`UplinkMachine::handle`], calls [`UplinkMachine::poll`] when the [`UplinkView`] changes or the
+//! [`UplinkMachine::deadline`] passes, and executes the commands in order.
 //!
 //! - `acquire`: from standby to an open connection
 //! - `hold`: the open connection, and its replacement by this node or another
@@ -23,27 +23,28 @@ use switchyard_registry::Incarnation;
 use tokio::time::Instant;
 
 pub(super) use interface::{
-    Command, Epoch, Event, Failure, Listed, Notice, Owner, Record, RowError, View,
+    Epoch, ListedRecord, RecordOwner, RowError, StatusChange, UplinkCommand, UplinkEvent,
+    UplinkFailure, UplinkRecord, UplinkView,
 };
 
 /// How long either node of a handover waits for the other's next step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Machine {
+pub(super) struct UplinkMachine {
     state: State,
     /// When the current state times out.
     deadline: Option<Instant>,
-    commands: VecDeque<Command>,
+    commands: VecDeque<UplinkCommand>,
     random: fastrand::Rng,
     /// The incarnation in which this node asked for the uplink.
     incarnation: Option<Incarnation>,
-    /// Set by [`Event::Stop`]: whether to hand over.
+    /// Set by [`UplinkEvent::Stop`]: whether to hand over.
     stop: Option<bool>,
     /// A connection that the server has accepted, and that has not started.
-    dialled: Option<Dialled>,
-    connection: Option<Connection>,
+    dialled: Option<DialledConnection>,
+    connection: Option<StartedConnection>,
     /// The last other node that was seen with an open connection.
-    last_holder: Option<Owner>,
+    last_holder: Option<RecordOwner>,
     /// An earlier connection ended without the server's knowledge, so the server may still use it.
     suspects_stale: bool,
     pause: Duration,
@@ -53,9 +54,9 @@ pub(super) struct Machine {
 enum State {
     Acquiring(Acquiring),
     Open,
-    Replacing(Goal, Replacing),
+    Replacing(ReplaceReason, Replacing),
     /// Waits for the connection to end, and then fails.
-    Closing(Failure),
+    Closing(UplinkFailure),
     Stopped,
 }
 
@@ -63,15 +64,15 @@ enum State {
 enum Acquiring {
     Paused,
     /// Waits for a vacancy. It checks the peer port of a holder that is unreachable.
-    Watching(Option<Owner>),
-    Hesitating(Vacancy),
-    Electing(Owner, Vacancy),
+    Watching(Option<RecordOwner>),
+    Delaying(Availability),
+    Electing(RecordOwner, Availability),
     /// Dials while the predecessor is still connected.
-    DiallingEarly(Owner, Epoch),
+    DiallingEarly(RecordOwner, Epoch),
     /// Waits for the predecessor's report. The epoch continues if that arrives.
-    AwaitingClose(Owner, Option<Epoch>),
+    AwaitingClose(RecordOwner, Option<Epoch>),
     /// Dials after the predecessor has closed, and before taking the turn.
-    DiallingLate(Owner),
+    DiallingLate(RecordOwner),
     Claiming,
     /// Dials with the turn.
     Dialling,
@@ -79,18 +80,18 @@ enum Acquiring {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Vacancy {
+enum Availability {
     /// No node has the turn.
     Free,
     /// The holder is stopping and has published an offer.
-    Offered(Owner, Option<Epoch>),
+    Offered(RecordOwner, Option<Epoch>),
     /// The holder's process is gone.
-    Orphaned(Owner),
+    Orphaned(RecordOwner),
 }
 
 /// Why an open connection is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Goal {
+enum ReplaceReason {
     HandOver,
     RepeatQueries,
     RestoreGrants,
@@ -99,7 +100,7 @@ enum Goal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Replacing {
     Flushing,
-    /// Registers the offer, or [`Record::Reconnecting`].
+    /// Registers the offer, or [`UplinkRecord::Reconnecting`].
     Offering,
     /// The value is the deadline for a successor that has been elected.
     AwaitingSuccessor(Instant),
@@ -115,7 +116,7 @@ enum Replacing {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Dialled {
+struct DialledConnection {
     server: ServerType,
     epoch: Epoch,
     inherits: bool,
@@ -124,7 +125,7 @@ struct Dialled {
 }
 
 #[derive(Debug)]
-struct Connection {
+struct StartedConnection {
     server: ServerType,
     epoch: Epoch,
     since: Instant,
@@ -137,7 +138,7 @@ struct Connection {
     end: Option<HostEnd>,
 }
 
-impl Machine {
+impl UplinkMachine {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             state: State::Acquiring(Acquiring::Watching(None)),
@@ -154,10 +155,10 @@ impl Machine {
         }
     }
 
-    pub(super) fn handle(&mut self, event: Event, view: &impl View, now: Instant) {
+    pub(super) fn handle(&mut self, event: UplinkEvent, view: &impl UplinkView, now: Instant) {
         match (event, &mut self.connection, self.state.clone()) {
-            (Event::Stop { hands_over }, ..) => self.stop = Some(hands_over),
-            (Event::Ended(end), Some(connection), _) => {
+            (UplinkEvent::Stop { hands_over }, ..) => self.stop = Some(hands_over),
+            (UplinkEvent::Ended(end), Some(connection), _) => {
                 self.suspects_stale |= end.fault == HostFault::Silent;
                 connection.end = Some(end);
             }
@@ -172,7 +173,7 @@ impl Machine {
     }
 
     /// Makes every transition that needs no event.
-    pub(super) fn poll(&mut self, view: &impl View, now: Instant) {
+    pub(super) fn poll(&mut self, view: &impl UplinkView, now: Instant) {
         loop {
             let before = self.state.clone();
             let is_due = self.deadline.is_some_and(|at| at <= now);
@@ -182,7 +183,7 @@ impl Machine {
                 State::Replacing(goal, step) => self.poll_replacing(goal, step, is_due, view, now),
                 State::Closing(failure) => {
                     if let Some(end) = self.connection.as_ref().and_then(|it| it.end.as_ref()) {
-                        self.notify(Notice::Closed(end.reason.clone()));
+                        self.notify(StatusChange::Closed(end.reason.clone()));
                         self.fail(failure, now);
                     }
                 }
@@ -194,7 +195,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn next_command(&mut self) -> Option<Command> {
+    pub(super) fn next_command(&mut self) -> Option<UplinkCommand> {
         self.commands.pop_front()
     }
 
@@ -210,12 +211,12 @@ impl Machine {
         (self.state, self.deadline) = (state, deadline);
     }
 
-    fn command(&mut self, command: Command) {
+    fn command(&mut self, command: UplinkCommand) {
         self.commands.push_back(command);
     }
 
-    fn notify(&mut self, notice: Notice) {
-        self.command(Command::Notify(notice));
+    fn notify(&mut self, change: StatusChange) {
+        self.command(UplinkCommand::Notify(change));
     }
 
     fn new_epoch(&mut self) -> Epoch {
@@ -223,58 +224,59 @@ impl Machine {
     }
 
     /// Why an attempt to connect must end now, if it must.
-    fn interruption(&self, view: &impl View) -> Option<Failure> {
-        let has_lapsed = view.incarnation() != self.incarnation;
-        let stopped = self.stop.map(|_| Failure::Stopped);
-        stopped.or_else(|| has_lapsed.then_some(Failure::Lapsed))
+    fn interruption(&self, view: &impl UplinkView) -> Option<UplinkFailure> {
+        let has_expired = view.incarnation() != self.incarnation;
+        let stopped = self.stop.map(|_| UplinkFailure::Stopped);
+        stopped.or_else(|| has_expired.then_some(UplinkFailure::Expired))
     }
 
     /// Closes the started connection, and then fails.
-    fn close(&mut self, failure: Failure) {
-        let flushes = failure == Failure::Stopped;
-        self.command(Command::Close { flushes });
+    fn close(&mut self, failure: UplinkFailure) {
+        let flushes = failure == UplinkFailure::Stopped;
+        self.command(UplinkCommand::Close { flushes });
         self.enter(State::Closing(failure), None);
     }
 
     /// Gives up everything, and stops or pauses. No started connection may be open.
-    fn fail(&mut self, failure: Failure, now: Instant) {
-        self.commands.extend([Command::Cancel, Command::ReleaseAll]);
+    fn fail(&mut self, failure: UplinkFailure, now: Instant) {
+        self.commands
+            .extend([UplinkCommand::Cancel, UplinkCommand::ReleaseAll]);
         self.dialled = None;
         self.connection = None;
-        if failure == Failure::Stopped {
-            self.notify(Notice::Standby);
+        if failure == UplinkFailure::Stopped {
+            self.notify(StatusChange::Standby);
             return self.enter(State::Stopped, None);
         }
         self.pause = pause_after(&failure, self.pause);
         let pause = self.pause;
-        self.notify(Notice::Failed { failure, pause });
+        self.notify(StatusChange::Failed { failure, pause });
         self.enter(State::Acquiring(Acquiring::Paused), Some(now + pause));
     }
 }
 
 /// A connection that has lasted this long works.
-pub(crate) const LASTING: Duration = Duration::from_secs(60);
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Leaves time for an election and a handshake within 2 seconds of the server's return.
-const QUICK: Duration = Duration::from_millis(700);
+const SHORT_PAUSE: Duration = Duration::from_millis(700);
 /// The first pause after a refusal that only an operator can fix.
-const SLOW: Duration = Duration::from_secs(5);
-const LONGEST: Duration = Duration::from_secs(10);
+const LONG_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// `last` is the previous pause.
-fn pause_after(failure: &Failure, last: Duration) -> Duration {
-    let doubled = |least| (last * 2).clamp(least, LONGEST);
+fn pause_after(failure: &UplinkFailure, last: Duration) -> Duration {
+    let doubled = |min| (last * 2).clamp(min, MAX_PAUSE);
     let fault = match failure {
-        Failure::Row(RowError::Taken) | Failure::Stopped => return Duration::ZERO,
-        Failure::Ended { lasted, .. } if *lasted >= LASTING => return Duration::ZERO,
-        Failure::Row(RowError::Refused(_)) | Failure::Lapsed => return QUICK,
-        Failure::Ended { end, .. } => end.fault,
-        Failure::Dial(error) => error.fault,
+        UplinkFailure::Row(RowError::Taken) | UplinkFailure::Stopped => return Duration::ZERO,
+        UplinkFailure::Ended { lasted, .. } if *lasted >= STABLE_AFTER => return Duration::ZERO,
+        UplinkFailure::Row(RowError::Refused(_)) | UplinkFailure::Expired => return SHORT_PAUSE,
+        UplinkFailure::Ended { end, .. } => end.fault,
+        UplinkFailure::Dial(error) => error.fault,
     };
     match fault {
         HostFault::Silent => Duration::ZERO,
-        HostFault::Credentials => doubled(SLOW),
+        HostFault::Credentials => doubled(LONG_PAUSE),
         // Two programs that replace each other's connection would otherwise do so at full speed.
-        HostFault::Conflict => doubled(QUICK),
-        _ => QUICK,
+        HostFault::Conflict => doubled(SHORT_PAUSE),
+        _ => SHORT_PAUSE,
     }
 }

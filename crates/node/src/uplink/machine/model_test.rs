@@ -22,15 +22,15 @@ enum Server {
 }
 
 /// For each name, its owner and that node's records. The last one is visible.
-type Table = BTreeMap<u8, (Owner, Vec<Record>)>;
+type Table = BTreeMap<u8, (RecordOwner, Vec<UplinkRecord>)>;
 
-fn name(record: Record) -> u8 {
+fn name(record: UplinkRecord) -> u8 {
     match record {
-        Record::Turn | Record::Open(_) => 0,
-        Record::Reconnecting | Record::Offer(_) => 1,
-        Record::Elected | Record::Ready => 2,
-        Record::Privileged => 3,
-        Record::Lossy => 4,
+        UplinkRecord::Turn | UplinkRecord::Open(_) => 0,
+        UplinkRecord::Reconnecting | UplinkRecord::Offer(_) => 1,
+        UplinkRecord::Elected | UplinkRecord::Ready => 2,
+        UplinkRecord::Privileged => 3,
+        UplinkRecord::Lossy => 4,
     }
 }
 
@@ -43,15 +43,15 @@ enum Process {
 }
 
 struct Node {
-    machine: Machine,
-    owner: Owner,
+    machine: UplinkMachine,
+    owner: RecordOwner,
     process: Process,
     /// When its lease ends, if the process does not run.
     expires_at: u64,
     /// Its copy of the registry, which lags.
     table: Table,
-    operation: Option<(u64, Command)>,
-    inbox: Vec<(u64, Event)>,
+    operation: Option<(u64, UplinkCommand)>,
+    inbox: Vec<(u64, UplinkEvent)>,
     dialled: Option<u32>,
     started: Option<u32>,
     is_writing: bool,
@@ -61,7 +61,7 @@ struct Node {
 impl Node {
     fn forget_connection_events(&mut self) {
         self.inbox
-            .retain(|(_, it)| matches!(it, Event::Stop { .. }));
+            .retain(|(_, it)| matches!(it, UplinkEvent::Stop { .. }));
     }
 }
 
@@ -88,11 +88,11 @@ struct World {
 struct Seen<'a>(&'a World, usize);
 
 impl Seen<'_> {
-    fn listed(&self, record: Record) -> Option<Listed> {
+    fn listed(&self, record: UplinkRecord) -> Option<ListedRecord> {
         let own = &self.0.nodes[self.1];
         let (owner, records) = own.table.get(&name(record))?;
         let is_running = |it: &Node| it.owner == *owner && it.process != Process::Exited;
-        Some(Listed {
+        Some(ListedRecord {
             record: *records.last()?,
             owner: *owner,
             is_own: owner.0 == own.owner.0,
@@ -101,13 +101,13 @@ impl Seen<'_> {
     }
 }
 
-impl View for Seen<'_> {
+impl UplinkView for Seen<'_> {
     fn incarnation(&self) -> Option<Incarnation> {
         Some(self.0.nodes[self.1].owner.1)
     }
-    fn is_joined(&self, owner: Owner) -> bool {
-        let is_it = |it: &Node| it.owner == owner && self.0.now < it.expires_at;
-        self.0.nodes.iter().any(is_it)
+    fn is_joined(&self, owner: RecordOwner) -> bool {
+        let matches = |it: &Node| it.owner == owner && self.0.now < it.expires_at;
+        self.0.nodes.iter().any(matches)
     }
     fn serves_without_lease(&self) -> bool {
         false
@@ -118,17 +118,17 @@ impl View for Seen<'_> {
     fn is_last_node(&self) -> bool {
         false
     }
-    fn holder(&self) -> Option<Listed> {
-        self.listed(Record::Turn)
+    fn holder(&self) -> Option<ListedRecord> {
+        self.listed(UplinkRecord::Turn)
     }
-    fn offer(&self) -> Option<Listed> {
-        self.listed(Record::Reconnecting)
+    fn offer(&self) -> Option<ListedRecord> {
+        self.listed(UplinkRecord::Reconnecting)
     }
-    fn successor(&self) -> Option<Listed> {
-        self.listed(Record::Elected)
+    fn successor(&self) -> Option<ListedRecord> {
+        self.listed(UplinkRecord::Elected)
     }
     fn has_privileges(&self) -> bool {
-        self.listed(Record::Privileged).is_some()
+        self.listed(UplinkRecord::Privileged).is_some()
     }
     fn has_announcements(&self) -> bool {
         false
@@ -167,7 +167,7 @@ impl World {
     fn boot(&mut self, index: usize) -> Node {
         self.counter += 1;
         Node {
-            machine: Machine::new(self.random.u64(..)),
+            machine: UplinkMachine::new(self.random.u64(..)),
             owner: (NodeId(index as u64), Incarnation(self.counter.into())),
             process: Process::Running,
             expires_at: u64::MAX,
@@ -185,7 +185,7 @@ impl World {
         self.now + self.random.u64(1..=4)
     }
 
-    fn send(&mut self, index: usize, event: Event) {
+    fn send(&mut self, index: usize, event: UplinkEvent) {
         let at = self.soon();
         self.nodes[index].inbox.push((at, event));
     }
@@ -200,7 +200,7 @@ impl World {
             self.has_grants = false;
             self.continuous = self.continuous.filter(|_| !self.connections.is_empty());
             if let Some(index) = self.nodes.iter().position(|it| it.started == connection) {
-                self.send(index, Event::Ended(HostEnd::new(fault, "")));
+                self.send(index, UplinkEvent::Ended(HostEnd::new(fault, "")));
             }
         }
     }
@@ -225,7 +225,12 @@ impl World {
         })
     }
 
-    fn register(&mut self, index: usize, record: Record, claim: Claim) -> Result<(), RowError> {
+    fn register(
+        &mut self,
+        index: usize,
+        record: UplinkRecord,
+        claim: Claim,
+    ) -> Result<(), RowError> {
         let own = self.nodes[index].owner;
         let (owner, records) = self.table.entry(name(record)).or_insert((own, Vec::new()));
         if *owner != own && claim == Claim::Exclusive {
@@ -235,7 +240,7 @@ impl World {
             records.clear();
         }
         records.push(record);
-        if let Record::Open(Some(epoch)) = record {
+        if let UplinkRecord::Open(Some(epoch)) = record {
             let is_continued = !self.epochs.insert(epoch);
             // The server can fail between the overlap and this registration.
             let is_connected = self
@@ -251,30 +256,32 @@ impl World {
         Ok(())
     }
 
-    fn release(&mut self, owner: Owner, is_released: impl Fn(&Record) -> bool) {
+    fn release(&mut self, owner: RecordOwner, is_released: impl Fn(&UplinkRecord) -> bool) {
         self.table.retain(|_, (it, records)| {
             records.retain(|record| *it != owner || !is_released(record));
             !records.is_empty()
         });
     }
 
-    fn execute(&mut self, index: usize, command: Command) {
+    fn execute(&mut self, index: usize, command: UplinkCommand) {
         let at = self.soon();
         let node = &mut self.nodes[index];
         let owner = node.owner;
         match command {
-            Command::Register(..) | Command::Dial | Command::WaitUntilRefused(_) => {
+            UplinkCommand::Register(..)
+            | UplinkCommand::Dial
+            | UplinkCommand::WaitUntilRefused(_) => {
                 node.operation = Some((at, command));
             }
-            Command::Cancel => node.operation = None,
-            Command::Flag(record) => {
-                self.saw_loss |= record == Record::Lossy;
+            UplinkCommand::Cancel => node.operation = None,
+            UplinkCommand::Flag(record) => {
+                self.saw_loss |= record == UplinkRecord::Lossy;
                 self.register(index, record, Claim::TakeOver).unwrap();
             }
-            Command::Release(record) => {
+            UplinkCommand::Release(record) => {
                 self.release(owner, |it| discriminant(it) == discriminant(&record))
             }
-            Command::ReleaseAll => {
+            UplinkCommand::ReleaseAll => {
                 let (started, dialled) = (node.started.take(), node.dialled.take());
                 node.is_writing = false;
                 node.forget_connection_events();
@@ -285,7 +292,7 @@ impl World {
                 self.disconnect(dialled, HostFault::Closed);
                 self.release(owner, |_| true);
             }
-            Command::Start { .. } => {
+            UplinkCommand::Start { .. } => {
                 let connection = node.dialled.take().expect("nothing was dialled");
                 let old = node.started.replace(connection);
                 (node.is_writing, node.probes) = (true, Vec::new());
@@ -295,53 +302,56 @@ impl World {
                     "a connection leaks"
                 );
                 if !self.connections.contains(&connection) {
-                    self.send(index, Event::Ended(HostEnd::new(HostFault::Closed, "")));
+                    self.send(
+                        index,
+                        UplinkEvent::Ended(HostEnd::new(HostFault::Closed, "")),
+                    );
                 } else if self.server
                     == (Server::Share {
                         grants_privileges: true,
                     })
                 {
-                    self.nodes[index].inbox.push((0, Event::Privileged));
+                    self.nodes[index].inbox.push((0, UplinkEvent::Privileged));
                 }
             }
-            Command::StopWriting => {
+            UplinkCommand::StopWriting => {
                 node.is_writing = false;
-                self.send(index, Event::Flushed);
+                self.send(index, UplinkEvent::Flushed);
             }
-            Command::Close { .. } => {
+            UplinkCommand::Close { .. } => {
                 node.is_writing = false;
                 self.disconnect(self.nodes[index].started, HostFault::Closed);
             }
-            Command::Report => {
+            UplinkCommand::Report => {
                 let successor = self
                     .table
-                    .get(&name(Record::Ready))
+                    .get(&name(UplinkRecord::Ready))
                     .map(|(it, _)| it.0.0 as usize);
                 if let Some(successor) = successor.filter(|_| !self.loses_reports) {
-                    self.send(successor, Event::Reported);
+                    self.send(successor, UplinkEvent::Reported);
                 }
             }
-            Command::Verify | Command::Notify(_) => {}
+            UplinkCommand::Verify | UplinkCommand::Notify(_) => {}
         }
     }
 
-    fn next_event(&mut self, index: usize) -> Option<Event> {
+    fn next_event(&mut self, index: usize) -> Option<UplinkEvent> {
         let (now, node) = (self.now, &mut self.nodes[index]);
         if let Some(position) = node.inbox.iter().position(|(at, _)| *at <= now) {
             return Some(node.inbox.remove(position).1);
         }
         Some(match node.operation.take_if(|(at, _)| *at <= now)? {
-            (_, Command::Register(record, claim)) => {
+            (_, UplinkCommand::Register(record, claim)) => {
                 let outcome = self.register(index, record, claim);
                 self.nodes[index].table = self.table.clone();
-                Event::Registered(outcome)
+                UplinkEvent::Registered(outcome)
             }
-            (_, Command::WaitUntilRefused(id))
+            (_, UplinkCommand::WaitUntilRefused(id))
                 if self.nodes[id.0 as usize].process == Process::Exited =>
             {
-                Event::PortRefused
+                UplinkEvent::PortRefused
             }
-            (_, Command::Dial) => Event::Dialled(self.dial(index)),
+            (_, UplinkCommand::Dial) => UplinkEvent::Dialled(self.dial(index)),
             waiting => {
                 self.nodes[index].operation = Some(waiting);
                 return None;
@@ -365,7 +375,7 @@ impl World {
         );
         if streak > 0 {
             let report = ProbeReport::new(missing as u32, streak as u32);
-            node.inbox.push((0, Event::Probed(report)));
+            node.inbox.push((0, UplinkEvent::Probed(report)));
         }
     }
 
@@ -377,7 +387,7 @@ impl World {
             self.probe(index);
         }
         let (event, now) = (self.next_event(index), self.start + TICK * self.now as u32);
-        let mut machine = std::mem::replace(&mut self.nodes[index].machine, Machine::new(0));
+        let mut machine = std::mem::replace(&mut self.nodes[index].machine, UplinkMachine::new(0));
         match event {
             Some(event) => machine.handle(event, &Seen(self, index), now),
             None => machine.poll(&Seen(self, index), now),
@@ -405,7 +415,7 @@ impl World {
 
     fn stop(&mut self, index: usize) {
         self.nodes[index].process = Process::Stopping;
-        self.send(index, Event::Stop { hands_over: true });
+        self.send(index, UplinkEvent::Stop { hands_over: true });
     }
 
     fn run(&mut self, ticks: u64) {
@@ -460,7 +470,7 @@ impl World {
         let names = self
             .table
             .keys()
-            .filter(|it| **it != name(Record::Privileged));
+            .filter(|it| **it != name(UplinkRecord::Privileged));
         assert_eq!(names.count(), 1, "{:?}", self.table);
         let is_privileged = self.server
             == (Server::Share {
@@ -500,8 +510,8 @@ fn contract_u1_the_uplink_settles_after_any_faults() {
                 3 if is_running => world.end(index, Process::Frozen, LEASE),
                 _ => world.restart_server(world.now % (3 * SECOND)),
             }
-            let longest = [10, SECOND, 10 * SECOND][world.random.usize(..3)];
-            let pause = world.random.u64(..longest);
+            let max_pause = [10, SECOND, 10 * SECOND][world.random.usize(..3)];
+            let pause = world.random.u64(..max_pause);
             world.run(pause);
         }
         for index in 0..NODES {
@@ -551,9 +561,9 @@ fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() 
         );
         world.end(frozen, Process::Frozen, LEASE);
         // The stale connection may end before any probe is lost.
-        let lasts = world.random.bool();
-        world.run(LEASE + if lasts { 30 * SECOND } else { SECOND });
-        assert!(!lasts || world.saw_loss == shares);
+        let persists = world.random.bool();
+        world.run(LEASE + if persists { 30 * SECOND } else { SECOND });
+        assert!(!persists || world.saw_loss == shares);
         world.end(frozen, Process::Exited, 0);
         world.run(30 * SECOND);
         world.assert_settled();
