@@ -1,4 +1,5 @@
-//! Turns a listener's request into a local instance and a row of the table.
+//! The handles that the lifecycle steps share, and the conversion of a listener's request into a
+//! local instance and a row of the table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,8 @@ impl InstanceContext {
         &self.cluster.hosts
     }
 
-    /// Waits until the table shows a change, but not for long, and not without a quorum.
+    /// Waits until `is_committed` holds, for at most [`DEPARTURE_TIMEOUT`]. Returns early if the
+    /// quorum is lost.
     pub(super) async fn until_committed(&self, is_committed: impl Fn() -> bool) {
         let registry = &self.registry;
         let committed = async {
@@ -122,14 +124,15 @@ impl InstanceContext {
                 "Instance continues on a new connection"
             );
         }
-        // An heir may be the older instance itself.
+        // A pending successor may be the same component as the older instance.
         if record.is_none_or(|it| it.heir_to.is_none()) && self.has_older_instance(instance) {
             instance.state.lock().overlaps(Instant::now());
         }
         Ok(())
     }
 
-    /// Whether the table lists a connected or awaited instance that gets the untagged responses before `instance`.
+    /// Whether the table lists a connected or awaited instance that gets the untagged responses
+    /// before `instance`.
     fn has_older_instance(&self, instance: &LocalInstance) -> bool {
         let (topology, own) = (&self.cluster.topology, self.registry.node_id());
         let has_older = |domain: Domain| {
@@ -159,7 +162,8 @@ pub(super) fn name(component: &Component) -> Name {
     }
 }
 
-/// What the newcomer's listener makes of other nodes (contract R3, S8).
+/// How a new connection treats instances on other nodes, according to its listener (contract R3,
+/// S8).
 pub(super) fn claim(request: &RegisterRequest) -> Claim {
     match (request.scope, request.conflict) {
         (ConflictScope::Node, _) => Claim::Shared,

@@ -13,10 +13,12 @@ use super::local_instance::LocalInstance;
 use crate::stanzas::stanzas_in;
 use crate::undeliverable::Undeliverable;
 
-/// How long a closing connection can still bring a response or a bounce for a request that has had its error.
+/// How long a closing connection can still produce a response or a bounce for a request that the
+/// drain has already bounced.
 const CLOSING_PERIOD: Duration = Duration::from_secs(60);
 
-/// Starts to drain an instance of this node, and closes it within `limit`. False if there is no such instance.
+/// Starts to drain an instance of this node, and closes it within `limit`. False if there is no
+/// such instance.
 ///
 /// # Errors
 ///
@@ -41,7 +43,7 @@ pub(super) fn start(
             _ = instance.outbox.closed() => {}
             () = run(&registry, &instance) => {}
         }
-        // By then, the unwritten requests have gone to another instance.
+        // Once the outbox has settled, the unwritten requests have gone to another instance.
         instance.outbox.settled().await;
         if !has_moved(&instance) {
             let requests = instance.state.lock().fail_requests();
@@ -72,7 +74,8 @@ pub(crate) fn withdraw_unwritten(
     }
 }
 
-/// `delivery` is about to bounce. Removes the requests that a drain has bounced, and keeps it from bouncing the rest.
+/// `delivery` is about to bounce. Removes the requests that a drain has bounced, and keeps it from
+/// bouncing the rest.
 pub(crate) fn withdraw_unacknowledged(locals: &LocalComponents, delivery: &mut Delivery) {
     let draining = locals.draining().into_iter();
     for instance in draining.filter(|it| it.outbox.close_reason().is_some()) {

@@ -1,4 +1,4 @@
-//! The state of one instance on its present connection. No I/O: events and time are inputs.
+//! The state of one instance on its current connection. No I/O: events and time are inputs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,14 +15,16 @@ use super::tag::Tag;
 use super::unanswered::{UnansweredRequests, digest, response_ids};
 use crate::stanzas::{is_request, is_response, stanzas_in};
 
-/// Only a drain needs the list of requests. Responses are routed by their tags, so these bounds lose none.
+/// Only a drain needs the list of open requests. Responses are routed by their tags, so this limit
+/// and [`EXPIRY`] lose none.
 const MAX_REQUESTS: usize = 1024;
 const EXPIRY: Duration = Duration::from_secs(120);
 /// How long the requests of an earlier connection count as outstanding.
 const UNTRACKED_PERIOD: Duration = Duration::from_secs(10);
-/// Time for the other nodes to learn of a drain, and for the instance to respond to its last stanzas.
+/// Time for the other nodes to learn of a drain, and for the instance to respond to its last
+/// stanzas.
 const DRAIN_GRACE: Duration = Duration::from_secs(2);
-/// The last response may make a draining instance send something.
+/// How long a draining instance must be idle, because its last response may make it send more.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Timestamps wrap around, so older ones are not compared.
 const MAX_AGE: Duration = Duration::from_secs(12 * 3600);
@@ -30,11 +32,12 @@ const MAX_AGE: Duration = Duration::from_secs(12 * 3600);
 /// The instances that take new traffic, with their hash seeds.
 pub(crate) type ActiveSet = Arc<[(InstanceId, u64)]>;
 
-/// Owns an instance's iq requests and their tags (contract B2), its drain (B5), and its loss of traffic (D2).
+/// Owns an instance's iq requests and their tags (contract B2), its drain (B5), and its loss of
+/// traffic (D2).
 #[derive(Debug, Default)]
 pub(crate) struct InstanceState {
     phase: Phase,
-    /// As of the last route.
+    /// The active instances when a stanza was last routed here.
     active: ActiveSet,
     /// When another instance last took over conversations that had stanzas in this one's outbox.
     overtaken: Option<(Timestamp, Instant)>,
@@ -45,7 +48,7 @@ pub(crate) struct InstanceState {
     /// The number of open requests that did not fit into the list, and the expiry of the newest.
     unlisted: Option<(usize, Instant)>,
     untracked_until: Option<Instant>,
-    /// Present for a while if it connected beside an older instance.
+    /// Present for a limited time if the instance connected while an older one existed.
     overlap: Option<Box<InstanceOverlap>>,
     unanswered: UnansweredRequests,
 }
@@ -57,7 +60,7 @@ enum Phase {
     Serving,
     Draining {
         deadline: Instant,
-        /// It may close from then on, if it is idle. `None` until the table lists the drain.
+        /// When the instance may close if it stays idle. `None` until the table lists the drain.
         quiet_at: Option<Instant>,
     },
     Closing,
@@ -66,9 +69,10 @@ enum Phase {
 /// How the sender of a request relates to the instance.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Requester {
-    /// The request comes from a domain that the instance does not hold.
+    /// The request comes from a domain that the instance does not serve.
     Foreign,
-    /// It is the only instance, so it uses its tag only for an id that a departed one has left open, or that looks tagged.
+    /// It is the only instance, so it uses its tag only for an id that a departed one has left
+    /// open, or that looks tagged.
     Sole(Tag),
     Tagged(Tag),
 }
@@ -76,7 +80,7 @@ pub(crate) enum Requester {
 /// What a drain does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DrainStep {
-    /// Ask again at this time, or when the table changes.
+    /// Poll again at this time, or when the table changes.
     Wait(Instant),
     Close,
     /// Close, although the instance is not idle.
@@ -84,7 +88,8 @@ pub(crate) enum DrainStep {
 }
 
 impl InstanceState {
-    /// Makes it restore the ids in responses for the domains of `tags`, whichever of its connections sent the request.
+    /// Registers `tags`, so that responses for their domains get their original ids back, whichever
+    /// connection of the instance sent the request.
     pub(crate) fn expect_tags(&mut self, tags: impl IntoIterator<Item = Tag>) {
         for tag in tags {
             match self.tags.iter_mut().find(|it| it.has_domain_of(tag)) {
@@ -94,17 +99,18 @@ impl InstanceState {
         }
     }
 
-    /// An earlier connection of the instance may have open requests.
+    /// Records a resumption: an earlier connection of the instance may have open requests.
     pub(crate) fn continued(&mut self, now: Instant) {
         self.untracked_until = Some(now + UNTRACKED_PERIOD);
     }
 
-    /// An older instance may have open requests without a tag.
+    /// Starts an overlap with an older instance, which may have open requests without a tag.
     pub(crate) fn overlaps(&mut self, now: Instant) {
         self.overlap = Some(Box::new(InstanceOverlap::new(now)));
     }
 
-    /// The ids that other instances must not use without a tag once this one has left, if there are any.
+    /// The ids that other instances must not use without a tag once this one has left, if there are
+    /// any.
     pub(crate) fn open_ids(&mut self, now: Instant) -> Option<OpenIds> {
         self.expire(now);
         match self.unlisted {
@@ -121,7 +127,8 @@ impl InstanceState {
         }
     }
 
-    /// False if [`Self::is_stray`] holds for none of `stanzas`.
+    /// A quick test that avoids parsing. False if no stanza in `stanzas` can be
+    /// [stray](Self::is_stray).
     pub(crate) fn may_have_strays(&mut self, stanzas: &[u8], now: impl Fn() -> Instant) -> bool {
         if self.overlap.is_none() || response_ids(stanzas).next().is_none() {
             return false;
@@ -130,7 +137,8 @@ impl InstanceState {
         self.overlap.is_some()
     }
 
-    /// Whether `stanza` responds to a request of an instance that has left. Must precede [`Self::receive`].
+    /// Whether `stanza` responds to a request of an instance that has left. Must precede
+    /// [`Self::receive`].
     pub(crate) fn is_stray(&self, bytes: &[u8], stanza: &Stanza) -> bool {
         is_response(bytes, stanza)
             && !self.has_own_tag(bytes, stanza)
@@ -138,7 +146,7 @@ impl InstanceState {
                 .is_some_and(|(overlap, id)| overlap.is_foreign(digest(id.of(bytes))))
     }
 
-    /// Records the requests among `stanzas`, which its outbox has taken.
+    /// Records the requests among `stanzas`, which the instance's outbox has accepted.
     pub(crate) fn record_requests(&mut self, stanzas: &[u8], now: Instant) {
         for stanza in stanzas_in(stanzas) {
             if is_request(stanzas, &stanza) {
@@ -147,7 +155,8 @@ impl InstanceState {
         }
     }
 
-    /// Forgets `stanza` if it is a request, because it bounces or goes elsewhere. True if it has had its error already.
+    /// Forgets `stanza` if it is a request, because it bounces or is rerouted. True if the drain
+    /// has already bounced it.
     pub(crate) fn withdraw_request(&mut self, bytes: &[u8], stanza: &Stanza) -> bool {
         is_request(bytes, stanza)
             && self
@@ -155,12 +164,14 @@ impl InstanceState {
                 .remove(bytes, stanza, stanza.sender_in(bytes))
     }
 
-    /// The requests that it has not responded to, for the caller to bounce. Later responses to them are dropped.
+    /// The requests that it has not responded to, for the caller to bounce. Later responses to them
+    /// are dropped.
     pub(crate) fn fail_requests(&mut self) -> Delivery {
         self.unanswered.fail()
     }
 
-    /// Records the iqs among `stanzas`. Returns all `stanzas` rewritten, if a request needs a tag or a response is too late.
+    /// Records the iqs among `stanzas`. Returns all `stanzas` rewritten, if a request needs a tag
+    /// or a response is too late.
     pub(crate) fn send(
         &mut self,
         bytes: &[u8],
@@ -214,7 +225,8 @@ impl InstanceState {
         })
     }
 
-    /// Closes the requests that `stanzas` respond to. Returns `stanzas` with the original ids, if any had a tag.
+    /// Closes the requests that `stanzas` respond to. Returns `stanzas` with the original ids, if
+    /// any had a tag.
     pub(crate) fn receive(&mut self, stanzas: &[u8], now: impl Fn() -> Instant) -> Option<Bytes> {
         let mut restored = None;
         if !self.tags.is_empty() && Tag::may_be_in(stanzas) {
@@ -242,7 +254,8 @@ impl InstanceState {
         restored.map(Bytes::from)
     }
 
-    /// Undoes [`Self::receive`] for stanzas that were not written, so that only this instance can get the responses.
+    /// Undoes [`Self::receive`] for stanzas that were not written, so that only this instance can
+    /// get the responses.
     pub(crate) fn retag(&self, stanzas: &[u8], domain: &Domain) -> Option<Bytes> {
         let tag = self.tags.iter().find(|it| it.is_for(domain))?;
         let mut tagged = None;
@@ -287,7 +300,8 @@ impl InstanceState {
         self.active = Arc::clone(active);
     }
 
-    /// Whether newer stanzas may have reached another instance than those that were read at `since`.
+    /// Whether newer stanzas may have reached another instance than those that were read at
+    /// `since`.
     pub(crate) fn is_overtaken(&self, since: Timestamp, now: Instant) -> bool {
         self.overtaken
             .is_some_and(|(stamp, at)| now < at + MAX_AGE && since.earlier(stamp) == since)
@@ -307,7 +321,7 @@ impl InstanceState {
         }
     }
 
-    /// Advances the drain. `is_listed` says that the table has it.
+    /// Advances the drain. `is_listed`: the table lists the instance as draining.
     pub(crate) fn poll_drain(
         &mut self,
         is_listed: bool,
@@ -349,7 +363,8 @@ impl InstanceState {
         }
     }
 
-    /// Whether the response to `request` would be taken for a tagged one. A room forwards the ids that its users choose.
+    /// Whether the response to `request` would be taken for a tagged one. A room forwards the ids
+    /// that its users choose.
     fn looks_tagged(&self, own: Tag, bytes: &[u8], request: &Stanza) -> bool {
         let id = request.id.map(|it| unescape_attribute(it.of(bytes)));
         id.and_then(|it| Tag::in_id(it.as_bytes()))

@@ -1,41 +1,41 @@
+//! Exponential backoff for connections that keep replacing each other.
+
 use std::collections::HashMap;
 use std::time::Duration;
 
 use switchyard_registry::DomainKey;
 use tokio::time::Instant;
 
-/// Kicks this close to each other count as one fight.
+/// Kicks at most this far apart belong to one loop.
 const LOOP_WINDOW: Duration = Duration::from_secs(30);
-/// What the second kick of a fight waits; each further one waits twice as long.
+/// The delay of a loop's second kick. It doubles with each further kick.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
-/// The longest wait: clients give up that get no answer to their handshake for long, xmpp.js after
-/// two seconds.
+/// Clients time out if the handshake takes too long: xmpp.js after two seconds.
 const MAX_DELAY: Duration = Duration::from_millis(1500);
-/// Fights that are remembered before those that are over are looked for.
+/// Expired loops are not pruned below this number of entries.
 const PRUNE_THRESHOLD: usize = 1024;
-/// Fights are in the log this often at most, however many there are.
+/// The minimum interval between log messages, for all names together.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Slows down clients that kick each other for ever under `kick_old` (contract S8): the first kick
-/// of a name is free, and each that follows closely waits longer. Kicks that other nodes report
-/// count as well: clients on two nodes that take a name from each other fight too.
+/// Slows down clients that kick each other endlessly under `kick_old` (contract S8).
+///
+/// The first kick of a name is immediate, and each that follows closely waits longer. Kicks that
+/// other nodes report count too, because the clients may be on different nodes.
 #[derive(Debug, Default)]
 pub(crate) struct KickDamper {
-    /// By domain: those who take `p.HOST` and the prefix `p` from each other fight as well (contract R4).
+    /// Keyed by domain, because `p.HOST` and the prefix `p` also displace each other (contract R4).
     loops: HashMap<DomainKey, KickLoop>,
-    /// How many there were after those that were over had been forgotten.
     len_after_prune: usize,
     logged_at: Option<Instant>,
 }
 
-/// What a kick costs.
+/// The backoff for one kick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Damping {
-    /// How long the newcomer waits.
+    /// How long the new connection waits.
     pub(crate) delay: Duration,
-    /// How many kicks came so closely upon each other.
+    /// The number of kicks in the loop, including this one.
     pub(crate) kicks: u32,
-    /// Whether it is time to say so in the log.
     pub(crate) should_log: bool,
 }
 
@@ -46,8 +46,8 @@ struct KickLoop {
 }
 
 impl KickDamper {
-    /// What a kick of the holder of `domains` would cost a newcomer that is given up after `timeout`:
-    /// it waits for no more than half of that, so that the kick comes about.
+    /// The backoff for kicking the instance of `domains`. The delay is at most half of `timeout`,
+    /// the new connection's remaining time, so that the kick still happens.
     pub(crate) fn next_kick(
         &mut self,
         domains: &[DomainKey],
@@ -69,7 +69,7 @@ impl KickDamper {
         }
     }
 
-    /// Notes that a holder of `domains` is kicked, from here or from elsewhere.
+    /// Records a kick of the instance of `domains`, by this node or another.
     pub(crate) fn record(&mut self, domains: &[DomainKey], now: Instant) {
         self.prune(now);
         for domain in domains {
@@ -79,7 +79,7 @@ impl KickDamper {
         }
     }
 
-    /// How many kicks of the holder of `domain` came closely upon each other until now.
+    /// The number of kicks so far in the current loop of `domain`.
     fn kicks(&self, domain: &DomainKey, now: Instant) -> u32 {
         let kick_loop = self.loops.get(domain);
         let kick_loop =
@@ -87,8 +87,8 @@ impl KickDamper {
         kick_loop.map_or(0, |kick_loop| kick_loop.kicks)
     }
 
-    /// Looks at all of them only when they have become twice as many: a node that dies may leave
-    /// thousands at once.
+    /// Removes expired loops. Scans only when the map has doubled, because a node that dies can add
+    /// thousands of entries at once.
     fn prune(&mut self, now: Instant) {
         if self.loops.len() >= PRUNE_THRESHOLD.max(2 * self.len_after_prune) {
             self.loops
@@ -150,7 +150,7 @@ mod tests {
         let short = Duration::from_secs(1);
         let first = damper.next_kick(&name("a.example"), now, short);
         assert_eq!(first.delay, short / 2);
-        // It has left while it waited: nobody was kicked.
+        // The first client disconnected while it waited, so no kick was recorded.
         let next = damper.next_kick(&name("a.example"), now, short);
         assert_eq!(next.kicks, first.kicks);
     }

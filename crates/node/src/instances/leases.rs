@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use switchyard_registry::{Name, RegistrationId, TokenDigest};
 use tokio::time::Instant;
 
-/// By the id of the connection.
+/// The command leases of this node, by connection id.
 #[derive(Debug, Default)]
 pub(crate) struct Leases(BTreeMap<u64, LeaseEntry>);
 
@@ -15,9 +15,9 @@ struct LeaseEntry {
     registration: RegistrationId,
     token: TokenDigest,
     not_before: Instant,
-    /// The latest time that the connector may rely on.
+    /// The end of the longest lease granted so far, on which the connector may rely.
     until: Option<Instant>,
-    /// The connection has ended, and its row stays in the table to keep the next instance waiting.
+    /// The connection has ended, but its row stays in the table so that the next instance waits.
     is_lingering: bool,
 }
 
@@ -41,8 +41,8 @@ impl Leases {
         self.0.insert(connection, lease);
     }
 
-    /// Whether `connection` is open, and no ended connection of its name may still run a command. The table does not
-    /// show the latter if the listener replaces rows.
+    /// Whether `connection` is open, and no ended connection of its name may still run a command.
+    /// The table does not show the latter if the listener replaces rows.
     fn may_grant(&self, connection: u64, now: Instant) -> bool {
         self.0.get(&connection).is_some_and(|own| {
             let mut all = self.0.values();
@@ -63,7 +63,8 @@ impl Leases {
         may_grant
     }
 
-    /// Ends the grants to `connection`. If its lease still runs, it lingers until the returned time.
+    /// Ends the grants to `connection`. If its lease still runs, it lingers until the returned
+    /// time.
     pub(crate) fn linger(&mut self, connection: u64, now: Instant) -> Option<Instant> {
         let lease = self.0.get_mut(&connection)?;
         lease.is_lingering = true;

@@ -1,3 +1,5 @@
+//! The index of this node's instances, by name, domain and registration.
+
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,43 +14,42 @@ use super::local_instance::LocalInstance;
 use crate::peer::Destination;
 use crate::signal::Signal;
 
-/// A component on this node.
+/// The result of looking up a domain among this node's components.
 #[derive(Debug, Clone)]
 pub(crate) struct Local {
-    /// Where its stanzas go.
     pub(crate) outbox: Arc<Outbox>,
     /// It is reached by a prefix (contract R4).
     pub(crate) is_subdomain: bool,
 }
 
-/// The components that are connected to this node: one holder for each name, unless its listener shares it
-/// (contract R3). Names that share a domain are one name (contract R4).
+/// The components connected to this node: one instance per name, unless its listener shares names
+/// (contract R3). Names that have a domain in common count as one (contract R4).
 ///
-/// A name is held from the moment its handshake is found valid, before the cluster has committed
-/// the registration: other nodes may learn of it first and send at once, and what they send waits
-/// in the outbox until `<handshake/>` has been written.
+/// An instance gets its name as soon as its handshake is verified, before the cluster commits the
+/// registration. Other nodes may see the commit first and send at once; their stanzas wait in the
+/// outbox until `<handshake/>` has been written.
 #[derive(Debug)]
 pub(crate) struct LocalComponents {
     /// `general.hosts`.
     hosts: Arc<[Domain]>,
     names: DashMap<Name, Vec<Arc<LocalInstance>>>,
-    /// The same holders by the domains at which they are reached.
+    /// The same instances, by the domains at which they are reached.
     domains: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
-    /// The same by their registrations, and those who are about to take a name over: other nodes may know of
-    /// them first.
+    /// The same instances by registration, plus those with a pending takeover, which other nodes
+    /// may see first.
     registrations: DashMap<RegistrationId, Arc<LocalInstance>>,
-    /// Those who have held a domain, until their outboxes are settled.
+    /// Former instances of each domain, until their outboxes are settled.
     leaving: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// The instances that are draining, or were drained a moment ago.
     draining: Mutex<Vec<Arc<LocalInstance>>>,
-    /// Locked for each change, so that who asks for one of several domains at the same instant finds
-    /// all of them free or none.
+    /// Held during each change, so that a concurrent registration sees all domains of a name as
+    /// free, or none.
     changing: Mutex<()>,
     pub(crate) changes: Signal,
     next_registration: AtomicU64,
 }
 
-/// Among so many domains those are looked for that nobody needs to remember.
+/// Settled entries are pruned from `leaving` when its length is a multiple of this.
 const PRUNE_INTERVAL: usize = 1024;
 
 /// A later registration has the name.
@@ -56,7 +57,7 @@ const PRUNE_INTERVAL: usize = 1024;
 pub(crate) struct Superseded;
 
 impl LocalComponents {
-    /// No components yet, on a node that serves `hosts` and numbers its registrations from `first`.
+    /// An empty index for a node that serves `hosts` and numbers its registrations from `first`.
     pub(crate) fn new(hosts: Arc<[Domain]>, first: RegistrationId) -> Self {
         Self {
             hosts,
@@ -71,11 +72,11 @@ impl LocalComponents {
         }
     }
 
-    /// Gives `holder` its name unless somebody has it and `holder` does not share it.
+    /// Gives `instance` its name, if the name is free or `instance` may share it.
     ///
     /// # Errors
     ///
-    /// With the present holders: a prefix may meet one at each of its domains.
+    /// Returns the conflicting instances. A prefix can conflict with one at each of its domains.
     pub(crate) fn take(
         &self,
         instance: &Arc<LocalInstance>,
@@ -93,11 +94,11 @@ impl LocalComponents {
         Ok(())
     }
 
-    /// Gives `holder` its name and returns who had it before.
+    /// Gives `instance` its name, and returns the instances that it replaces.
     ///
     /// # Errors
     ///
-    /// When a later registration has it.
+    /// If a later registration has the name.
     pub(crate) fn supersede(
         &self,
         instance: &Arc<LocalInstance>,
@@ -108,7 +109,7 @@ impl LocalComponents {
         if former.iter().any(is_later) {
             return Err(Superseded);
         }
-        // In this order, so that the name is never nobody's.
+        // Insert before removing, so that lookups never find the name free.
         former.iter().for_each(|it| self.mark_leaving(it));
         self.insert(instance);
         for former in &former {
@@ -117,8 +118,8 @@ impl LocalComponents {
         Ok(former)
     }
 
-    /// Frees `name` if `connection` still holds it, and returns its instance: a late end of
-    /// an old connection leaves its successor alone (contract R5).
+    /// Frees `name` if `connection` still has it, and returns its instance. An old connection that
+    /// ends late does not affect its successor (contract R5).
     pub(crate) fn release(
         &self,
         name: &Name,
@@ -127,7 +128,7 @@ impl LocalComponents {
         self.remove_if(name, |instance| instance.connection == connection)
     }
 
-    /// Frees `name` if it is held by `registration`, and returns who held it.
+    /// Frees `name` if `registration` has it, and returns its instance.
     pub(crate) fn release_registration(
         &self,
         name: &Name,
@@ -136,21 +137,21 @@ impl LocalComponents {
         self.remove_if(name, |instance| instance.registration == registration)
     }
 
-    /// `holder` is about to take its name over: what other nodes send to it by its registration waits in its
-    /// outbox.
+    /// Makes `instance` reachable by its registration before it has its name. Stanzas from other
+    /// nodes then wait in its outbox.
     pub(crate) fn announce(&self, instance: &Arc<LocalInstance>) {
         self.registrations
             .insert(instance.registration, Arc::clone(instance));
     }
 
-    /// It has not come to that.
+    /// Undoes [`Self::announce`].
     pub(crate) fn withdraw(&self, instance: &Arc<LocalInstance>) {
         self.mark_leaving(instance);
         self.registrations.remove(&instance.registration);
         self.changed();
     }
 
-    /// The connection to which stanzas from other nodes go.
+    /// The instance that receives a peer's stanzas for `to`.
     pub(crate) fn holder(&self, to: &Destination) -> Option<Arc<LocalInstance>> {
         match to.registration {
             RegistrationId(0) => self.names.get(&to.name)?.last().cloned(),
@@ -193,8 +194,8 @@ impl LocalComponents {
             .cloned()
     }
 
-    /// Whether newer stanzas may have reached another instance than `delivery`, which an ended connection of `domain`
-    /// returned, so that rerouting it would break their order.
+    /// Whether newer stanzas may have reached another instance than `delivery`, which an ended
+    /// connection of `domain` returned, so that rerouting it would break their order.
     pub(crate) fn is_overtaken(&self, domain: &str, delivery: &Delivery) -> bool {
         let is_overtaken = |it: &Arc<LocalInstance>| {
             !it.outbox.is_settled() && it.state.lock().is_overtaken(delivery.since, Instant::now())
@@ -262,7 +263,8 @@ impl LocalComponents {
         found.cloned()
     }
 
-    /// Whether this node has an instance of `domain` that takes traffic without a lease (contract B1).
+    /// Whether this node has an instance of `domain` that takes traffic without a lease (contract
+    /// B1).
     pub(crate) fn serves_without_lease(&self, domain: &str) -> bool {
         self.all_at(domain)
             .iter()
@@ -277,13 +279,13 @@ impl LocalComponents {
             .collect()
     }
 
-    /// Whether the connection of `holder` still has its name.
+    /// Whether the connection of `instance` still has its name.
     pub(crate) fn has(&self, instance: &LocalInstance) -> bool {
         let present = self.names.get(&instance.name);
         present.is_some_and(|all| all.iter().any(|it| it.connection == instance.connection))
     }
 
-    /// Grows with every change; equal values mean that nothing changed in between.
+    /// Increases with every change.
     pub(crate) fn generation(&self) -> u64 {
         self.changes.count()
     }
@@ -293,7 +295,7 @@ impl LocalComponents {
         self.names.iter().map(|it| it.len()).sum()
     }
 
-    /// Who has `name`, or one that is the same, each once.
+    /// The instances that have `name` or one of its domains, without duplicates.
     pub(crate) fn present(&self, name: &Name) -> Vec<Arc<LocalInstance>> {
         let mut present = self
             .names
@@ -312,7 +314,8 @@ impl LocalComponents {
         self.announce(instance);
         attach(&self.names, instance.name.clone(), instance);
         for domain in instance.name.domains(&*self.hosts) {
-            // A connection that registers again keeps its outbox, which will not settle while it is open.
+            // A connection that registers again keeps its outbox, which will not settle while it is
+            // open.
             if let Some(mut leaving) = self.leaving.get_mut(&domain) {
                 leaving.retain(|it| !Arc::ptr_eq(&it.outbox, &instance.outbox));
             }
@@ -321,9 +324,9 @@ impl LocalComponents {
         self.changed();
     }
 
-    /// Frees what `holder` has and no other has taken over.
+    /// Removes `instance` from the indexes. Other instances of its name stay.
     fn remove(&self, instance: &Arc<LocalInstance>) {
-        // First, so that whoever finds nobody there knows that something may come back.
+        // First, so that a lookup which finds no instance knows that stanzas may still be returned.
         self.mark_leaving(instance);
         self.registrations.remove(&instance.registration);
         detach(&self.names, &instance.name, instance);
@@ -349,7 +352,7 @@ impl LocalComponents {
         Some(instance)
     }
 
-    /// Whoever remembers where stanzas go has to look anew.
+    /// Invalidates cached routes.
     pub(crate) fn changed(&self) {
         self.changes.raise();
     }
@@ -432,7 +435,7 @@ mod tests {
     fn contract_s8_the_later_registration_wins_whatever_the_order_of_connections() {
         let locals = locals();
         locals.take(&instance(2, 1)).unwrap();
-        // Connection 1 is older, and asked for the name later.
+        // Connection 1 is older, but requested the name later.
         let later = instance(1, 3);
         let former = locals.supersede(&later).unwrap();
         assert_eq!(former[0].connection, ConnectionId(2));
@@ -477,7 +480,7 @@ mod tests {
     }
 
     proptest! {
-        /// A name is the set of its domains, and nobody has a domain that somebody else has.
+        /// A name is the set of its domains, and no domain belongs to two instances.
         #[test]
         fn contract_r4_names_that_share_a_domain_are_one(
             steps in prop::collection::vec((any_name(), 0..3_u8), 1..30)

@@ -1,3 +1,5 @@
+//! An instance's connection to this node, and the keys that identify its stream.
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -16,8 +18,9 @@ use crate::peer::ConnectionRef;
 pub(crate) struct LocalInstance {
     pub(crate) name: Name,
     pub(crate) connection: ConnectionId,
-    /// Its row in the component table. Numbered in the order in which names are requested, which need not be that of
-    /// the connections: of two registrations of a name the table keeps the later one.
+    /// Its row in the component table, which keeps the later of two registrations of a name. Ids
+    /// follow the order in which names are requested, which can differ from that of the
+    /// connections.
     pub(crate) registration: RegistrationId,
     pub(crate) outbox: Arc<Outbox>,
     /// What its listener requested.
@@ -31,7 +34,7 @@ pub(crate) struct LocalInstance {
 }
 
 impl LocalInstance {
-    /// One with the default placement, which is not awaited.
+    /// An instance with the default placement and no hold.
     pub(crate) fn new(
         name: Name,
         connection: ConnectionId,
@@ -72,24 +75,25 @@ impl LocalInstance {
         if !may_have_request(&delivery.bytes) {
             return push(delivery);
         }
-        // The lock keeps a quick response from preceding the record.
+        // Hold the lock, so that a quick response cannot arrive before the request is recorded.
         let (mut state, stanzas) = (self.state.lock(), delivery.bytes.clone());
         push(delivery).map(|()| state.record_requests(&stanzas, Instant::now()))
     }
 
-    /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes if they changed.
+    /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes
+    /// if they changed.
     pub(crate) fn receive(&self, delivery: &mut Delivery) -> Option<bytes::Bytes> {
         let restored = self.state.lock().receive(&delivery.bytes, Instant::now)?;
         Some(std::mem::replace(&mut delivery.bytes, restored))
     }
 }
 
-/// Names a stream as its component sees it. Each stream receives the announcements and the room joins once
-/// (contract U5, J2, C3).
+/// Names a stream as its component sees it. Each stream receives the announcements and the room
+/// joins once (contract U5, J2, C3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum StreamKey {
     Plain(ConnectionRef),
-    /// It continues across connections.
+    /// A stream that continues across connections.
     Resumable(TokenDigest),
 }
 

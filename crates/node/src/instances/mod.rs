@@ -1,4 +1,13 @@
-//! The instances that are connected to this node, and their fights over names.
+//! The component instances on this node: registration, resumption, draining and command leases.
+//!
+//! Owns the index of local instances ([`LocalComponents`]), each instance's open iq requests
+//! (`InstanceState`) and the leases under which connectors run their commands. `Leases` in
+//! `leases.rs` owns a command's lease, and `CommandLeases` in `supervision.rs` grants it. The
+//! registry's table decides which instance is active; [`ClusterView`] joins that table with the
+//! local index for other folders to read.
+//!
+//! Calls the registry, `topology`, `peer` and `telemetry`, and the router only through
+//! [`InstanceRouter`]. Start at [`Instances`] in `registrar.rs`.
 
 mod context;
 mod drain;

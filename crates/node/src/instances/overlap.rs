@@ -1,14 +1,17 @@
-//! Keeps the responses to an older instance's untagged requests from a newer instance (contract B2). No I/O.
+//! Keeps the responses to an older instance's untagged requests away from a newer instance
+//! (contract B2). No I/O.
 //!
-//! Untagged responses go to the oldest instance. When that leaves, they reach one that did not ask.
-//! Only the older instance's report proves that: a newer connection may be the same component, back from a dead node.
+//! Untagged responses go to the oldest instance. When that leaves, they reach one that did not send
+//! the request. Only the older instance's report proves this, because a newer connection may be the
+//! same component, reconnecting after its node died.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The older instance's untagged requests precede the overlap, and are assumed to have their responses by then.
+/// The older instance sent its untagged requests before the overlap began. They are assumed to have
+/// their responses within this time.
 const DURATION: Duration = Duration::from_secs(600);
 const MAX_IDS: usize = 4096;
 
@@ -24,7 +27,7 @@ impl OpenIds {
     const START: &str = "<open-requests ids='";
     const END: &str = "'/>";
 
-    /// The form for another node. It is no stanza, so only a node can send it.
+    /// Encodes the ids for another node. The element is not a stanza, so no client can send it.
     pub(crate) fn to_xml(&self) -> String {
         let ids = match self {
             Self::Known(ids) => ids.iter().map(|it| format!("{it:x}")).collect(),
@@ -41,7 +44,7 @@ impl OpenIds {
     }
 }
 
-/// The state of an instance that connected beside an older one.
+/// The state of an instance that connected while an older one existed.
 #[derive(Debug)]
 pub(super) struct InstanceOverlap {
     until: Instant,
@@ -64,7 +67,7 @@ impl InstanceOverlap {
         self.until <= now
     }
 
-    /// Another instance has left with these requests open.
+    /// Records the ids that another instance left open when it ended.
     pub(super) fn avoid(&mut self, ids: &OpenIds) {
         match (&mut self.taken, ids) {
             (Some(taken), OpenIds::Known(ids)) if taken.len() < MAX_IDS => taken.extend(ids),
@@ -72,7 +75,8 @@ impl InstanceOverlap {
         }
     }
 
-    /// Records a request of the instance while it is alone. False if the request needs a tag nevertheless.
+    /// Records a request of the instance while it is alone. False if the request needs a tag
+    /// nevertheless.
     pub(super) fn claim(&mut self, id: u64) -> bool {
         let is_free = self.taken.as_ref().is_some_and(|it| !it.contains(&id));
         if is_free && self.own.len() < MAX_IDS {

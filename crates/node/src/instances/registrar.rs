@@ -1,4 +1,4 @@
-//! Names of this node's components (contract R3, R5, S8).
+//! Registers component names on this node and resolves conflicts over them (contract R3, R5, S8).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -217,7 +217,7 @@ impl Instances {
         request: &RegisterRequest,
         record: Option<SeatRequest>,
     ) -> Result<Arc<LocalInstance>, RegisterError> {
-        // The row of a dead node is not in the way of its own successor.
+        // The row of a dead node does not conflict with its own successor.
         if !record.is_some_and(|it| matches!(it.succession, Succession::Replaces(_))) {
             self.check_remote_conflict(&name, request).await?;
         }
@@ -235,7 +235,7 @@ impl Instances {
                 return Err(local_conflict_error(&name, &present));
             }
             self.wait_before_kick(&name, request.deadline).await;
-            // They may have ended meanwhile, or have been kicked by somebody else.
+            // The conflicting instances may have ended or been kicked during the wait.
             if present
                 .iter()
                 .any(|instance| self.cx.locals().has(instance))
@@ -245,7 +245,7 @@ impl Instances {
         }
     }
 
-    /// A served host is the router's own name, unless the routing chain asks components first.
+    /// Refuses a served host, unless the routing chain tries components first.
     fn refuse_served_hosts(&self, name: &Name) -> Result<(), RegisterError> {
         let mut domains = name.domains(self.cx.hosts()).into_iter();
         let served = domains.find(|domain| self.cx.router.is_reserved(domain.as_str()));
@@ -284,8 +284,9 @@ impl Instances {
         })
     }
 
-    /// What can be said before the log decides. A newcomer that will be refused must not have the
-    /// name on this node even for a moment: stanzas of this node would go to it and be lost.
+    /// Resolves known conflicts with other nodes before the registration is proposed. A connection
+    /// that will be refused must never have the name on this node, because local stanzas would be
+    /// routed to it and lost.
     async fn check_remote_conflict(
         &self,
         name: &Name,
@@ -299,7 +300,8 @@ impl Instances {
             self.wait_before_kick(name, request.deadline).await;
             return Ok(());
         }
-        // The holder may be gone, and this node's table be behind. Without quorum nobody can tell.
+        // This node's table may still list an instance that has left. Without a quorum, that cannot
+        // be checked.
         let is_confirmed = self.cx.registry.confirm().await.is_ok();
         if is_confirmed && self.has_remote_conflict(name, claim) {
             return Err(remote_conflict_error(name));
@@ -334,15 +336,15 @@ impl Instances {
         }
         committed.map_err(|error| match error {
             RegistrationError::Superseded => replaced_error(),
-            // It had the name and has lost it already.
+            // The takeover was committed, and another one has already displaced it.
             RegistrationError::Taken if claim(request) == Claim::TakeOver => replaced_error(),
             RegistrationError::Taken => remote_conflict_error(&instance.name),
             other => RegisterError::Unavailable(other.to_string()),
         })
     }
 
-    /// Takes the name over on this node (contract S8, `kick_old`): in the cluster first, so that
-    /// the old connections go on if there is no quorum (contract R6).
+    /// Takes the name over on this node (contract S8, `kick_old`). It commits in the cluster first,
+    /// so that the old connections survive if there is no quorum (contract R6).
     async fn take_over(
         &self,
         name: &Name,
@@ -357,7 +359,8 @@ impl Instances {
             is_done: false,
         };
         self.commit(&instance, request, record).await?;
-        // Who came later may have one domain of the name, and leave the others to who had them.
+        // A later registration may have taken one domain of the name. The other domains then stay
+        // with their current instances.
         let superseded = self.cx.locals().supersede(&instance);
         let former = superseded.map_err(|Superseded| replaced_error())?;
         takeover.is_done = true;
@@ -366,7 +369,7 @@ impl Instances {
             registry.unregister(&former.name, former.registration);
             former.outbox.close(CloseReason::Replaced);
         }
-        // Another node may have taken the name before this one was known to hold it here.
+        // Another node may have taken the name before the local index listed this instance.
         if !self.cx.registry.holds(name, instance.registration) {
             self.close_displaced(name, instance.registration);
             return Err(replaced_error());
@@ -374,8 +377,8 @@ impl Instances {
         Ok(Arc::clone(&instance))
     }
 
-    /// Waits, if the name is fought for, and counts the kick that follows. A newcomer that does not
-    /// wait so long kicks nobody, and is not counted.
+    /// Backs off if the name is in a kick loop, and then counts the kick. A connection that ends
+    /// during the wait kicks nobody, and is not counted.
     async fn wait_before_kick(&self, name: &Name, deadline: Instant) {
         let domains = name.domains(self.cx.hosts());
         let now = Instant::now();
@@ -417,8 +420,8 @@ impl Instances {
         }
     }
 
-    /// Ends the connection that held `name` by `registration`, if it still does: nothing is handed
-    /// to it any more.
+    /// Removes the instance that has `name` under `registration`, if any, so that it gets no more
+    /// stanzas, and closes its connection.
     fn close_displaced(
         &self,
         name: &Name,
@@ -432,7 +435,7 @@ impl Instances {
     }
 }
 
-/// A registration under way of a name that somebody holds.
+/// Guards a pending takeover of a name.
 struct Takeover<'a> {
     cx: &'a InstanceContext,
     instance: &'a Arc<LocalInstance>,
@@ -440,7 +443,7 @@ struct Takeover<'a> {
 }
 
 impl Drop for Takeover<'_> {
-    /// It failed, or nobody waits for it any more: the name goes back to who had it.
+    /// Rolls back a failed or cancelled takeover, so that the previous instances keep the name.
     fn drop(&mut self) {
         if !self.is_done {
             self.cx.locals().withdraw(self.instance);
@@ -452,7 +455,8 @@ impl Drop for Takeover<'_> {
     }
 }
 
-/// Says as what the name is taken, if that reads differently (contract R4).
+/// The error names the conflicting registration if its form differs, as with a prefix (contract
+/// R4).
 fn local_conflict_error(name: &Name, present: &[Arc<LocalInstance>]) -> RegisterError {
     let other = present.iter().find(|instance| instance.name != *name);
     let other = other.map_or_else(String::new, |instance| format!(" as {}", instance.name));

@@ -1,4 +1,5 @@
-//! Ends connections whose instances are expected back, and resumes instances by their tokens (contract C1, C3).
+//! Ends connections whose instances are expected back, and resumes instances by their tokens
+//! (contract C1, C3).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,11 +12,12 @@ use super::context::{InstanceContext, claim, millis};
 use super::local_instance::LocalInstance;
 use super::supervision::CommandLeases;
 
-/// How long the instance of a broken connection is awaited. A client that is alive resumes much sooner.
+/// How long the instance of a broken connection is awaited. A client that is alive resumes much
+/// sooner.
 const BROKEN_HOLD: Duration = Duration::from_secs(1);
 
-/// Gives up the name of `connection`, and waits until the table awaits its instance. A client that reconnects any
-/// sooner would find its old connection listed.
+/// Releases the name of `connection`, and waits until the table lists its instance as awaited. A
+/// client that reconnected any sooner would find its old connection listed.
 pub(super) async fn suspend(
     cx: &InstanceContext,
     leases: &CommandLeases,
@@ -23,8 +25,8 @@ pub(super) async fn suspend(
     connection: ConnectionId,
     why: Suspension,
 ) {
-    // The command may still run, and an awaited row would not protect it: the table drops a draining one, and
-    // any copy can continue one without a token.
+    // The command may still run, and an awaited row would not protect it: the table drops a
+    // draining one, and any copy can continue one without a token.
     if leases.has_lease(connection)
         && (why == Suspension::Reset || is_draining(cx, name, connection))
     {
@@ -81,7 +83,7 @@ pub(super) async fn resume_instance(
         fence(cx, name, &token);
         let record = SeatRequest::new(source, Some(token), Succession::Resumes(previous));
         let instance = cx.local_instance(name, request, Some(&record));
-        // It never replaces another copy, and may be accepted by another node.
+        // A resumption never replaces another instance. Another node may still accept it.
         if cx.locals().take(&instance).is_err() {
             return Err(RegisterError::Unavailable(format!(
                 "another instance of {} is connected to this node",
@@ -107,7 +109,8 @@ pub(super) async fn resume_instance(
     )))
 }
 
-/// Ends this node's connection that has `token`. One on another node ends when that node reads the table.
+/// Ends this node's connection that has `token`. One on another node ends when that node reads the
+/// table.
 fn fence(cx: &InstanceContext, name: &Name, token: &TokenDigest) {
     for old in cx.locals().present(name) {
         if old.token.as_deref() == Some(token)

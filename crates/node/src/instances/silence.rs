@@ -1,9 +1,8 @@
 //! Decides whether a silent instance can be disconnected early (contract B3).
 //!
-//! It can if another instance is responsive: connected, acknowledging and not draining. Two nodes never both
-//! disconnect their last instance, because each reports its own as silent before it asks the other.
-//!
-//! Remembers whether other nodes have a responsive instance in place of a silent one (contract B3).
+//! It can if another instance is responsive: connected, acknowledging and not draining. Two nodes
+//! never both disconnect their last instance, because each reports its own as silent before it
+//! queries the other.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -34,8 +33,8 @@ impl SilenceCheck {
         }
     }
 
-    /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in the background, and
-    /// the caller's next poll gets their result.
+    /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in
+    /// the background, and the caller's next poll gets their result.
     pub(super) fn has_responsive_replacement(&self, name: &Name) -> bool {
         let registry = &self.cx.registry;
         let mut remote = BTreeMap::new();
@@ -97,7 +96,8 @@ async fn query(
     queries.lock().end(&name);
 }
 
-/// An unreachable node has no usable instance. The instances of a node that is too old to tell count as responsive.
+/// An unreachable node has no usable instance. If a node's release lacks this query, its instances
+/// count as responsive.
 async fn is_responsive_on(registry: &Registry, node: NodeId, domain: &DomainKey) -> bool {
     let node = registry.routes().node(node);
     let Some(channel) = node.and_then(|it| registry.channel(&it).ok()) else {
@@ -115,8 +115,9 @@ async fn is_responsive_on(registry: &Registry, node: NodeId, domain: &DomainKey)
     }
 }
 
-/// How long the result of a query counts, from its start. An instance that recovers needs longer than this to time out
-/// again, so no result is applied to an instance that other nodes have seen responsive since the query began.
+/// How long the result of a query counts, from its start. An instance that recovers needs longer
+/// than this to time out again, so no result is applied to an instance that other nodes have seen
+/// responsive since the query began.
 const VALIDITY: Duration = Duration::from_secs(2);
 
 /// The current queries to other nodes, at most one per name.

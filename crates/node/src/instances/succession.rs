@@ -1,4 +1,5 @@
-//! Finds the instance that a plain connection continues while the table still lists its old connection (contract C2).
+//! Finds the instance that a plain connection continues while the table still lists its old
+//! connection (contract C2).
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -13,12 +14,13 @@ use tokio::time::{sleep, timeout};
 use super::context::InstanceContext;
 use super::local_instance::LocalInstance;
 
-/// A timeout makes the new connection an heir, which costs little if the node is merely slow.
+/// A timeout makes the new connection a pending successor, which costs little if the node is merely
+/// slow.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often an heir probes the node of its predecessor.
+/// How often a pending successor probes the node of its predecessor.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a connection from `source` asks of the table.
+/// Which listed instance, if any, a connection from `source` continues.
 pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> Succession {
     let mut records = records_of(cx, name);
     records.retain(|it| {
@@ -26,7 +28,7 @@ pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> S
             && it.seat.is_open_to(source)
             && it.registration.node != cx.registry.node_id()
     });
-    // The latest connection of each node stands for the others.
+    // Probe each node once, for its latest connection.
     records.sort_by_key(|it| std::cmp::Reverse(it.key()));
     records.dedup_by_key(|it| it.registration.node);
     records.sort_by_key(|it| it.registration.rank.order);
@@ -46,7 +48,8 @@ pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> S
     found.unwrap_or(Succession::Any)
 }
 
-/// Makes an heir an instance of its own if its predecessor's node recovers and keeps the old connection.
+/// Makes a pending successor an independent instance if its predecessor's node recovers and keeps
+/// the old connection.
 pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstance>) {
     let cx = cx.clone();
     tokio::spawn(async move {
@@ -61,7 +64,7 @@ pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstan
                 Some(predecessor) => is_alive(&cx, &predecessor.registration).await,
                 None => false,
             };
-            // In between, the node has had time to notice that the old connection is closed.
+            // Between two probes, the node has had time to notice if the old connection is closed.
             if is_alive && was_alive {
                 return registry.disinherit(name, successor.registration);
             }
@@ -85,7 +88,8 @@ async fn is_alive(cx: &InstanceContext, row: &Registration) -> bool {
     cx.cluster.is_connected(row) && cx.registry.responds(row.node, PROBE_TIMEOUT).await
 }
 
-/// Whether a link that is still connecting opens in time. Its node has just joined, and is not silent.
+/// Whether a link that is still connecting opens in time. Its node has just joined, and is not
+/// silent.
 async fn link_opens(cx: &InstanceContext, row: &Registration) -> bool {
     let topology = &cx.cluster.topology;
     let Some(link) = topology.link(row).filter(|it| !it.is_down()) else {

@@ -1,9 +1,8 @@
-//! Tells a connector when it may run its command, so that two copies never run at once under `standby` (contract C7).
+//! Tells a connector when it may run its command, so that two copies never run at once under
+//! `standby` (contract C7).
 //!
-//! Only the oldest instance in the table gets a lease. Its row stays there, connected or awaited, until that lease has
-//! run out or the connector has released the instance.
-//!
-//! Computes the permits of one connection.
+//! Only the oldest instance in the table gets a lease. Its row stays there, connected or awaited,
+//! until that lease has expired or the connector has released the instance.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +21,16 @@ use super::drain;
 use super::leases::Leases;
 use super::local_instance::LocalInstance;
 
-/// When this node fails, only the hold keeps its rows, so that must cover a lease and the time since the last renewal.
+/// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
+/// since the last renewal.
 const MIN_HOLD: Duration = Duration::from_secs(15);
 /// A takeover removes the previous row at once. Its connector needs this long to stop its command.
 const KICK_DELAY: Duration = Duration::from_secs(3);
 /// How often to look for the changes that the table does not report.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
+/// connector that is cut off.
+const LEASE_DURATION: Duration = Duration::from_secs(10);
 
 /// The `hold` of an instance whose client runs a command.
 pub(super) fn hold(request: &RegisterRequest) -> Duration {
@@ -93,8 +96,8 @@ impl CommandLeases {
         );
     }
 
-    /// Ends the instance of `connection`. While its command may run, its row stays as a draining one, which takes no
-    /// traffic and cannot resume.
+    /// Ends the instance of `connection`. While its command may run, its row stays as a draining
+    /// one, which takes no traffic and cannot resume.
     pub(super) async fn end_instance(&self, name: &Name, connection: ConnectionId) {
         let released = self.cx.locals().release(name, connection);
         let Some(instance) = released else {
@@ -187,7 +190,7 @@ impl CommandLeases {
         removed.await
     }
 
-    /// The connected and the awaited instances of `name`, except heirs.
+    /// The connected and the awaited instances of `name`, except pending successors.
     fn listed(&self, name: &Name) -> Vec<Registration> {
         let mut all = Vec::new();
         for domain in name.domains(self.cx.hosts()) {
@@ -207,8 +210,8 @@ impl CommandLeases {
         (row.node, row.id) == (self.cx.registry.node_id(), instance.registration)
     }
 
-    /// The row of `instance`, unless it has to wait for another one. Under `standby` it also waits for an older
-    /// instance that is draining.
+    /// The row of `instance`, unless it has to wait for another one. Under `standby` it also waits
+    /// for an older instance that is draining.
     fn active_row(&self, instance: &LocalInstance) -> Option<Registration> {
         let mut rows = self.listed(&instance.name).into_iter();
         let is_own = |row: &Registration| self.is_row_of(row, instance);
@@ -221,10 +224,7 @@ impl CommandLeases {
     }
 }
 
-/// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a connector that is cut off.
-const LEASE_DURATION: Duration = Duration::from_secs(10);
-
-/// A connection whose client runs a command.
+/// Computes the permits of a connection whose client runs a command.
 struct SupervisedConnection {
     owner: CommandLeases,
     instance: Arc<LocalInstance>,
@@ -233,7 +233,7 @@ struct SupervisedConnection {
 impl Supervision for SupervisedConnection {
     fn permit(&self, is_moving: bool) -> Permit {
         let (owner, instance) = (&self.owner, &*self.instance);
-        // The table is at least as new as the node's lease if it is read afterwards.
+        // Read the node's lease first, so that the table is at least as new.
         let kept_until = owner.cx.registry.keeps_rows_until(instance.hold);
         let Some(row) = owner.active_row(instance) else {
             return Permit::Denied;

@@ -1,10 +1,8 @@
 //! The prefix of an iq id that names the instance which sent the request (contract B2).
 //!
 //! The response carries the tag back, so any node can route it without shared state. The format is
-//! `swyd-DDDDDDDDIIIIIIII-`: hashes of the domain and of the instance, in hex. The domain is part of it because a room
-//! may forward another component's request under the same id.
-//!
-//! Hashes that every node computes alike, whatever its build. Changing one moves traffic during an upgrade.
+//! `swyd-DDDDDDDDIIIIIIII-`: hashes of the domain and of the instance, in hex. The domain is part
+//! of it because a room may forward another component's request under the same id.
 
 use std::hash::Hasher;
 
@@ -73,7 +71,7 @@ impl Tag {
         format!("{PREFIX}{:0DIGITS$x}-", self.0)
     }
 
-    /// Undoes [`Self::remove`] for a `stanza` of which [`Self::was_removed`] holds.
+    /// Undoes [`Self::remove`]. [`Self::was_removed`] must be true for `stanza`.
     pub(crate) fn put_back(self, bytes: &mut [u8], stanza: &Stanza) {
         let range = stanza
             .id
@@ -90,8 +88,8 @@ impl Tag {
         after_id.is_some_and(|it| it.starts_with(&[b' '; Self::LEN])) && is_response(bytes, stanza)
     }
 
-    /// Removes the tag of `stanza` and returns its original id. Spaces after the attribute keep the stanza's length,
-    /// because links report partial writes by byte offset.
+    /// Removes the tag of `stanza` and returns its original id. Spaces after the attribute keep the
+    /// stanza's length, because links report partial writes by byte offset.
     pub(crate) fn remove<'a>(bytes: &'a mut [u8], stanza: &Stanza) -> Option<&'a [u8]> {
         Self::of(bytes, stanza)?;
         let with_quote = bytes.get_mut(stanza.id?.start as usize..=stanza.id?.end as usize)?;
@@ -101,6 +99,8 @@ impl Tag {
     }
 }
 
+/// A hash that every node computes alike, whatever its build. Changing it or [`mix`] moves traffic
+/// during an upgrade.
 pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
     let mut hasher = FnvHasher::default();
     parts.iter().for_each(|part| hasher.write(part));

@@ -1,6 +1,6 @@
 //! The iq requests that an instance has received and not responded to (contract B5). No I/O.
 //!
-//! Finds iqs and their ids without parsing whole stanzas, because every delivery pays for it.
+//! Every delivery is scanned for iqs, so the scan avoids parsing whole stanzas.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
@@ -49,7 +49,6 @@ impl UnansweredRequest {
 }
 
 impl UnansweredRequests {
-    /// Records a request.
     pub(super) fn insert(&mut self, bytes: &[u8], stanza: &Stanza, now: Instant) {
         let quoted = |span: Option<Span>| {
             span.and_then(|it| bytes.get((it.start as usize).checked_sub(1)?..=it.end as usize))
@@ -82,7 +81,8 @@ impl UnansweredRequests {
         self.expire(now);
     }
 
-    /// Removes the request of `requester` that has the id of `stanza`. True if it has had its error already.
+    /// Removes the request of `requester` that has the id of `stanza`. True if it has already been
+    /// bounced.
     pub(super) fn remove(&mut self, bytes: &[u8], stanza: &Stanza, requester: &[u8]) -> bool {
         let Some(id) = stanza.id.filter(|_| !self.requests.is_empty()) else {
             return false;
@@ -111,7 +111,7 @@ impl UnansweredRequests {
         self.requests.is_empty()
     }
 
-    /// The requests that have had no error yet, for the caller to bounce.
+    /// Marks all requests as failed. Returns those that were not yet, for the caller to bounce.
     pub(super) fn fail(&mut self) -> Delivery {
         let (mut xml, mut count) = (Vec::new(), 0);
         for request in self.requests.iter_mut().filter(|it| !it.has_failed) {
@@ -131,7 +131,8 @@ impl UnansweredRequests {
     }
 }
 
-/// A hash of an id as written. It is the same for every spelling, because the other side may escape the id differently.
+/// A hash of an id as written. It is the same for every spelling, because the other side may escape
+/// the id differently.
 pub(super) fn digest(id: &[u8]) -> u64 {
     let mut hasher = FnvHasher::default();
     for byte in unescape_attribute(id).bytes() {
@@ -152,7 +153,8 @@ pub(super) fn may_have_request(stanzas: &[u8]) -> bool {
         .any(|at| response_id(&stanzas[at + 3..]).is_none())
 }
 
-/// The id of each `<iq>` result or error in the well-formed `stanzas`, as written. Nested ones count too.
+/// The id of each `<iq>` result or error in the well-formed `stanzas`, as written. Nested ones
+/// count too.
 pub(super) fn response_ids(stanzas: &[u8]) -> impl Iterator<Item = &[u8]> {
     IQ.find_iter(stanzas)
         .filter_map(|at| response_id(&stanzas[at + 3..]))

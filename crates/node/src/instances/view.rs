@@ -1,8 +1,4 @@
 //! The instances of the cluster, as this node sees them.
-//!
-//! Resumable connections that have broken or been replaced.
-//!
-//! Their clients bounce whatever this node did not acknowledge, so it must not be delivered late or bounce again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -86,7 +82,10 @@ impl ClusterView {
     }
 }
 
-/// By the address of the outbox, which the weak reference keeps unique.
+/// Resumable connections that have broken or been replaced. Their clients bounce whatever this node
+/// did not acknowledge, so it must not be delivered late or bounce again.
+///
+/// Keyed by the address of the outbox, which the weak reference keeps unique.
 #[derive(Default)]
 pub(crate) struct FencedOutboxes(RwLock<HashMap<usize, Weak<Outbox>>>);
 
@@ -99,7 +98,7 @@ impl FencedOutboxes {
         fenced.insert(Arc::as_ptr(outbox) as usize, Arc::downgrade(outbox));
     }
 
-    /// Whether one of them sent `delivery`.
+    /// Whether a fenced connection sent `delivery`.
     pub(crate) fn sent(&self, delivery: &Delivery) -> bool {
         delivery.origin.as_ref().is_some_and(|origin| {
             let address = Arc::as_ptr(&origin.sender.outbox) as usize;

@@ -1,6 +1,8 @@
-//! Holds a user's stanzas until the room has accepted the replayed join, as the client did the first time.
+//! Holds a user's stanzas until the room has accepted the replayed join, as the client did the
+//! first time.
 //!
-//! biboumi discards a message without an error if it arrives while the IRC connection is still opening.
+//! biboumi discards a message without an error if it arrives while the IRC connection is still
+//! opening.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -12,10 +14,12 @@ use super::join::{Join, JoinId};
 use super::usage::JoinUsage;
 use crate::instances::StreamId;
 
-/// How long stanzas wait for an instance that has sent their user nothing, and for one that has.
+/// How long stanzas wait if the instance has sent their user nothing.
 const SILENT_WAIT: Duration = Duration::from_secs(3);
+/// How long they wait if it has sent the user something.
 const ADDRESSED_WAIT: Duration = Duration::from_secs(15);
-/// A connector starts its command only after the replay, and by default gives it a minute to connect.
+/// A connector starts its command only after the replay, and by default gives it a minute to
+/// connect.
 const COMMAND_WAIT: Duration = Duration::from_secs(60).saturating_add(ADDRESSED_WAIT);
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 const DELIVERY_OVERHEAD: usize = 128;
@@ -23,7 +27,7 @@ const MAX_ADDRESSED: usize = 64 * 1024;
 
 #[derive(Default)]
 pub(crate) struct Gates {
-    /// Each with the time of its replay.
+    /// The closed gates, each with the time of its replay and the stanzas that it holds.
     closed: HashMap<JoinId, (Instant, Vec<Delivery>)>,
     /// The bare JIDs that instances have written to while any gate was closed.
     addressed: HashSet<Box<str>>,
@@ -31,7 +35,7 @@ pub(crate) struct Gates {
     released: Vec<Released>,
 }
 
-/// Stanzas that wait no longer.
+/// Stanzas that have left a gate.
 pub(crate) struct Released {
     pub(crate) domain: Domain,
     /// `None` if they must be routed again.
@@ -90,7 +94,7 @@ impl Gates {
         }
     }
 
-    /// The gate to open next, while the gates hold too much.
+    /// The gate to open next, while the gates are above their byte limit.
     pub(super) fn excess(&self) -> Option<JoinId> {
         self.held.newest_over(MAX_BYTES)
     }
@@ -102,7 +106,7 @@ impl Gates {
         }
     }
 
-    /// Puts `released` behind the stanzas that were released before.
+    /// Queues `released` behind the stanzas that were released before.
     pub(crate) fn pass(&mut self, released: Released) {
         self.released.push(released);
     }

@@ -8,10 +8,10 @@ use switchyard_registry::{ConnectionKey, NodeId};
 use super::presence::{Occupant, Presence};
 use crate::instances::StreamId;
 
-/// What a join counts in the record besides its stanza and addresses.
+/// The bytes charged for a join in addition to its stanza and addresses.
 const OVERHEAD: usize = 512;
 
-/// Orders the joins of the cluster.
+/// Identifies a join, and orders the joins of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct JoinId {
     /// Microseconds since 1970, but later than every join that the node knew of.
@@ -26,14 +26,15 @@ pub(crate) enum JoinPhase {
     /// The instance has a replayed join, and has not responded.
     Replayed,
     Joined,
-    /// The room has refused it, or has responded to an earlier stanza. It is never replayed, but can still be accepted.
+    /// The room has refused it, or has responded to an earlier stanza. It is never replayed, but
+    /// can still be accepted.
     Refused,
 }
 
 /// The stream that has a join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JoinLocation {
-    /// The place with more moves wins.
+    /// How often the join has moved. In a merge, the location with more moves wins.
     pub(crate) moves: u32,
     pub(crate) stream: StreamId,
     /// The connection that received the join.
@@ -55,11 +56,11 @@ pub(crate) struct Join {
     pub(crate) location: JoinLocation,
 }
 
-/// What nodes send each other.
+/// A change to the record, as nodes replicate it.
 #[derive(Clone)]
 pub(crate) enum JoinChange {
     Put(Join),
-    /// With the stream that needs no `unavailable`.
+    /// Ends a join. The given stream needs no `unavailable`.
     End(JoinId, StreamId),
 }
 

@@ -1,10 +1,13 @@
-//! The room joins that are in force at instances, and the rules that keep users in their rooms (contract J). No I/O.
+//! Records users' room joins, and replays them when another instance takes over a room service
+//! (XEP-0045, contract J).
 //!
-//! - `presence` reads and builds the stanzas of XEP-0045.
-//! - `record` stores each `join`. Every node has a copy, and copies merge in any order.
-//! - [`Rooms`] owns this node's copy. `traffic` updates it from stanzas, and `placement` moves joins between instances.
-//! - `gates` holds a user's stanzas while a replayed join is under way.
-//! - `usage` decides whose join gives way when one of these stores is full.
+//! [`Rooms`] owns the joins: it holds this node's copy of the record, and has no I/O. [`Rejoin`]
+//! shares it between tasks, shows it the router's stanzas and sends its output. [`Replication`]
+//! copies changes to the other nodes.
+//!
+//! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
+//! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` updates the
+//! record from stanzas, and `placement.rs` moves joins between instances.
 
 mod fuzzing;
 mod gates;

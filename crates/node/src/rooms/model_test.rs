@@ -49,7 +49,7 @@ struct World {
     revisions: [usize; NODES],
     /// Who should be in which room under which nickname, in order of joining.
     expected: Vec<(Pair, String)>,
-    /// What the clients believe.
+    /// The rooms that the clients think they are in, with their nicknames.
     client_view: BTreeMap<Pair, String>,
 }
 
@@ -284,7 +284,7 @@ impl World {
         }
     }
 
-    /// One node does one thing.
+    /// Runs one random action on a random node.
     fn step(&mut self) {
         let (node, other) = (self.rng.usize(..NODES), self.rng.usize(..NODES));
         match self.rng.u8(..4) {

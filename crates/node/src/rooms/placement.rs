@@ -1,6 +1,8 @@
-//! Moves joins to the instances that take their traffic, and ends those that no instance takes (contract J2, J3).
+//! Moves joins to the instances that take their traffic, and ends those that no instance takes
+//! (contract J2, J3).
 //!
-//! Only the node of the new instance moves a join, because only it can put the join ahead of other stanzas.
+//! Only the node of the new instance moves a join, because only it can put the join ahead of other
+//! stanzas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +19,15 @@ use crate::instances::StreamId;
 
 /// How long a join stays in the record without the room's confirmation.
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a node waits before it overrules one that had the same table.
+/// How long a node waits before it moves a join that another node placed at the same revision.
 const OVERRIDE_DELAY: Duration = Duration::from_secs(2);
-/// How long after a move the old copy can still receive stanzas that were routed before it.
+/// How long after a move the old instance can still receive stanzas that were routed before it.
 const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(3);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Nodes report lost joins in turn, so that a user normally gets one notice.
+/// The delay between nodes that report a lost join, so that a user normally gets one notice.
 const STAGGER: Duration = Duration::from_millis(500);
-/// After `hold` and this time, a join that a connected instance has not taken is dropped. Its node runs an older release.
+/// After `hold` and this time, a join that a connected instance has not taken is dropped. Its node
+/// runs an older release.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Rooms {
@@ -53,14 +56,15 @@ impl Rooms {
         }
     }
 
-    /// Whether `occupant` has a join in force at another stream.
+    /// Whether `occupant` has a join on another stream that was not refused.
     pub(crate) fn is_on_other_stream(&self, occupant: &Occupant, stream: StreamId) -> bool {
         let join = self.record.find(occupant);
         join.is_some_and(|it| it.location.stream != stream && it.phase != JoinPhase::Refused)
     }
 
-    /// A stanza of `occupant` is about to reach `member`, so its join must get there first. The sender's node can have
-    /// a newer table than this one, and under `local` it makes its own choice.
+    /// Replays the join of `occupant` to `member`, which is about to receive one of its stanzas.
+    /// This is needed because the sender's node can have a newer table than this one, and under
+    /// `local` makes its own choice.
     pub(crate) fn catch_up(
         &mut self,
         occupant: &Arc<Occupant>,
@@ -68,7 +72,7 @@ impl Rooms {
         view: &View<'_>,
         now: Instant,
     ) {
-        // A stanza that was under way must not take a join back to the old copy.
+        // A stanza that was in flight must not move a join back to the old instance.
         let is_stale = |rooms: &Self, it: &Arc<Occupant>| {
             let injected = rooms.injected_leaves.get(&(member.stream, Arc::clone(it)));
             injected.is_some_and(|it| now < it.at + IN_FLIGHT_WINDOW)
@@ -149,7 +153,8 @@ impl Rooms {
 
     fn check_location(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
         let current_instance = view.current_instance(&join.location);
-        // Under `local`, the route depends on the sender's node, so a join stays while its instance can take traffic.
+        // Under `local`, the route depends on the sender's node, so a join stays while its instance
+        // can take traffic.
         let stays =
             |it: &&Member| view.policy == Policy::Local && (it.is_active || !it.is_connected);
         let wanted = current_instance
@@ -214,7 +219,7 @@ impl Rooms {
     /// Replays `join` to an instance of this node.
     fn replay_to(&mut self, join: &Join, member: &Member, view: &View<'_>, now: Instant) {
         let Some(hold) = member.rejoin else {
-            // Nothing would keep the record true.
+            // Without `rejoin`, the instance's traffic would not update the record.
             return self.end(join, now);
         };
         let is_contested = view
@@ -232,7 +237,7 @@ impl Rooms {
             ..join.clone()
         };
         self.edit(moved.clone(), now);
-        // The client of an unconfirmed join does its own waiting.
+        // The client of an unconfirmed join still waits for the room itself, so it needs no gate.
         if join.phase != JoinPhase::Requested {
             self.gates.close(join.id, now);
         }
@@ -249,7 +254,7 @@ impl Rooms {
         self.output.lost += 1;
     }
 
-    /// How long this node lets others act first. The node that received the join has the first turn.
+    /// How long this node lets others act first. The node that received the join does not wait.
     fn stagger(&self, join: &Join, view: &View<'_>) -> Duration {
         match join.location.connection.0 == self.own {
             true => Duration::ZERO,

@@ -59,13 +59,14 @@ pub(super) enum RoomNoticeKind {
     Removed,
     /// The service is shutting down.
     Shutdown,
-    /// Removed for a technical reason. A room also says this to a user who writes without being in it.
+    /// Removed for a technical reason. A room also says this to a user who writes without being in
+    /// it.
     Fault,
     /// Unavailable for any other reason.
     Absent,
     /// The nickname is taken.
     Conflict,
-    /// An error that may pass.
+    /// A temporary error.
     Deferred,
     Refused,
 }
@@ -197,7 +198,7 @@ impl Presence {
         Some(Self(renamed.into()))
     }
 
-    /// Makes a join of this update, with the password of `join`.
+    /// Turns this update into a join, with the password of `join`.
     pub(super) fn rejoining(&self, join: &Self) -> Option<Self> {
         self.with_join_element(password(&Tree::read(&join.0)?))
     }
@@ -261,8 +262,8 @@ fn has_condition(stanza: &Tree, name: &str) -> bool {
     error.is_some_and(|it| it.children.iter().any(|it| it.name() == name))
 }
 
-/// Whether a server has bounced a room's message because the session no longer exists, as after a crash (RFC 6121
-/// §8.5.3.2.1). Rooms then remove the occupant, and some do so without a presence.
+/// Whether a server has bounced a room's message because the session no longer exists, as after a
+/// crash (RFC 6121 §8.5.3.2.1). Rooms then remove the occupant, and some do so without a presence.
 fn is_session_gone(message: &[u8]) -> bool {
     Tree::read(message).is_some_and(|it| has_condition(&it, "service-unavailable"))
 }

@@ -1,4 +1,5 @@
-//! One node's copy of the joins. Copies that have merged the same changes are equal, in whatever order they got them.
+//! One node's copy of the joins. Copies that have merged the same changes are equal, in whatever
+//! order they got them.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use crate::instances::StreamId;
 
 /// Bound on the joins, by [`Join::size`].
 const MAX_BYTES: usize = 32 * 1024 * 1024;
-/// Bound on those that a room has confirmed. The others get the rest, and never displace one of these.
+/// Bound on the joins that a room has confirmed. Unconfirmed joins get the remaining space, and
+/// never evict a confirmed one.
 const MAX_CONFIRMED_BYTES: usize = MAX_BYTES / 8 * 7;
 /// How many ended joins are remembered, so that a node with an old copy cannot bring them back.
 const MAX_ENDED: usize = 64 * 1024;
@@ -20,7 +22,7 @@ const MAX_ENDED: usize = 64 * 1024;
 /// What a merge did.
 pub(super) enum MergeResult {
     Unchanged,
-    /// With the occupant's earlier join, or the earlier version of this one.
+    /// Holds the occupant's earlier join, or the earlier version of this one.
     Stored(Option<Join>),
     Ended(Join),
 }
@@ -73,7 +75,7 @@ impl JoinRecord {
         })
     }
 
-    /// The join to end next, while the record is above its bounds.
+    /// The join to evict next, while the record is above its bounds.
     pub(super) fn excess(&self) -> Option<&Join> {
         let rest = MAX_BYTES.saturating_sub(self.confirmed.bytes());
         let confirmed = self.confirmed.newest_over(MAX_CONFIRMED_BYTES);

@@ -1,6 +1,5 @@
-//! Gives [`Rooms`](crate::rooms::Rooms) its view of the routes, runs its timers and sends its output.
-//!
-//! The points on a stanza's path at which [`Rooms`] sees it.
+//! Connects [`Rooms`] to the router: shows it the routes and the passing stanzas, runs its timers
+//! and sends its output.
 
 use std::convert::Infallible;
 use std::mem::take;
@@ -47,7 +46,7 @@ pub(crate) trait RoomRouter: Send + Sync {
     /// Routes stanzas again, ahead of newer ones.
     fn reroute(&self, delivery: Delivery);
 
-    /// Routes stanzas that this node has built by their addresses.
+    /// Routes stanzas that this node has built, according to their addresses.
     fn send(&self, delivery: Delivery);
 
     fn bounce(&self, delivery: &Delivery, why: Undeliverable);
@@ -58,7 +57,7 @@ pub(crate) trait RoomRouter: Send + Sync {
     fn adopt(&self, delivery: &mut Delivery);
 }
 
-/// The room joins that this node knows, shared between tasks (contract J).
+/// This node's [`Rooms`], shared between tasks (contract J).
 pub(crate) struct Rejoin {
     cluster: Arc<ClusterView>,
     pub(super) state: Mutex<RejoinState>,
@@ -193,7 +192,7 @@ impl Rejoin {
     }
 
     fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
-        // Before the instance can respond.
+        // Set this before the instance can respond.
         let is_replaying = joins.rooms.gates.is_any_closed();
         self.is_replaying.store(is_replaying, Ordering::Release);
         let output = joins.rooms.take_for_instances();
@@ -213,8 +212,8 @@ impl Rejoin {
 }
 
 impl Rejoin {
-    /// Sees the stanzas that a connection sends. `component` is its outbox, unless it is a server. Returns the stanzas
-    /// to route, if some are withheld.
+    /// Updates the record from the stanzas that a connection sends. `component` is its outbox, or
+    /// `None` for a server. If any stanzas are withheld, returns the remaining ones to route.
     pub(crate) fn watch_presence(
         &self,
         router: &dyn RoomRouter,
@@ -274,8 +273,11 @@ impl Rejoin {
         (!withheld.is_empty()).then(routed)
     }
 
-    /// Lets `push` queue `delivery` for `instance`, behind the joins that its senders need.
-    /// `taken` is the result if this node keeps the stanzas for later, and the test for such a result.
+    /// Queues `delivery` for `instance` with `push`, after replaying the joins that its senders
+    /// need.
+    ///
+    /// `taken` holds the result to return if a gate keeps the stanzas, and a predicate that tells
+    /// whether a result means that they were accepted.
     #[inline]
     pub(crate) fn behind_joins<T>(
         &self,
@@ -318,7 +320,8 @@ impl Rejoin {
         };
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
-        // The lock is held throughout, so that the instance's response finds the join in the record.
+        // The lock is held throughout, so that the instance's response finds the join in the
+        // record.
         self.with_rooms(router, |joins| {
             for (occupant, request) in &requests {
                 if matches!(request, UserRequest::Leave) {
@@ -363,7 +366,7 @@ impl Rejoin {
         })
     }
 
-    /// Sees stanzas that are about to bounce.
+    /// Ends the requested joins among `stanzas`, which are about to bounce.
     pub(crate) fn watch_bounces(&self, bytes: &[u8], stanzas: &[Stanza]) {
         if self.recorded_joins() == 0 {
             return;
@@ -372,7 +375,7 @@ impl Rejoin {
             if let Some((occupant, UserRequest::Join(_))) = UserRequest::parse(bytes, stanza) {
                 let mut joins = self.state.lock();
                 joins.rooms.join_bounced(&occupant, Instant::now());
-                // The task that follows the rooms sends any output.
+                // Wakes [`Self::run`], which sends any output.
                 self.changes.raise();
             }
         }

@@ -19,13 +19,14 @@ use super::rejoin::{Rejoin, RoomRouter};
 use super::{Join, JoinChange, JoinId, JoinLocation, JoinPhase, Occupant, Presence, proto};
 use crate::instances::{StreamId, millis};
 
-/// A request takes changes until it has this size.
+/// Changes are added to a request until it reaches this size.
 const REQUEST_BYTES: usize = 128 * 1024;
 const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
 const ENDED_BYTES: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Sends this node's changes to each other node, and merges theirs.
 #[derive(Clone)]
 pub(crate) struct Replication {
     rejoin: Arc<Rejoin>,
@@ -56,7 +57,7 @@ impl Replication {
     /// Runs one sender for each other node.
     pub(crate) async fn run(self) -> Infallible {
         let mut events = self.registry.routes().subscribe_nodes();
-        // Dropping a set ends its task.
+        // Dropping a `JoinSet` aborts its task.
         let mut senders = HashMap::new();
         while let Some(event) = events.recv().await {
             match event {

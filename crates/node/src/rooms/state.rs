@@ -22,18 +22,20 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bound on the presence that waits for a room's response or for the end of a stream.
 const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
 
+/// Owns the room joins that this node knows. No I/O: stanzas, views and time are inputs, and the
+/// caller takes the output.
 pub(crate) struct Rooms {
     pub(super) own: NodeId,
     pub(super) record: JoinRecord,
     pub(crate) gates: Gates,
     pub(super) progress: HashMap<JoinId, JoinProgress>,
     pub(super) domains: HashMap<Domain, DomainState>,
-    /// The joins that have left a stream of this node.
+    /// The `unavailable` presence sent to this node's streams for joins that have moved away.
     pub(super) injected_leaves: HashMap<(StreamId, Arc<Occupant>), InjectedLeave>,
     injected_order: VecDeque<(Instant, (StreamId, Arc<Occupant>))>,
-    /// The presence in `progress`.
+    /// The size of the presence stanzas in `progress`.
     waiting: JoinUsage,
-    /// How often a check was requested for right away.
+    /// Counts the calls of [`Self::check_soon`].
     wakeups: u64,
     to_instances: Vec<(Domain, StreamId, Bytes)>,
     pub(super) output: RoomOutput,
@@ -45,7 +47,7 @@ pub(crate) struct RoomOutput {
     pub(crate) replayed: u64,
     /// Joins that ended because no instance took them.
     pub(crate) lost: u64,
-    /// Joins that gave way in a full record. Their users stay in the room.
+    /// Joins evicted from a full record. Their users stay in the room.
     pub(crate) unrecorded: u64,
 }
 
@@ -59,6 +61,7 @@ pub(super) struct DomainState {
     pub(super) is_settled: bool,
 }
 
+/// An `unavailable` that this node sent for a user, to the instance that a join has left.
 pub(super) struct InjectedLeave {
     pub(super) at: Instant,
     /// The instance has yet to confirm that the user has left.
@@ -70,12 +73,12 @@ pub(super) struct InjectedLeave {
 pub(super) struct JoinProgress {
     pub(super) due: Option<Instant>,
     pub(super) unconfirmed_since: Option<Instant>,
-    /// Since when its stream has no connection.
+    /// When its stream lost its connection.
     pub(super) orphaned_since: Option<Instant>,
-    /// Since when this node would move it, but for its revision.
+    /// When this node first wanted to move it, but had no newer revision.
     pub(super) deferred_since: Option<Instant>,
     pub(super) retry: JoinRetry,
-    /// It replaces the recorded presence when the room accepts it.
+    /// A new presence, which replaces the recorded one when the room accepts it.
     pub(super) update: Option<Presence>,
     /// A shutdown notice, and when the user gets it if the stream is still open.
     pub(super) withheld: Option<(Instant, Option<Bytes>)>,
@@ -85,7 +88,7 @@ pub(super) struct JoinProgress {
 pub(super) struct JoinRetry {
     pub(super) count: u8,
     pub(super) at: Option<Instant>,
-    /// The old copy was still connected, so it may have the nickname for a moment.
+    /// The old instance was still connected, so it may keep the nickname for a moment.
     pub(super) is_contested: bool,
 }
 
@@ -135,12 +138,14 @@ impl Rooms {
         self.record.since(seen)
     }
 
-    /// Differs after each change to the record, and after each call that needs a prompt [`Self::reconcile`].
+    /// Differs after each change to the record, and after each call that needs a prompt
+    /// [`Self::reconcile`].
     pub(crate) const fn version(&self) -> u64 {
         self.head() + self.wakeups
     }
 
-    /// The caller must send these stanzas before anything else can reach the instances.
+    /// Takes the stanzas for instances. The caller must send them before anything else can reach
+    /// those instances.
     pub(crate) fn take_for_instances(&mut self) -> Vec<(Domain, StreamId, Bytes)> {
         std::mem::take(&mut self.to_instances)
     }
@@ -151,7 +156,7 @@ impl Rooms {
 
     /// Brings the stores back within their bounds. Call it after each batch of changes.
     ///
-    /// A join that gives way ends on every node, because a copy that kept it would miss the user's leave.
+    /// An evicted join ends on every node, because a copy that kept it would miss the user's leave.
     pub(crate) fn trim(&mut self, now: Instant) {
         while let Some(join) = self.record.excess().cloned() {
             self.end(&join, now);
@@ -218,7 +223,7 @@ impl Rooms {
         self.check_soon(&join, now);
     }
 
-    /// Takes the user out of the room at the copy that had `join`, if that is connected to this node.
+    /// Makes the user leave the room at the instance that had `join`, if that is on this node.
     fn inject_leave(&mut self, join: &Join, now: Instant) {
         if !self.is_local(join) || join.phase == JoinPhase::Refused {
             return;

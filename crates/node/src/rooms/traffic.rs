@@ -1,4 +1,4 @@
-//! Keeps the record true from the presence between users and rooms (contract J1).
+//! Updates the record from the presence between users and rooms (contract J1).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserReques
 use super::state::Rooms;
 use crate::instances::StreamId;
 
-/// A shutdown notice reaches the user only if the stream that sent it is still open after this time.
+/// A shutdown notice reaches the user only if the stream that sent it is still open after this
+/// time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// slidge refuses joins until it has logged the user in to the other network.
@@ -20,14 +21,15 @@ const LOGIN_RETRIES: u8 = 30;
 const CONFLICT_RETRIES: u8 = 5;
 
 impl Rooms {
-    /// A user has sent `unavailable`. Every node on its way calls this, so that it counts while it is queued.
+    /// Ends the join of a user who has sent `unavailable`. Every node on the stanza's path calls
+    /// this, so that the leave takes effect even while it is queued.
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant).cloned() {
             self.end(&join, now);
         }
     }
 
-    /// The user has been told that a join did not arrive.
+    /// Ends a requested join whose presence has bounced.
     pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
         if self.record.find(occupant).map(|it| it.phase) == Some(JoinPhase::Requested) {
             self.leave(occupant, now);
@@ -116,7 +118,8 @@ impl Rooms {
         }
         let is_current = join.as_ref().is_some_and(|it| it.location.stream == stream);
         let injected = self.injected_leaves.get_mut(&(stream, occupant));
-        // The old copy's response to its dismissal would tell the client that it has left the room.
+        // The old instance's response to the injected leave would tell the client that it has left
+        // the room.
         if let Some(injected) = injected.filter(|it| it.is_pending) {
             injected.is_pending = !(is_leave || is_current && is_self);
             if is_leave || !is_current {

@@ -1,7 +1,8 @@
-//! Finds the join that gives way when a store is full, so that one sender or domain cannot take it all (contract G3).
+//! Chooses the join to evict from a full store, so that one sender or domain cannot take all of it
+//! (contract G3).
 //!
-//! Anybody may use free space. Each join counts for its room's domain, within that for its user's server, and within that
-//! for its user. It also counts for its user across all domains.
+//! Anybody may use free space. Each join is charged to its room's domain, within that to its user's
+//! server, and within that to its user. It is also charged to its user across all domains.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -13,20 +14,21 @@ use super::presence::Occupant;
 
 /// A keyed hash of the addresses that the members of a group have in common.
 type GroupKey = u64;
-/// The parent of each user's group across all domains, and that of each domain's.
+/// The roots of the group tree: the parent of the users' cross-domain groups, and that of the
+/// domains.
 const USERS: GroupKey = 0;
 const DOMAINS: GroupKey = 1;
-/// A group is large above this part of the limit. A large user gives way first.
+/// A group is large if it uses more than `limit / LARGE_PART`. Large users are evicted from first.
 const LARGE_PART: usize = 32;
 
-/// The bytes that the joins have in one store.
+/// The bytes that each join and each group of joins uses in one store.
 #[derive(Default)]
 pub(super) struct JoinUsage {
     hasher: RandomState,
     joins: HashMap<JoinId, (GroupKeys, usize)>,
     members: BTreeSet<(GroupKey, JoinId)>,
     totals: HashMap<GroupKey, usize>,
-    /// Each group under its parent, by its total.
+    /// `(parent, total, group)`, which sorts each parent's children by size.
     ranking: BTreeSet<(GroupKey, usize, GroupKey)>,
     bytes: usize,
 }
@@ -59,7 +61,7 @@ impl JoinUsage {
         self.joins.contains_key(&id)
     }
 
-    /// Adds `bytes` to what the join has.
+    /// Charges `bytes` more to the join.
     pub(super) fn add(&mut self, id: JoinId, occupant: &Occupant, bytes: usize) {
         let (groups, size) = self.joins.entry(id).or_insert_with(|| {
             let (domain, user) = (occupant.domain.as_str(), occupant.bare_user());
@@ -91,18 +93,21 @@ impl JoinUsage {
         }
     }
 
-    /// Above `limit`: the newest join of the user who has the most, on the server and the domain that have the most.
+    /// If usage exceeds `limit`: the newest join of the largest user, on the largest server of the
+    /// largest domain.
     pub(super) fn newest_over(&self, limit: usize) -> Option<JoinId> {
         self.largest_over(limit, 0)?.next_back()
     }
 
-    /// Above `limit`: the oldest join of the domain that has the most, or of a large group in it. Among many small
-    /// senders, a newcomer would otherwise be the largest.
+    /// If usage exceeds `limit`: the oldest join of the largest domain, or of a large group in it.
+    /// Small groups are not compared, because among many small senders a new one would be the
+    /// largest.
     pub(super) fn oldest_over(&self, limit: usize) -> Option<JoinId> {
         self.largest_over(limit, limit / LARGE_PART)?.next()
     }
 
-    /// The joins of the group that gives way, oldest first. Within a domain, only groups above `floor` are considered.
+    /// The joins of the group to evict from, oldest first. Within a domain, only groups above
+    /// `floor` are considered.
     fn largest_over(
         &self,
         limit: usize,
@@ -159,7 +164,8 @@ mod tests {
         members.map(|it| it.1).sum()
     }
 
-    /// Whether `victim` is in a large user's group, or in the largest group at each level above `floor`.
+    /// Whether `victim` is in a large user's group, or in the largest group at each level above
+    /// `floor`.
     fn is_fair(model: &Model, victim: [u8; 3], floor: usize) -> bool {
         let all = || model.values().map(|it| it.0);
         let of_user = |user: [u8; 3]| total(model, |it| it[1..] == user[1..]);

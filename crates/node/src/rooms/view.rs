@@ -8,15 +8,18 @@ use super::join::JoinLocation;
 use super::presence::Occupant;
 use crate::instances::StreamId;
 
+/// The router's snapshot of a domain's instances, against which joins are checked.
 pub(crate) struct View<'a> {
     pub(crate) members: Vec<Member>,
     pub(crate) policy: Policy,
-    /// The index of the member that takes an occupant's traffic. All nodes with the same table agree on it.
+    /// The index of the member that takes an occupant's traffic. All nodes with the same table
+    /// agree on it.
     pub(crate) serving: &'a dyn Fn(&Occupant) -> Option<usize>,
     pub(crate) revision: u64,
-    /// This node has a lease, and its table lists exactly its connections. Otherwise only traffic moves a join.
+    /// This node has a lease, and its table lists exactly its connections. Otherwise only traffic
+    /// moves a join.
     pub(crate) is_settled: bool,
-    /// How many live nodes have a lower id than this one.
+    /// The number of live nodes with a lower id than this one.
     pub(crate) node_rank: u32,
 }
 

@@ -1,9 +1,9 @@
-//! Gives a late or restarted component what the server would send it on a direct connection (contract U5).
+//! Gives a late or restarted component the stanzas that a server sends only once per connection:
+//! grants, delegation queries and initial presence (contract U5).
 //!
-//! Prosody sends its queries once per process, waits for ever, and sends the presence of online users on each
-//! connection. ejabberd sends its queries on each connection, waits 32 s, and sends no initial presence.
-//!
-//! Recognises the stanzas that a server sends only once per component connection.
+//! Prosody sends its queries once per process, waits for ever, and sends the presence of online
+//! users on each connection. ejabberd sends its queries on each connection, waits 32 s, and sends
+//! no initial presence.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -26,15 +26,20 @@ const MAX_ENTRY_BYTES: usize = 1024 * 1024;
 /// Bound on the stored presence, with `PRESENCE_OVERHEAD` counted for each stanza.
 const MAX_PRESENCE_BYTES: usize = 32 * 1024 * 1024;
 const PRESENCE_OVERHEAD: usize = 160;
-/// A query is older than this when ejabberd is about to stop waiting for the response.
+/// The age at which a query counts as expired, shortly before ejabberd stops waiting for it.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(25);
+const PRIVILEGE: &str = "urn:xmpp:privilege:";
+const DELEGATION: &str = "urn:xmpp:delegation:";
+const DISCO_INFO: &str = "http://jabber.org/protocol/disco#info";
+/// Longer stanzas are routed like any other.
+const MAX_SIZE: usize = 64 * 1024;
 
 /// What a server announced to one domain on one connection.
 pub(crate) struct Announcements {
     pub(crate) domain: Domain,
     /// Notified when there is something new to send.
     pub(crate) changed: Notify,
-    /// Only for a server that repeats its queries on a new connection. Cancelled to ask for one.
+    /// Cancelled to request a new connection. Present only if the server repeats its queries then.
     reconnect: Option<CancellationToken>,
     state: Mutex<State>,
 }
@@ -57,7 +62,7 @@ struct Entry {
     announcement: Announcement,
     stanza: Bytes,
     received_at: Instant,
-    /// The instance that has the query, and since when.
+    /// The instance that the query was sent to, and when.
     sent_to: Option<(StreamKey, Instant)>,
     /// A hash of the first response to the query.
     response: Option<u64>,
@@ -81,7 +86,8 @@ impl Announcements {
 
     /// Stores a grant or a query. False if there is no room.
     ///
-    /// Any remote domain can send such stanzas through the server, so the senders closest to the component's domain win.
+    /// Any remote domain can send such stanzas through the server, so the senders closest to the
+    /// component's domain win.
     pub(crate) fn store(&self, announcement: Announcement, stanza: &[u8]) -> bool {
         let State {
             entries, unsent, ..
@@ -141,7 +147,8 @@ impl Announcements {
                 .any(|it| it.announcement.kind == granted)
     }
 
-    /// Stores an available presence, or forgets its sender for an unavailable one. False if there is no room.
+    /// Stores an available presence, or forgets its sender for an unavailable one. False if there
+    /// is no room.
     pub(crate) fn store_presence(&self, buffer: &[u8], stanza: &Stanza) -> bool {
         let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
         let mut state = self.state.lock();
@@ -161,8 +168,9 @@ impl Announcements {
         bytes <= MAX_PRESENCE_BYTES
     }
 
-    /// Passes to `send` each stanza that `instance` has not received, until `send` fails. `serves` selects the
-    /// users whose presence it gets. A standby has no such filter, and gets the presence when it is promoted.
+    /// Passes to `send` each stanza that `instance` has not received, until `send` fails. `serves`
+    /// selects the users whose presence it gets. A standby has no such filter, and gets the
+    /// presence when it is promoted.
     pub(crate) fn replay<E>(
         &self,
         instance: StreamKey,
@@ -233,7 +241,8 @@ impl Announcements {
         }
     }
 
-    /// Records the responses in `stanzas`. The server ignores a second response, so a changed one needs a new connection.
+    /// Records the responses in `stanzas`. The server ignores a second response, so a changed one
+    /// needs a new connection.
     pub(super) fn record_responses(&self, stanzas: &[u8]) {
         let mut state = self.state.lock();
         let is_recent = |it: &Entry| {
@@ -285,7 +294,8 @@ impl Announcements {
         state.is_closed && state.entries.iter().all(|it| it.sent_to.is_some())
     }
 
-    /// Drops the queries left from an ended connection, because the server has restarted and asks again.
+    /// Drops the queries left from an ended connection, because the server has restarted and asks
+    /// again.
     pub(crate) fn supersede(&self, newer: &Announcement) {
         let mut state = self.state.lock();
         if state.is_closed && newer.is_query() {
@@ -324,12 +334,6 @@ fn hash_features(response: &[u8]) -> u64 {
     items.hash(&mut hasher);
     hasher.finish()
 }
-
-const PRIVILEGE: &str = "urn:xmpp:privilege:";
-const DELEGATION: &str = "urn:xmpp:delegation:";
-const DISCO_INFO: &str = "http://jabber.org/protocol/disco#info";
-/// Longer stanzas are routed like any other.
-const MAX_SIZE: usize = 64 * 1024;
 
 /// A grant or a query. A later one with the same sender and subject replaces it.
 #[derive(Debug)]

@@ -1,5 +1,5 @@
-//! What the switch offers for uplinks: their availability, the check for domains that require one (contract U8), and
-//! messages between the nodes that hold them.
+//! The handles that all uplink tasks share. They report which uplinks are open, check domains that
+//! require one (contract U8), and send messages between holders.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(crate) trait UplinkRouter: Router {
     /// Routes a reply by its addresses.
     fn reply(&self, reply: Delivery);
 
-    /// A delivery that is never rerouted or bounced.
+    /// Builds a delivery that is never rerouted or bounced.
     fn announcement(&self, stanzas: Bytes, count: u32) -> Delivery;
 
     /// Sends each instance of `domain` the announcements that it has not received. Returns one
@@ -65,7 +65,8 @@ pub(crate) struct UplinkContext {
 }
 
 impl UplinkContext {
-    /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has no uplink.
+    /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has
+    /// no uplink.
     pub(crate) fn server_of(&self, domain: &Domain) -> Option<Result<String, String>> {
         let group = self.table.of(domain)?;
         let is_open = |uplink: &&Arc<Uplink>| {
@@ -92,7 +93,7 @@ impl UplinkContext {
         )
     }
 
-    /// What components of these domains write to domains that the cluster does not know goes to these servers from here on.
+    /// Replaces the configured uplinks, and invalidates the cached routes to remote domains.
     pub(super) fn set(&self, uplinks: &[Arc<Uplink>]) {
         self.table.set(uplinks);
         self.cluster.locals.changed();
@@ -133,7 +134,8 @@ impl UplinkContext {
         }
     }
 
-    /// Takes a probe of `domain` that the server returned on another connection to the connection that sent it.
+    /// Forwards a probe of `domain`, which the server returned on another connection, to the
+    /// connection that sent it.
     pub(super) fn pass_probe(&self, router: &impl UplinkRouter, domain: &Domain, probe: Bytes) {
         if self.table.accept_probes(&probe) {
             return;
@@ -153,7 +155,8 @@ impl UplinkContext {
         }
     }
 
-    /// Without a quorum the table is stale, so the connection must also be reachable.
+    /// Whether a node has an open connection. Without a quorum the table is stale, so that node
+    /// must also be reachable.
     fn is_open(&self, uplink: &Uplink) -> bool {
         let topology = &self.cluster.topology;
         let rows = topology
@@ -184,7 +187,7 @@ impl UplinkContext {
         }
     }
 
-    /// Updates the outage of `group`.
+    /// Updates and returns the outage of `group`.
     pub(super) fn observe_uplinks(&self, group: &UplinkGroup, now: Instant) -> Outage {
         let mut outage = group.outage.lock();
         outage.observe(group.all.iter().any(|it| self.is_open(it)), now);

@@ -1,6 +1,4 @@
 //! Executes the commands of one uplink's state machine, and feeds it the results.
-//!
-//! Opens connections: to the server of an uplink, and to the peer port of its holder.
 
 use std::future::pending;
 use std::io;
@@ -41,6 +39,14 @@ use crate::peer::Destination;
 use crate::telemetry::meters::Kind;
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);
+/// The time limit from dialling until the server has accepted the handshake.
+const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before another TCP connection is tried in parallel with a pending one.
+const STAGGER: Duration = Duration::from_secs(1);
+/// The delay before each check of a peer port. It lets a link reconnect through a relay if a
+/// firewall rejects the direct route.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds one uplink, or waits until no other node does.
 pub(super) struct UplinkDriver {
@@ -207,7 +213,8 @@ impl UplinkDriver {
             UplinkCommand::Report => {
                 let successor = rows::find(cx, &uplink.successor_name());
                 if let Some((row, task)) = successor.zip(resources.task.as_ref()) {
-                    // The marker keeps the batch from being empty. The link is faster than a commit.
+                    // The marker keeps the batch from being empty. The link is faster than a
+                    // commit.
                     let report = [overlap::marker(uplink), task.overlap.take_captured()].concat();
                     cx.send_to_node(
                         &**router,
@@ -314,15 +321,6 @@ async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord) {
     }
 }
 
-/// How long it may take until the server has accepted the connection.
-const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay before another TCP connection is tried beside a pending one.
-const STAGGER: Duration = Duration::from_secs(1);
-/// The delay before each check of a peer port. It lets a link reconnect through a relay if a firewall rejects the
-/// direct route.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The TLS settings for the next connection, replaced when certificates are renewed.
 pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'static>)>>>;
 
@@ -347,7 +345,8 @@ async fn dial_server(
     .await
 }
 
-/// TCP repeats an unanswered SYN at growing intervals, so a single attempt would notice a rebooted host late.
+/// Starts a new attempt every [`STAGGER`]. TCP retransmits a SYN at growing intervals, so a single
+/// attempt would notice a rebooted host late.
 async fn connect(address: &str) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     loop {
@@ -358,7 +357,8 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     }
 }
 
-/// Waits until the peer port of `node` refuses a connection. A timeout proves nothing, so the lease decides then.
+/// Waits until the peer port of `node` refuses a connection. A timeout proves nothing, so the lease
+/// decides then.
 async fn until_refused(registry: Registry, node: NodeId) {
     loop {
         sleep(CHECK_INTERVAL).await;

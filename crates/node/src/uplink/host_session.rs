@@ -1,8 +1,5 @@
-//! Routes the stanzas that the server of an uplink sends.
-//!
-//! Sends a server's announcements to instances as they connect (contract U5).
-//!
-//! Tells the server's own grants and queries from those of remote domains, which can send the same stanzas through it.
+//! Routes the stanzas that the server of an uplink sends, and stores its announcements for
+//! instances that connect later (contract U5).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -97,7 +94,8 @@ impl<R: UplinkRouter> HostSession<R> {
         let sibling;
         let mut domain = &self.uplink.domain;
         if domain_of(to) != self.uplink.spelling.as_bytes() {
-            // With `global_routes`, ejabberd uses any connection of a listener for all of its domains.
+            // With `global_routes`, ejabberd uses any connection of a listener for all of its
+            // domains.
             let shares_server = |to: &Domain| {
                 self.cx
                     .table
@@ -141,7 +139,8 @@ impl<R: UplinkRouter> HostSession<R> {
             .map_or(StanzaAction::Route, StanzaAction::TrackPresence)
     }
 
-    /// Warns once per server that it spreads a domain's stanzas over the connections of other domains.
+    /// Warns once per server that it spreads a domain's stanzas over the connections of other
+    /// domains.
     fn warn_if_mixed(&self, other: &Domain) {
         let Uplink { server, domain, .. } = &*self.uplink;
         if other != domain
@@ -172,7 +171,7 @@ impl<R: UplinkRouter> HostSession<R> {
             .contains((from, domain.as_str()), has_answered, greets_sibling, now)
     }
 
-    /// Carries out `action`. True if that is the stanza's outcome, false if it must still be routed.
+    /// Executes `action`. True if that consumed the stanza, false if it must still be routed.
     fn intercept(
         &mut self,
         action: StanzaAction,
@@ -249,10 +248,12 @@ impl<R: UplinkRouter> HostSession<R> {
         })
     }
 
-    /// Stores a user's presence. True if no instance is connected, so that the next one gets the stored copy.
+    /// Stores a user's presence. True if no instance is connected, so that the next one gets the
+    /// stored copy.
     fn track_presence(&self, announcements: &Announcements, bytes: &[u8], stanza: &Stanza) -> bool {
         let domain = &announcements.domain;
-        // Instances take their snapshot first, or they would get this stanza twice. The replay task retries a full one.
+        // Instances take their snapshot first, or they would get this stanza twice. The replay task
+        // retries a full one.
         let had_instances = self.router.announce(domain).is_some();
         let is_stored = announcements.store_presence(bytes, stanza);
         if !is_stored && let Some(suppressed) = self.log.admit() {
@@ -268,7 +269,8 @@ impl<R: UplinkRouter> HostSession<R> {
             && !self.router.has_backlog(domain)
     }
 
-    /// Bounces a stanza on this connection. Routing the bounce by its addresses would not reach the server.
+    /// Bounces a stanza on this connection. Routing the bounce by its addresses would not reach the
+    /// server.
     fn refuse(&self, bytes: &[u8], stanza: &Stanza, condition: StanzaCondition, text: &str) {
         self.outbox.meter().count_refused("invalid", 1);
         self.cx
@@ -288,7 +290,8 @@ impl<R: UplinkRouter> HostSession<R> {
         }
         let mut bounce = BytesMut::new();
         error_reply(bytes, stanza, condition, Some(text), &mut bounce);
-        // ejabberd accepts each domain that it routes to a connection. Prosody ends the stream for any but its own.
+        // ejabberd accepts each domain that it routes to a connection. Prosody ends the stream for
+        // any but its own.
         let sender = |from: &[u8]| {
             canonical_sender(from, &self.uplink.spelling)
                 .filter(|_| !self.server.accepts_routed_domains())
@@ -399,7 +402,8 @@ async fn run_replay(
     let domain = &announcements.domain;
     loop {
         let seen = cx.cluster.generation();
-        // Looked up for each instance, so that one which the egress has just served is not forgotten.
+        // Looked up for each instance, so that one which the egress has just served is not
+        // forgotten.
         announcements.retain(|stream| router.streams(domain).iter().any(|it| it.0 == stream));
         let mut full: FuturesUnordered<_> = router.announce(domain).into_iter().flatten().collect();
         if announcements.is_finished() {
@@ -417,7 +421,8 @@ async fn run_replay(
 const GREETING_PERIOD: Duration = Duration::from_secs(2);
 const MAX_HOSTS: usize = 64;
 
-/// The domains that one connection's server hosts. XEP-0114 does not name them.
+/// The domains that one connection's server hosts, which XEP-0114 does not name. They distinguish
+/// the server's own grants and queries from those that remote domains send through it.
 struct ServerHosts {
     opened_at: Instant,
     known: Vec<Box<[u8]>>,
@@ -431,11 +436,12 @@ impl ServerHosts {
         }
     }
 
-    /// Whether the server sent an announcement `from` one of its hosts to the component `to`. That holds for a parent
-    /// domain, and for any domain that announces something while the server greets a new connection.
+    /// Whether the server sent an announcement `from` one of its hosts to the component `to`. That
+    /// holds for a parent domain, and for any domain that announces something while the server
+    /// greets a new connection.
     ///
-    /// The greeting precedes the first returned probe. `greets_sibling`: another domain is connecting to the server,
-    /// which may send that greeting here.
+    /// The greeting precedes the first returned probe. `greets_sibling`: another domain is
+    /// connecting to the server, which may send that greeting here.
     fn contains(
         &mut self,
         (from, to): (&[u8], &str),

@@ -1,3 +1,5 @@
+//! Starts and stops the uplink drivers as the configuration changes and the node drains.
+
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -17,7 +19,7 @@ use crate::config;
 use crate::config::FromFiles;
 use crate::telemetry::meters::StreamStatus;
 
-/// The connections to servers whose component the cluster is. Each node is ready to have any of them.
+/// Runs one driver for each configured uplink. Every node does, so any node can take any uplink.
 pub(crate) struct Connections {
     cx: UplinkContext,
     /// Runs a driver with the router.
@@ -31,9 +33,8 @@ pub(crate) struct Connections {
     reset_domains: watch::Sender<Vec<Domain>>,
 }
 
-/// One that a task sees to.
+/// A running driver, with the configuration that it was started for.
 struct DriverHandle {
-    /// What the configuration says.
     settings: FromFiles<config::Uplink>,
     tls: ClientTls,
     uplink: Arc<Uplink>,
@@ -42,7 +43,7 @@ struct DriverHandle {
 }
 
 impl Connections {
-    /// None yet.
+    /// Creates a manager without uplinks, and starts the tasks that reset components.
     pub(crate) fn new(
         cx: UplinkContext,
         router: Arc<impl UplinkRouter>,
@@ -63,7 +64,7 @@ impl Connections {
         })
     }
 
-    /// There are to be these from here on. Those of which nothing has changed go on.
+    /// Applies a new configuration. Unchanged uplinks keep their connections.
     pub(crate) fn set(&self, uplinks: &[FromFiles<config::Uplink>]) {
         let mut wanted = Vec::new();
         for settings in uplinks {
@@ -91,7 +92,8 @@ impl Connections {
         self.publish(&handles);
     }
 
-    /// Replaces each of `old` by its counterpart in `new`, which differs only in its TLS files. Open connections stay.
+    /// Replaces each of `old` by its counterpart in `new`, which differs only in its TLS files.
+    /// Open connections stay.
     pub(crate) fn renew(
         &self,
         old: &[FromFiles<config::Uplink>],
@@ -149,7 +151,7 @@ impl Connections {
         handle
     }
 
-    /// How it is with each of them.
+    /// The state of each uplink on this node.
     pub(crate) fn status(&self) -> Vec<StreamStatus> {
         let handles = self.handles.lock();
         let status = |it: &DriverHandle| {
@@ -159,14 +161,14 @@ impl Connections {
         handles.iter().map(status).collect()
     }
 
-    /// Gives all of them up, to other nodes. Returns when that is done, which takes a few seconds at most.
+    /// Hands all uplinks over to other nodes, and waits for that. It takes a few seconds at most.
     pub(crate) async fn stop(&self) {
         self.stop.lock().cancel();
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// Is ready again to have any of them, after [`Self::stop`].
+    /// Restarts the drivers after [`Self::stop`].
     pub(crate) fn resume(&self) {
         *self.stop.lock() = CancellationToken::new();
         self.tasks.reopen();

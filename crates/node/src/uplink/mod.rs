@@ -1,9 +1,12 @@
-//! Connections to servers that accept the cluster as a component (contract U). One node holds each.
+//! Connections to XMPP servers that accept the cluster as a component (contract U).
 //!
-//! - `connections` starts a `driver` for each configured uplink, and `status` reports its state.
-//! - `machine` decides which node connects, and when. The driver executes its commands on `rows` and `dial`.
-//! - `exchange` runs a connection. `host_session`, `replay`, `overlap` and `trust` handle the server's stanzas.
-//! - `reset` ends the components' streams after `gaps`, and `outages` ends them while a required uplink is down.
+//! Owns the configured uplinks ([`Uplinks`]), the election of the one node that connects each (its
+//! *holder*), the connections, and the servers' [`Announcements`]. Calls the registry, `instances`,
+//! `peer`, `config` and `telemetry`, and the router only through [`UplinkRouter`].
+//!
+//! Start at [`Connections`] in `manager.rs`, which runs one `driver` per uplink. `machine` decides
+//! when to connect, `rows` stores its records in the registry, and `host_session` handles the
+//! stanzas from the server.
 
 mod announcements;
 mod connection_task;

@@ -22,7 +22,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 /// The state that the old connection's session shares with its driver.
 #[derive(Default)]
 pub(super) struct ConnectionOverlap {
-    /// The connection takes no more stanzas, and only reads.
+    /// The overlap has started: the connection sends no more stanzas, and only reads.
     pub(super) started: CancellationToken,
     /// The server has returned the [`marker`], so it has processed all earlier stanzas.
     pub(super) flushed: CancellationToken,
@@ -34,7 +34,8 @@ pub(super) struct ConnectionOverlap {
 }
 
 impl ConnectionOverlap {
-    /// Keeps an announcement for the replacement, because ejabberd sends each to either connection. False if not kept.
+    /// Keeps an announcement for the replacement, because ejabberd sends each to either connection.
+    /// False if not kept.
     pub(super) fn capture(&self, stanza: &[u8]) -> bool {
         let mut captured = self.captured.lock();
         let is_kept =
@@ -72,8 +73,8 @@ pub(super) fn is_marker(bytes: &[u8], stanza: &Stanza) -> bool {
 
 /// Delays ejabberd's delegation queries until no connection to it is being replaced.
 ///
-/// Closing a connection revokes the domain's delegations, and with `global_routes` those of the listener's other domains.
-/// Only a response that arrives afterwards restores them.
+/// Closing a connection revokes the domain's delegations, and with `global_routes` those of the
+/// listener's other domains. Only a response that arrives afterwards restores them.
 pub(super) struct QueryGate {
     cx: UplinkContext,
     confirmed_at: Option<Instant>,
@@ -96,7 +97,8 @@ impl QueryGate {
                 .confirmed_at
                 .is_none_or(|at| at.elapsed() > CONFIRM_INTERVAL)
         {
-            // The offer for another domain may not have reached this node yet. Without a quorum, there is no handover.
+            // The offer for another domain may not have reached this node yet. Without a quorum,
+            // there is no handover.
             let _ = cx.registry.confirm().await;
             self.confirmed_at = Some(Instant::now());
         }

@@ -1,9 +1,5 @@
-//! Ends the streams of this node's components after a gap in their uplink (`reset_components`, contract U6).
-//!
-//! Decides whether the server could not reach a domain between two observations of its open uplinks.
-//!
-//! Follows which domains have an open uplink, and disconnects this node's components while a required one is down
-//! (contract U8).
+//! Ends the streams of this node's components after a gap in their uplink (`reset_components`,
+//! contract U6), and while a required uplink is down (contract U8).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,8 +17,12 @@ use super::table::{Uplink, UplinkGroup};
 use crate::peer::ConnectionRef;
 
 const GAP_TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
+/// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
+const BOUNCE_TIME: Duration = Duration::from_millis(250);
+const OUTAGE_TEXT: &str =
+    "The uplink to the XMPP server is down, and this domain requires it; please connect again";
 
-/// Watches `domains` until their sender is dropped.
+/// Resets the components of `domains` after each gap, until the channel closes.
 pub(super) async fn watch_gaps(
     cx: UplinkContext,
     router: Arc<impl UplinkRouter>,
@@ -71,7 +71,8 @@ fn open_epochs(cx: &UplinkContext, domain: &Domain) -> Vec<(Option<Epoch>, Optio
         .collect()
 }
 
-/// `T` identifies a series of connections without a gap.
+/// Detects whether the server could not reach a domain between two observations of its open
+/// uplinks. `T` identifies a series of connections without a gap.
 struct GapDetector<T> {
     /// A component loses no stanza if the first connection opens before this time.
     startup_ends_at: Instant,
@@ -99,11 +100,7 @@ impl<T: PartialEq> GapDetector<T> {
     }
 }
 
-/// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
-const BOUNCE_TIME: Duration = Duration::from_millis(250);
-const OUTAGE_TEXT: &str =
-    "The uplink to the XMPP server is down, and this domain requires it; please connect again";
-
+/// Tracks which domains have an open uplink, and resets components whose required one is down.
 /// Never returns.
 pub(super) async fn watch_outages(cx: UplinkContext) {
     let cluster = &cx.cluster;
@@ -121,7 +118,8 @@ pub(super) async fn watch_outages(cx: UplinkContext) {
     }
 }
 
-/// Returns when to call again at the latest.
+/// Resets the components of `group` if its outage has exceeded the hold. Otherwise returns when
+/// that will happen, if it is down.
 fn enforce(cx: &UplinkContext, group: &UplinkGroup, now: Instant) -> Option<Instant> {
     let outage = cx.observe_uplinks(group, now);
     let deadline = outage.deadline(group.required_hold()?)? + BOUNCE_TIME;

@@ -1,4 +1,5 @@
-//! Encodes the records of an uplink as registry rows that all releases understand. See docs/internals/uplinks.md.
+//! Encodes the records of an uplink as registry rows that all releases understand. See
+//! docs/internals/uplinks.md.
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ pub(super) fn epoch_of(row: &Registration) -> Option<Epoch> {
     Epoch::new(row.hold_ms)
 }
 
-/// An exclusive registration of this node. Dropping it restores the node's earlier row of that name, if any.
+/// An exclusive registration of this node. Dropping it restores the node's earlier row of that
+/// name, if any.
 pub(super) struct OwnedRow {
     cx: UplinkContext,
     name: Name,
@@ -67,7 +69,8 @@ impl OwnedRow {
         };
         async move {
             match cx.registry.register(new).await {
-                // Under `accept_local` a name can be registered on this node only, and other nodes would connect too.
+                // Under `accept_local` a name can be registered on this node only, and other nodes
+                // would connect too.
                 Ok(()) => match find(&cx, &name) {
                     Some(row) if is_own(&cx, &row) && row.id == id => Ok(()),
                     _ => Err(RowError::Refused("no cluster quorum".to_owned())),

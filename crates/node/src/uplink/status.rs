@@ -1,3 +1,5 @@
+//! Tracks one uplink's state for the status API, and logs its changes.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +18,6 @@ pub(crate) const LOSS: &str = "the server is losing stanzas: it sends some to a 
 /// How often an unchanged failure is logged.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The state of an uplink on this node, for the status and the log.
 #[derive(Debug)]
 pub(super) struct StatusTracker(Mutex<State>);
 
@@ -63,7 +64,8 @@ impl StatusTracker {
         let (Uplink { server, domain, .. }, mut state) = (uplink, self.0.lock());
         match change {
             StatusChange::Opened => {}
-            // Nodes take turns to retry, so the server's failure stays until one of them has connected.
+            // Nodes take turns to retry, so the server's failure stays until one of them has
+            // connected.
             StatusChange::Failed {
                 failure: UplinkFailure::Row(RowError::Taken),
                 ..

@@ -1,4 +1,4 @@
-//! Decides whether a domain that requires its uplink may have components (contract U8). It has no I/O and no clock.
+//! The configured uplinks, and the state that their connections share with the router.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -53,7 +53,8 @@ pub(crate) struct UplinkGroup {
 pub(crate) struct Uplinks {
     groups: ArcSwap<HashMap<Domain, Arc<UplinkGroup>>>,
     announced: DashMap<Domain, Vec<Arc<Announcements>>>,
-    /// The handovers in which this node waits for the previous holder, by [`Uplink::successor_name`].
+    /// The handovers in which this node waits for the previous holder, by
+    /// [`Uplink::successor_name`].
     reports: DashMap<Name, oneshot::Sender<Bytes>>,
     /// The probes of this node's connections, by [`ProbeId::connection`].
     probes: DashMap<u64, Weak<Probes>>,
@@ -154,7 +155,8 @@ impl Uplinks {
         self.groups.load().values().cloned().collect()
     }
 
-    /// True the first time that `server` is seen to send one domain's stanzas on another's connection.
+    /// True the first time that `server` is seen to send one domain's stanzas on another's
+    /// connection.
     pub(crate) fn mark_mixing(&self, server: &str) -> bool {
         self.mixing.insert(server.to_owned())
     }
@@ -190,7 +192,8 @@ impl Uplinks {
         receiver
     }
 
-    /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses it.
+    /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses
+    /// it.
     pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> Outcome {
         if name.domain.as_str() == PROBES {
             self.accept_probes(&delivery.bytes);
@@ -229,7 +232,8 @@ impl Uplinks {
             });
     }
 
-    /// Looks for responses to the server's queries in `stanzas`, which `domain` sends on its uplink.
+    /// Looks for responses to the server's queries in `stanzas`, which `domain` sends on its
+    /// uplink.
     pub(crate) fn note_sent(&self, domain: &str, stanzas: &[u8]) {
         for announcements in self.announcements(domain) {
             announcements.record_responses(stanzas);
@@ -237,7 +241,8 @@ impl Uplinks {
     }
 }
 
-/// What this node has seen of a domain's uplinks.
+/// When a domain's uplinks were open, as this node saw it. Decides whether a domain that requires
+/// one may have components (contract U8).
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Outage {
     /// When an uplink last opened while none was open.

@@ -12,7 +12,8 @@ use super::{
     UplinkMachine, UplinkRecord, UplinkView,
 };
 
-/// The longest random delay before a node asks for a free uplink. It spreads the uplinks over the nodes.
+/// The longest random delay before a node asks for a free uplink. It spreads the uplinks over the
+/// nodes.
 const MAX_CLAIM_DELAY: Duration = Duration::from_millis(200);
 /// How long after an overlap the grants for the new connection can still arrive.
 const REGRANT_WINDOW: Duration = Duration::from_secs(3);
@@ -189,7 +190,7 @@ impl UplinkMachine {
         self.step(step);
     }
 
-    /// Notes a dialled connection, which starts a new epoch unless that is changed.
+    /// Records a dialled connection. It starts a new epoch, unless the caller overrides that.
     pub(super) fn accept(&mut self, server: ServerType) {
         self.dialled = Some(DialledConnection {
             server,

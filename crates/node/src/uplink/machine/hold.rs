@@ -13,10 +13,12 @@ use super::{
 
 /// How long an offer waits for a successor. All other nodes may be drained or stopping.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Missing probes that indicate a stale connection. Fewer can be lost while another domain's connection closes.
+/// Missing probes that indicate a stale connection. Fewer can be lost while another domain's
+/// connection closes.
 const LOSS_THRESHOLD: u32 = 3;
 
-/// Consecutive returned probes that rule out a stale connection. Each sibling lowers its share of the probes.
+/// Consecutive returned probes that rule out a stale connection. Each sibling lowers its share of
+/// the probes.
 fn required_streak(siblings: usize) -> u32 {
     15 + 10 * siblings.min(4) as u32
 }
@@ -67,7 +69,8 @@ impl UplinkMachine {
         }
     }
 
-    /// Reports a stale connection while it takes probes, and restores the grants that its end has revoked.
+    /// Flags the uplink as lossy while a stale connection swallows probes. When that connection
+    /// ends, restores the grants that the server has then revoked.
     fn on_probes(&mut self, report: ProbeReport, view: &impl UplinkView, now: Instant) {
         let Some(connection) = self.connection.as_mut() else {
             return;
@@ -153,7 +156,8 @@ impl UplinkMachine {
         self.enter(State::Replacing(goal, Replacing::Closing), None);
     }
 
-    /// Both connections are open. ejabberd discards the grants and queries that it routes to a closing connection.
+    /// Both connections are open. ejabberd discards the grants and queries that it routes to a
+    /// closing connection.
     fn overlap(&mut self, goal: ReplaceReason, view: &impl UplinkView, now: Instant) {
         let may_grant =
             goal == ReplaceReason::RestoreGrants || view.has_announcements() || view.siblings() > 0;
@@ -214,7 +218,8 @@ impl UplinkMachine {
                 if let Some(dialled) = &mut self.dialled {
                     dialled.inherits = true;
                     dialled.restores = overlaps && goal == ReplaceReason::RestoreGrants;
-                    // A reconnect for the queries keeps the epoch despite a gap: a reset could cause the next one.
+                    // A reconnect for the queries keeps the epoch despite a gap: a reset could
+                    // cause the next one.
                     if overlaps || goal == ReplaceReason::RepeatQueries {
                         dialled.epoch = epoch;
                     }

@@ -1,4 +1,4 @@
-//! What the state machine reads, receives and commands.
+//! The inputs and outputs of the state machine: its view of the cluster, events and commands.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -21,13 +21,15 @@ pub(crate) enum UplinkRecord {
     Open(Option<Epoch>),
     /// The holder is replacing its own connection.
     Reconnecting,
-    /// The holder wants a successor. Without an epoch, the successor must not dial before the holder has closed.
+    /// The holder wants a successor. Without an epoch, the successor must not dial before the
+    /// holder has closed.
     Offer(Option<Epoch>),
     /// The node may take the turn from its holder.
     Elected,
     /// The holder may close its connection.
     Ready,
-    /// The server granted privileges on the holder's connection, and revokes them when any connection closes.
+    /// The server granted privileges on the holder's connection, and revokes them when any
+    /// connection closes.
     Privileged,
     /// The server sends part of the domain's stanzas to a connection that nobody reads.
     Lossy,
@@ -64,16 +66,19 @@ pub(crate) trait UplinkView {
     fn has_privileges(&self) -> bool;
     /// Whether the server has announced anything to this domain.
     fn has_announcements(&self) -> bool;
-    /// The number of other domains with an uplink to this server. Their connections can receive this domain's stanzas.
+    /// The number of other domains with an uplink to this server. Their connections can receive
+    /// this domain's stanzas.
     fn siblings(&self) -> usize;
     /// Whether all members pass on the probes that they receive for another connection.
     fn forwards_probes(&self) -> bool;
 }
 
-/// At most one *operation* runs at a time: `Register`, `Dial` or `WaitUntilRefused`.
+/// An action for the driver. At most one *operation* runs at a time: `Register`, `Dial` or
+/// `WaitUntilRefused`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum UplinkCommand {
-    /// Results in [`UplinkEvent::Registered`]. After [`UplinkRecord::Ready`], [`UplinkEvent::Reported`] can follow.
+    /// Results in [`UplinkEvent::Registered`]. After [`UplinkRecord::Ready`],
+    /// [`UplinkEvent::Reported`] can follow.
     Register(UplinkRecord, Claim),
     /// Registers in the background, and retries until it succeeds.
     Flag(UplinkRecord),
@@ -87,15 +92,18 @@ pub(crate) enum UplinkCommand {
     WaitUntilRefused(NodeId),
     /// Drops the running operation.
     Cancel,
-    /// Starts to read and write the dialled connection. `inherits`: first routes what its predecessor captured for it.
+    /// Starts to read and write the dialled connection. `inherits`: first routes what its
+    /// predecessor captured for it.
     Start {
         inherits: bool,
     },
     /// Probes every second, even while the connection is idle.
     Verify,
-    /// Flushes the outbox and continues to read. Results in [`UplinkEvent::Flushed`] if the server confirms.
+    /// Flushes the outbox and continues to read. Results in [`UplinkEvent::Flushed`] if the server
+    /// confirms.
     StopWriting,
-    /// Results in [`UplinkEvent::Ended`]. Unless it `flushes`, unwritten stanzas return to the router.
+    /// Results in [`UplinkEvent::Ended`]. Unless it `flushes`, unwritten stanzas return to the
+    /// router.
     Close {
         flushes: bool,
     },
@@ -109,7 +117,7 @@ pub(crate) enum UplinkCommand {
 pub(crate) enum StatusChange {
     Standby,
     Opened,
-    /// This node closed the connection for that reason.
+    /// This node closed the connection, for the given reason.
     Closed(String),
     Failed {
         failure: UplinkFailure,
@@ -120,7 +128,8 @@ pub(crate) enum StatusChange {
 
 #[derive(Debug)]
 pub(crate) enum UplinkEvent {
-    /// The uplink is no longer wanted on this node. A draining or stopping node `hands_over`, and a reload does not.
+    /// The uplink is no longer wanted on this node. A draining or stopping node `hands_over`, and a
+    /// reload does not.
     Stop {
         hands_over: bool,
     },

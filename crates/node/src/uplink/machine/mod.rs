@@ -1,13 +1,12 @@
-//! Decides when this node holds one uplink. It has no I/O and no clock. See docs/internals/uplinks.md.
+//! Decides when this node holds one uplink. It has no I/O and no clock. See
+//! docs/internals/uplinks.md.
 //!
-//! The driver passes each event to [`UplinkMachine::handle`], calls [`UplinkMachine::poll`] when the [`UplinkView`] changes or the
-//! [`UplinkMachine::deadline`] passes, and executes the commands in order.
+//! The driver passes each event to [`UplinkMachine::handle`], calls [`UplinkMachine::poll`] when
+//! the [`UplinkView`] changes or the [`UplinkMachine::deadline`] passes, and executes the commands
+//! in order.
 //!
 //! - `acquire`: from standby to an open connection
 //! - `hold`: the open connection, and its replacement by this node or another
-//! - `retry`: the pause after a failure
-//!
-//! How long a node waits before it asks for the uplink again.
 
 mod acquire;
 mod hold;
@@ -29,6 +28,13 @@ pub(super) use interface::{
 
 /// How long either node of a handover waits for the other's next step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection that has lasted this long counts as stable.
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// Leaves time for an election and a handshake within 2 seconds of the server's return.
+const SHORT_PAUSE: Duration = Duration::from_millis(700);
+/// The first pause after a refusal that only an operator can fix.
+const LONG_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct UplinkMachine {
     state: State,
@@ -63,8 +69,10 @@ enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Acquiring {
     Paused,
-    /// Waits for a vacancy. It checks the peer port of a holder that is unreachable.
+    /// Waits for the uplink to become available. Holds the unreachable holder whose peer port is
+    /// being checked, if any.
     Watching(Option<RecordOwner>),
+    /// Waits a random time before it competes.
     Delaying(Availability),
     Electing(RecordOwner, Availability),
     /// Dials while the predecessor is still connected.
@@ -79,6 +87,7 @@ enum Acquiring {
     Publishing,
 }
 
+/// Why this node may compete for the uplink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Availability {
     /// No node has the turn.
@@ -111,7 +120,8 @@ enum Replacing {
     /// Gives the server time to revoke the old connection's grants.
     CleaningUp,
     DiallingLate,
-    /// Keeps the offer and the turn until the successor has taken over, and at least until then.
+    /// Keeps the offer and the turn until the successor has taken over, and at least until the
+    /// given time.
     Lingering(Instant),
 }
 
@@ -237,7 +247,7 @@ impl UplinkMachine {
         self.enter(State::Closing(failure), None);
     }
 
-    /// Gives up everything, and stops or pauses. No started connection may be open.
+    /// Releases everything, and stops or pauses. No started connection may be open.
     fn fail(&mut self, failure: UplinkFailure, now: Instant) {
         self.commands
             .extend([UplinkCommand::Cancel, UplinkCommand::ReleaseAll]);
@@ -254,15 +264,7 @@ impl UplinkMachine {
     }
 }
 
-/// A connection that has lasted this long works.
-pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// Leaves time for an election and a handshake within 2 seconds of the server's return.
-const SHORT_PAUSE: Duration = Duration::from_millis(700);
-/// The first pause after a refusal that only an operator can fix.
-const LONG_PAUSE: Duration = Duration::from_secs(5);
-const MAX_PAUSE: Duration = Duration::from_secs(10);
-
-/// `last` is the previous pause.
+/// How long to wait before competing for the uplink again. `last` is the previous pause.
 fn pause_after(failure: &UplinkFailure, last: Duration) -> Duration {
     let doubled = |min| (last * 2).clamp(min, MAX_PAUSE);
     let fault = match failure {
