@@ -50,7 +50,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds one uplink, or waits until no other node does.
 pub(super) struct UplinkDriver {
-    pub(super) table: UplinkRows,
+    pub(super) rows: UplinkRows,
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) outboxes: Arc<OutboxAccount>,
     pub(super) settings: config::Uplink,
@@ -95,19 +95,19 @@ impl Drop for AnnouncedOutbox {
 
 impl UplinkDriver {
     pub(super) async fn run(self, router: Arc<impl UplinkRouter>) {
-        let (table, cluster) = (&self.table, &self.table.cx.cluster);
+        let (rows, cluster) = (&self.rows, &self.rows.cx.cluster);
         let (mut machine, mut resources) = (
             UplinkMachine::new(fastrand::u64(..)),
             DriverResources::default(),
         );
-        let mut incarnation = table.cx.registry.incarnation();
+        let mut incarnation = rows.cx.registry.incarnation();
         let (mut event, mut is_stopping) = (None, false);
         loop {
             let seen = cluster.generation();
             incarnation.mark_unchanged();
             match event {
-                Some(event) => machine.handle(event, table, Instant::now()),
-                None => machine.poll(table, Instant::now()),
+                Some(event) => machine.handle(event, rows, Instant::now()),
+                None => machine.poll(rows, Instant::now()),
             }
             while let Some(command) = machine.next_command() {
                 self.execute(&router, command, &mut resources);
@@ -118,7 +118,7 @@ impl UplinkDriver {
             if let Some(task) = &resources.task {
                 let shares = task.server.shares_connections();
                 task.probes
-                    .set_lenient(shares && !table.forwards_probes() && table.siblings() > 0);
+                    .set_lenient(shares && !rows.forwards_probes() && rows.siblings() > 0);
             }
             event = tokio::select! {
                 biased;
@@ -153,7 +153,7 @@ impl UplinkDriver {
         command: UplinkCommand,
         resources: &mut DriverResources,
     ) {
-        let UplinkRows { cx, uplink } = &self.table;
+        let UplinkRows { cx, uplink } = &self.rows;
         match command {
             UplinkCommand::Register(record, claim) => self.register(record, claim, resources),
             UplinkCommand::Flag(record) => {
@@ -238,7 +238,7 @@ impl UplinkDriver {
     }
 
     fn register(&self, record: UplinkRecord, claim: Claim, resources: &mut DriverResources) {
-        let UplinkRows { cx, uplink } = &self.table;
+        let UplinkRows { cx, uplink } = &self.rows;
         let row = OwnedRow::new(cx, uplink, record);
         let registering = row
             .register(claim)
@@ -283,13 +283,7 @@ impl UplinkDriver {
         let outbox = resources.outbox.take().unwrap_or_else(|| self.new_outbox());
         let accounts = (Arc::clone(&self.metrics), &self.outboxes);
         resources.task = Some(ConnectionTask::start(
-            &self.table,
-            router,
-            server,
-            accounts,
-            stream,
-            outbox,
-            inherited,
+            &self.rows, router, server, accounts, stream, outbox, inherited,
         ));
     }
 

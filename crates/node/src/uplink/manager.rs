@@ -135,7 +135,7 @@ impl Connections {
             stop: self.stop.lock().child_token(),
         };
         let driver = UplinkDriver {
-            table: UplinkRows {
+            rows: UplinkRows {
                 cx: self.cx.clone(),
                 uplink: Arc::clone(&handle.uplink),
             },

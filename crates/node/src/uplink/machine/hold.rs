@@ -104,7 +104,7 @@ impl UplinkMachine {
         }
     }
 
-    fn replace(&mut self, goal: ReplaceReason, view: &impl UplinkView, now: Instant) {
+    fn replace(&mut self, reason: ReplaceReason, view: &impl UplinkView, now: Instant) {
         let Some(connection) = self.connection.as_mut() else {
             return;
         };
@@ -116,11 +116,11 @@ impl UplinkMachine {
         // From here on, stanzas for the server queue on their senders' nodes.
         self.command(UplinkCommand::Release(UplinkRecord::Open(None)));
         self.command(UplinkCommand::Release(UplinkRecord::Lossy));
-        match goal {
+        match reason {
             ReplaceReason::HandOver => {
                 self.command(UplinkCommand::StopWriting);
                 self.enter(
-                    State::Replacing(goal, Replacing::Flushing),
+                    State::Replacing(reason, Replacing::Flushing),
                     Some(now + STEP_TIMEOUT),
                 );
                 // Such a server continues to read the old connection.
@@ -128,14 +128,14 @@ impl UplinkMachine {
                     self.offer(Some(epoch).filter(|_| !closes_first));
                 }
             }
-            _ if closes_first => self.close_old(goal),
+            _ if closes_first => self.close_old(reason),
             _ => {
                 // This delays the server's queries on all nodes, and attracts no successor.
                 self.command(UplinkCommand::Register(
                     UplinkRecord::Reconnecting,
                     Claim::TakeOver,
                 ));
-                self.enter(State::Replacing(goal, Replacing::Offering), None);
+                self.enter(State::Replacing(reason, Replacing::Offering), None);
             }
         }
     }
@@ -148,19 +148,20 @@ impl UplinkMachine {
         self.state = State::Replacing(ReplaceReason::HandOver, Replacing::Offering);
     }
 
-    fn close_old(&mut self, goal: ReplaceReason) {
+    fn close_old(&mut self, reason: ReplaceReason) {
         self.commands.extend([
             UplinkCommand::Cancel,
             UplinkCommand::Close { flushes: true },
         ]);
-        self.enter(State::Replacing(goal, Replacing::Closing), None);
+        self.enter(State::Replacing(reason, Replacing::Closing), None);
     }
 
     /// Both connections are open. ejabberd discards the grants and queries that it routes to a
     /// closing connection.
-    fn overlap(&mut self, goal: ReplaceReason, view: &impl UplinkView, now: Instant) {
-        let may_grant =
-            goal == ReplaceReason::RestoreGrants || view.has_announcements() || view.siblings() > 0;
+    fn overlap(&mut self, reason: ReplaceReason, view: &impl UplinkView, now: Instant) {
+        let may_grant = reason == ReplaceReason::RestoreGrants
+            || view.has_announcements()
+            || view.siblings() > 0;
         let connection = self
             .connection
             .as_ref()
@@ -169,14 +170,14 @@ impl UplinkMachine {
             .map(|it| it.server.grant_delay())
             .unwrap_or_default();
         self.enter(
-            State::Replacing(goal, Replacing::Overlapping),
+            State::Replacing(reason, Replacing::Overlapping),
             Some(now + delay),
         );
     }
 
     pub(super) fn on_replacing(
         &mut self,
-        goal: ReplaceReason,
+        reason: ReplaceReason,
         step: Replacing,
         event: UplinkEvent,
         view: &impl UplinkView,
@@ -186,7 +187,7 @@ impl UplinkMachine {
             return;
         };
         let (epoch, closes_first) = (old.epoch, old.closes_first);
-        match (goal, step, event) {
+        match (reason, step, event) {
             (_, Replacing::Flushing, UplinkEvent::Flushed) => {
                 self.offer(Some(epoch).filter(|_| !closes_first));
             }
@@ -194,7 +195,7 @@ impl UplinkMachine {
                 let last = self.deadline.unwrap_or(now);
                 let step = Replacing::AwaitingSuccessor(last);
                 self.enter(
-                    State::Replacing(goal, step),
+                    State::Replacing(reason, step),
                     Some(last.min(now + OFFER_TIMEOUT)),
                 );
             }
@@ -204,10 +205,10 @@ impl UplinkMachine {
             (_, Replacing::Offering, UplinkEvent::Registered(Ok(()))) => {
                 self.commands
                     .extend([UplinkCommand::StopWriting, UplinkCommand::Dial]);
-                self.enter(State::Replacing(goal, Replacing::DiallingEarly), None);
+                self.enter(State::Replacing(reason, Replacing::DiallingEarly), None);
             }
             (_, Replacing::Offering, UplinkEvent::Registered(Err(_)))
-            | (_, Replacing::DiallingEarly, UplinkEvent::Dialled(Err(_))) => self.close_old(goal),
+            | (_, Replacing::DiallingEarly, UplinkEvent::Dialled(Err(_))) => self.close_old(reason),
             (
                 _,
                 Replacing::DiallingEarly | Replacing::DiallingLate,
@@ -217,15 +218,15 @@ impl UplinkMachine {
                 self.accept(server);
                 if let Some(dialled) = &mut self.dialled {
                     dialled.inherits = true;
-                    dialled.restores = overlaps && goal == ReplaceReason::RestoreGrants;
+                    dialled.restores = overlaps && reason == ReplaceReason::RestoreGrants;
                     // A reconnect for the queries keeps the epoch despite a gap: a reset could
                     // cause the next one.
-                    if overlaps || goal == ReplaceReason::RepeatQueries {
+                    if overlaps || reason == ReplaceReason::RepeatQueries {
                         dialled.epoch = epoch;
                     }
                 }
                 match overlaps {
-                    true => self.overlap(goal, view, now),
+                    true => self.overlap(reason, view, now),
                     false => self.reopen(),
                 }
             }
@@ -238,7 +239,7 @@ impl UplinkMachine {
 
     pub(super) fn poll_replacing(
         &mut self,
-        goal: ReplaceReason,
+        reason: ReplaceReason,
         step: Replacing,
         is_due: bool,
         view: &impl UplinkView,
@@ -254,7 +255,7 @@ impl UplinkMachine {
             .end
             .as_ref()
             .is_some_and(|it| it.fault != HostFault::Conflict);
-        match (goal, step) {
+        match (reason, step) {
             (ReplaceReason::HandOver, Replacing::Flushing | Replacing::Offering)
                 if has_failed || is_due =>
             {
@@ -262,15 +263,15 @@ impl UplinkMachine {
             }
             (_, Replacing::AwaitingSuccessor(last)) => match successor().map(|it| it.record) {
                 _ if has_failed => self.withdraw_offer(),
-                Some(UplinkRecord::Ready) => self.overlap(goal, view, now),
+                Some(UplinkRecord::Ready) => self.overlap(reason, view, now),
                 Some(_) if now < last => self.deadline = Some(last),
                 _ if is_due => self.withdraw_offer(),
                 _ => {}
             },
             (_, Replacing::DiallingEarly) if self.interruption(view).is_some() => {
-                self.close_old(goal)
+                self.close_old(reason)
             }
-            (_, Replacing::Overlapping) if is_due => self.close_old(goal),
+            (_, Replacing::Overlapping) if is_due => self.close_old(reason),
             (ReplaceReason::HandOver, Replacing::Closing)
                 if old.end.is_some() && !old.closes_first =>
             {
@@ -278,13 +279,13 @@ impl UplinkMachine {
             }
             (_, Replacing::Closing) if old.end.is_some() => {
                 self.enter(
-                    State::Replacing(goal, Replacing::CleaningUp),
+                    State::Replacing(reason, Replacing::CleaningUp),
                     Some(cleaned_at),
                 );
             }
             (ReplaceReason::HandOver, Replacing::CleaningUp) if is_due => self.report(cleaned_at),
             (_, Replacing::CleaningUp) if is_due => {
-                self.notify(StatusChange::Closed(String::from(match goal {
+                self.notify(StatusChange::Closed(String::from(match reason {
                     ReplaceReason::RestoreGrants => "reconnecting to restore the grants that a stale connection may have revoked",
                     _ => "reconnecting so that the server repeats its delegation queries",
                 })));
@@ -292,7 +293,7 @@ impl UplinkMachine {
                     return self.reopen();
                 }
                 self.command(UplinkCommand::Dial);
-                self.enter(State::Replacing(goal, Replacing::DiallingLate), None);
+                self.enter(State::Replacing(reason, Replacing::DiallingLate), None);
             }
             (_, Replacing::DiallingLate) => {
                 if let Some(failure) = self.interruption(view) {

@@ -174,8 +174,8 @@ impl UplinkMachine {
             }
             (event, _, State::Acquiring(step)) => self.on_acquiring(step, event, view, now),
             (event, _, State::Open) => self.on_open(event, view, now),
-            (event, _, State::Replacing(goal, step)) => {
-                self.on_replacing(goal, step, event, view, now);
+            (event, _, State::Replacing(reason, step)) => {
+                self.on_replacing(reason, step, event, view, now);
             }
             (_, _, State::Closing(_) | State::Stopped) => {}
         }
@@ -190,7 +190,9 @@ impl UplinkMachine {
             match before.clone() {
                 State::Acquiring(step) => self.poll_acquiring(step, is_due, view, now),
                 State::Open => self.poll_open(view, now),
-                State::Replacing(goal, step) => self.poll_replacing(goal, step, is_due, view, now),
+                State::Replacing(reason, step) => {
+                    self.poll_replacing(reason, step, is_due, view, now)
+                }
                 State::Closing(failure) => {
                     if let Some(end) = self.connection.as_ref().and_then(|it| it.end.as_ref()) {
                         self.notify(StatusChange::Closed(end.reason.clone()));
