@@ -1,4 +1,6 @@
 //! Joins the resolver, the egress and the pending queues, and gives every failed stanza its outcome (contract D1).
+//!
+//! Tells the remaining instances which requests a departed one has left open (contract B2).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,8 +20,8 @@ use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{Request, Resolver};
 use super::route::{Route, Sink, Target, Targets, Wait};
 use crate::federation::{Answering, FailureKind};
-use crate::instances::{ClusterView, RouteGeneration, Tag};
-use crate::peer::{ConnectionRef, ReturnReason};
+use crate::instances::{ClusterView, LocalInstance, RouteGeneration, Tag};
+use crate::peer::{ConnectionRef, Parcel, ReturnReason};
 use crate::rooms::Rejoin;
 use crate::stanzas::{rewrite_addresses, stanzas_in};
 use crate::telemetry::meters::Meters;
@@ -458,6 +460,34 @@ impl Dispatcher {
             refused.bytes = bytes;
         }
         Some(refused)
+    }
+
+    /// The connection of `instance` has ended. A silent one reports nothing, because its component may have replaced it.
+    pub(super) fn report_open_requests(&self, instance: &LocalInstance) {
+        if instance.outbox.is_silent() {
+            return;
+        }
+        let Some(ids) = instance.state.lock().open_ids(Instant::now()) else {
+            return;
+        };
+        for domain in self.cluster.domains_of(&instance.name) {
+            let targets = self.resolver.instances(&domain);
+            for other in targets.components() {
+                match (&other.holder, &other.sink) {
+                    (Some(local), _) => local.state.lock().avoid_ids(&ids),
+                    (None, Some(Sink::Link(link, to)))
+                        if self.cluster.topology.supports_continuity() =>
+                    {
+                        let report = self.egress.announcement(ids.to_xml().into(), 1);
+                        let parcel =
+                            Parcel::new(to.clone(), domain.clone(), targets.lineup, report);
+                        // Without the report, only a request that repeats an open id can get the wrong response.
+                        let _unsent = link.try_send(parcel);
+                    }
+                    (None, _) => {}
+                }
+            }
+        }
     }
 }
 

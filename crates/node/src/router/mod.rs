@@ -8,20 +8,18 @@
 //! - `rooms` records room joins, and `rejoin` replays them to new instances.
 //! - `switch`, `registrar`, `links` and `servers` connect the router to the rest of the node.
 
+mod admission;
 mod balance;
 mod batch;
 mod bounce;
 mod dispatcher;
 mod egress;
-mod links;
-mod lookup;
-mod metrics;
+mod ingress;
 #[cfg(test)]
 mod model_test;
 mod pending;
 mod resolver;
 mod route;
-mod servers;
 mod session;
 mod subsystems;
 mod switch;

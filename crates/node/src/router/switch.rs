@@ -1,14 +1,17 @@
+//! Tells the registry API which instance serves a pair of JIDs.
+
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use switchyard_listener::{Delivery, Domain, Outbox, OutboxAccount, Router, Sender};
-use switchyard_registry::{Incarnation, Name, Registry};
+use bytes::BytesMut;
+use switchyard_listener::{Domain, OutboxAccount, Sender, jid, xml};
+use switchyard_registry::{Balancer, Incarnation, Name, NodeId, RegistrationId, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
-use super::metrics::RouterMetrics;
+use super::egress::RouterMetrics;
 use super::pending::{Waiting, WaitingTotal};
 use super::resolver::{Chain, Domains, Resolver};
 use super::session::{Context, Session};
@@ -16,11 +19,10 @@ use super::worker;
 use crate::config::{Disco, WaitingLimits};
 use crate::entity::Entity;
 use crate::federation::Federation;
-use crate::instances::{ClusterView, LocalComponents, withdraw_unacknowledged, withdraw_unwritten};
+use crate::instances::{ClusterView, LocalComponents};
 use crate::peer::{LinkEvents, Peers};
 use crate::telemetry::meters::Meters;
 use crate::topology::{LiveTopology, Topology};
-use crate::undeliverable::Undeliverable;
 use crate::uplink::UplinkContext;
 
 /// A handle on the node's router.
@@ -201,31 +203,62 @@ impl Switch {
     pub(crate) fn local_components(&self) -> usize {
         self.locals().len()
     }
+
+    /// The domain of ours that may write to others as `wanted` says; any, if it says none.
+    ///
+    /// # Errors
+    ///
+    /// Why there is none, in words.
+    pub(crate) fn writer(&self, wanted: Option<Domain>) -> Result<Domain, String> {
+        if let Some(wanted) = wanted {
+            return match self.domains().is_federated(&wanted) {
+                true => Ok(wanted),
+                false => Err(format!(
+                    "{wanted} is not a local domain: it is neither in general.hosts nor a \
+                     connected component whose listener allows federation"
+                )),
+            };
+        }
+        let registered = self.registry().routes().list().into_iter();
+        let mut federated = registered.filter(|route| !route.internal && !route.name.is_subdomain);
+        let host = self.hosts().first().cloned();
+        let any = host.or_else(|| Domain::prepare(federated.next()?.name.domain.as_ref()).ok());
+        any.ok_or_else(|| {
+            "there is no local domain to send from: connect a component first".to_owned()
+        })
+    }
 }
 
-impl Router for Switch {
-    type Session = Session;
-
-    fn session(&self, outbox: Arc<Outbox>) -> Session {
-        self.open_session(Sender::new(outbox))
+impl Balancer for Switch {
+    fn domain_of(&self, jid: &str) -> Result<String, String> {
+        Ok(parse(jid)?.1.to_string())
     }
 
-    fn undelivered(&self, deliveries: Vec<Delivery>) {
-        for delivery in deliveries {
-            self.dispatcher.take_back_unwritten(delivery, None);
-        }
+    fn choose(&self, from: &str, to: &str) -> Result<Option<(NodeId, RegistrationId)>, String> {
+        let (to, domain) = parse(to)?;
+        let targets = self.dispatcher.resolver.instances(&domain);
+        let from = match from {
+            "" if targets.selector.needs_sender() => {
+                return Err(format!(
+                    "`from` is required, because the sender selects the instance of {domain}"
+                ));
+            }
+            "" => BytesMut::new(),
+            from => parse(from)?.0,
+        };
+        Ok(targets
+            .serving(&domain, &from, &to)
+            .map(|it| (it.node, it.connection.1)))
     }
+}
 
-    fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>) {
-        withdraw_unwritten(self.locals(), outbox, &deliveries);
-        for delivery in deliveries {
-            self.dispatcher.take_back_unwritten(delivery, Some(outbox));
-        }
-    }
-
-    fn unacknowledged(&self, mut delivery: Delivery) {
-        withdraw_unacknowledged(self.locals(), &mut delivery);
-        self.dispatcher
-            .bounce(&delivery, Undeliverable::Unacknowledged);
-    }
+/// A JID as it is written in an attribute, and its domain.
+fn parse(address: &str) -> Result<(BytesMut, Domain), String> {
+    let mut raw = BytesMut::new();
+    xml::escape(address, &mut raw);
+    let domain = jid::check(&raw).and_then(|_| jid::prepared_domain(&raw));
+    Ok((
+        raw,
+        domain.map_err(|error| format!("{address:?} is not a valid JID: {error}"))?,
+    ))
 }

@@ -1,22 +1,15 @@
 //! Runs a node: puts the parts together, and takes them apart in the right order.
 
-mod apart;
 mod api_server;
-mod component_ports;
 mod descriptors;
-mod health;
-mod links;
 mod node;
 mod node_metrics;
-mod peer_guard;
 mod peer_server;
 mod ports;
+mod readiness;
 mod reload;
-mod reload_counters;
 mod renewal;
 mod security;
-mod service_manager;
-mod service_state;
 mod settings;
 mod signals;
 
@@ -29,8 +22,8 @@ pub(crate) use self::descriptors::raise as raise_file_limit;
 use self::node::Node;
 pub(crate) use self::node::Removed;
 use self::ports::Ports;
+use self::readiness::ServiceManager;
 use self::security::Security;
-use self::service_manager::ServiceManager;
 pub(crate) use self::signals::Signals;
 use crate::config::Config;
 use crate::logging::Logging;

@@ -1,25 +1,27 @@
 use std::path::Path;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use switchyard_listener::{Domain, OutboxAccount};
-use switchyard_registry::{DomainKey, LONGEST_QUESTION, PeerServices, Registry};
+use switchyard_registry::{
+    DomainKey, Incarnation, LONGEST_QUESTION, NodeEvent, PeerServices, Registry,
+};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
 
-use super::apart::apart;
-use super::component_ports::ComponentPorts;
 use super::descriptors::Budget;
-use super::ports::Ports;
-use super::reload::Reloader;
-use super::reload_counters::ReloadCounters;
+use super::ports::{ComponentPorts, Ports};
+use super::readiness::ServiceState;
+use super::reload::{ReloadCounters, Reloader};
 use super::renewal::Watcher;
 use super::security::Security;
-use super::service_state::ServiceState;
-use super::{api_server, links, node_metrics, peer_server, settings};
+use super::{api_server, node_metrics, peer_server, settings};
 use crate::admin::domains::DomainMonitor;
 use crate::admin::http::{HttpServer, HttpState};
 use crate::admin::page::{self, Recorder, Reporter};
@@ -30,7 +32,7 @@ use crate::entity::Entity;
 use crate::federation::{Federation, Keys};
 use crate::instances::{InstanceContext, Instances};
 use crate::logging::Logging;
-use crate::peer::Peers;
+use crate::peer::{Life, Peer, Peers};
 use crate::rooms::Replication;
 use crate::router::Switch;
 use crate::telemetry::metrics::Metrics;
@@ -250,7 +252,7 @@ impl Node {
         servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} });
         let replicating = self.joins.clone().run();
         servers.spawn(async { match replicating.await {} });
-        let follow = links::follow(self.registry.clone(), self.peers.clone());
+        let follow = follow(self.registry.clone(), self.peers.clone());
         let follow_losses = Arc::clone(&self.instances).follow_losses(self.registry.losses());
         let sample = Arc::clone(self.switch.meters()).run();
         servers.spawn(async {
@@ -430,4 +432,71 @@ async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks:
 fn prepare(domain: &str) -> Result<DomainKey, String> {
     let prepared = Domain::prepare(domain).map_err(|error| error.to_string())?;
     Ok(DomainKey::prepared(prepared))
+}
+
+/// Keeps links to the nodes that the registry knows, until the registry ends.
+async fn follow(registry: Registry, peers: Arc<Peers>) {
+    let mut nodes = registry.routes().subscribe_nodes();
+    let mut incarnation = registry.incarnation();
+    peers.set_life(life(&registry, *incarnation.borrow_and_update()));
+    loop {
+        tokio::select! {
+            event = nodes.recv() => match event {
+                Some(NodeEvent::Joined { id, info }) => {
+                    peers.node_joined(Peer::new(id, &info), info.address.to_string());
+                }
+                Some(NodeEvent::Gone { id, incarnation }) => peers.node_gone(id, incarnation),
+                None => return,
+            },
+            changed = incarnation.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let incarnation = *incarnation.borrow_and_update();
+                peers.set_life(life(&registry, incarnation));
+            }
+        }
+    }
+}
+
+/// A node that is in a life knows its cluster's id.
+fn life(registry: &Registry, incarnation: Option<Incarnation>) -> Option<Life> {
+    let (cluster, incarnation) = registry.cluster_id().zip(incarnation)?;
+    Some(Life {
+        cluster_id: cluster.to_string(),
+        incarnation,
+    })
+}
+
+/// Runs `server` on a thread of its own, with a runtime of its own: however much its clients ask for,
+/// it takes one processor at most, and the threads that route stanzas never wait for an answer to be
+/// made (contract G3). It ends when the future is dropped.
+///
+/// # Errors
+///
+/// Those of `server`, and when the system gives no thread.
+async fn apart<F>(name: &str, server: impl FnOnce() -> F + Send + 'static) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<()>>,
+{
+    let (mut ended, end) = oneshot::channel();
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.with_context(|| format!("cannot start the runtime for the {name}"))?;
+    let run = move || {
+        let outcome = runtime.block_on(async {
+            tokio::select! {
+                outcome = server() => Some(outcome),
+                () = ended.closed() => None,
+            }
+        });
+        // Its tasks end with it. None of them blocks.
+        drop(runtime);
+        if let Some(outcome) = outcome {
+            // Nobody may be there to hear it any more.
+            let _ = ended.send(outcome);
+        }
+    };
+    let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
+    thread.with_context(|| format!("cannot start the thread for the {name}"))?;
+    end.await.with_context(|| format!("the {name} panicked"))?
 }

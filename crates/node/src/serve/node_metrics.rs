@@ -8,8 +8,8 @@ use prometheus_client::metrics::info::Info;
 use strum::VariantArray;
 use switchyard_registry::Registry;
 
-use super::component_ports::ComponentPorts;
-use super::service_state::ServiceState;
+use super::ports::ComponentPorts;
+use super::readiness::ServiceState;
 use crate::api_access::Gate;
 use crate::federation::Federation;
 use crate::instances::Instances;

@@ -1,13 +1,22 @@
+//! How much a stranger may say to the port of peers before the registry has looked at who he is.
+
+use std::time::Duration;
+
 use anyhow::Context;
-use switchyard_registry::PeerGate;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use switchyard_registry::{Caller, PeerGate};
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::peer_guard::guard;
 use crate::peer::{self, Timings};
-use crate::tls::{LiveServer, MostConnections, incoming, welcome};
+use crate::tls::{LiveServer, MostConnections, Stranger, incoming, welcome};
 
 /// Serves peers (Raft, leases, links) until `stop`, in TLS if there is any.
 ///
@@ -28,4 +37,40 @@ pub(super) async fn serve(
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await
         .context("the server for peers failed")
+}
+
+/// Octets of the longest request of a stranger: to say hello, or to ask to be taken in.
+const MOST: usize = 16 * 1024;
+/// How long he may take to say it. Whoever means it says it at once.
+const LONGEST: Duration = Duration::from_secs(2);
+/// The services whose messages may be of any size: memory is set aside for one as soon as it is
+/// announced, five octets in all.
+const LARGE: [&str; 2] = ["/switchyard.peer.v1.Raft/", "/switchyard.peer.v1.Link/"];
+
+/// `services`, which decide for themselves whom they hear, in front of which `gate` keeps strangers short.
+fn guard(services: Routes, gate: PeerGate) -> Routes {
+    let router = services.into_axum_router();
+    router.layer(from_fn_with_state(gate, pass)).into()
+}
+
+async fn pass(State(gate): State<PeerGate>, request: Request, next: Next) -> Response {
+    let caller = Caller::of(request.extensions());
+    if gate.knows(&caller) {
+        return next.run(request).await;
+    }
+    let path = request.uri().path();
+    if LARGE.iter().any(|service| path.starts_with(service)) {
+        return match gate.comes_to_know(&caller).await {
+            true => next.run(request).await,
+            false => Status::unavailable("the certificate belongs to no member known to this node")
+                .into_http(),
+        };
+    }
+    let (head, body) = request.into_parts();
+    let mut answer = match timeout(LONGEST, to_bytes(body, MOST)).await {
+        Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
+        _ => Status::resource_exhausted("non-member request too large or too slow").into_http(),
+    };
+    answer.extensions_mut().insert(Stranger);
+    answer
 }

@@ -1,11 +1,19 @@
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use anyhow::Context;
-use switchyard_listener::Listener;
+use parking_lot::Mutex;
+use switchyard_listener::{BindError, Crowd, Listener, ListenerHandle, OutboxAccount};
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
+use super::descriptors::Budget;
 use crate::admin::http::HttpServer;
 use crate::config::Config;
+use crate::instances::Instances;
+use crate::router::Switch;
 
 /// Connections that the system holds for the ports of peers, API and HTTP.
 const BACKLOG: u32 = 1024;
@@ -100,4 +108,103 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
+}
+
+/// The listeners for components, and for other servers, that a node has: they come and go with its configuration.
+pub(super) struct ComponentPorts {
+    instances: Arc<Instances>,
+    switch: Arc<Switch>,
+    serving: TaskTracker,
+    stop: Mutex<CancellationToken>,
+    /// The components that all of them may have, a permit each.
+    components: Arc<Semaphore>,
+    /// Servers of elsewhere that have shown who they are.
+    servers: Arc<Crowd>,
+    /// The connections to any of them that are not authenticated.
+    strangers: Arc<Crowd>,
+    /// The node's outbox budget.
+    outboxes: Arc<OutboxAccount>,
+    /// Those that accept connections, unless the node is drained.
+    open: Mutex<Vec<ListenerHandle>>,
+}
+
+impl ComponentPorts {
+    /// None yet; together they may have as many connections as `budget` says.
+    pub(super) fn new(
+        instances: Arc<Instances>,
+        switch: Switch,
+        budget: &Budget,
+        outboxes: Arc<OutboxAccount>,
+    ) -> Self {
+        Self {
+            instances,
+            switch: Arc::new(switch),
+            serving: TaskTracker::new(),
+            stop: Mutex::default(),
+            components: Arc::clone(&budget.components),
+            servers: Arc::clone(&budget.servers),
+            strangers: Arc::clone(&budget.strangers),
+            outboxes,
+            open: Mutex::default(),
+        }
+    }
+
+    /// Serves components, or servers, on `listener` until it is removed or the node stops.
+    pub(super) fn serve(&self, listener: Listener) {
+        self.open.lock().push(listener.handle());
+        let listener = listener
+            .beside(Arc::clone(&self.strangers))
+            .accounted(Arc::clone(&self.outboxes));
+        let (switch, stop) = (Arc::clone(&self.switch), self.stop.lock().clone());
+        if listener.handle().config().load().servers.is_some() {
+            let listener = listener.knowing(Arc::clone(&self.servers));
+            self.serving.spawn(listener.serve_servers(switch, stop));
+            return;
+        }
+        let listener = listener.within(Arc::clone(&self.components));
+        self.serving
+            .spawn(listener.serve(Arc::clone(&self.instances), switch, stop));
+    }
+
+    /// The node's outbox budget.
+    pub(super) fn outboxes(&self) -> &Arc<OutboxAccount> {
+        &self.outboxes
+    }
+
+    /// Those that are served.
+    pub(super) fn handles(&self) -> Vec<ListenerHandle> {
+        self.open.lock().clone()
+    }
+
+    /// Ends the listener that was bound to `address`, and waits until the address is free. Its
+    /// connections end in their own time.
+    pub(super) async fn remove(&self, address: SocketAddr) {
+        let removed: Vec<_> = {
+            let mut open = self.open.lock();
+            let has_address = |handle: &mut ListenerHandle| handle.address() == address;
+            open.extract_if(.., has_address).collect()
+        };
+        for handle in removed {
+            handle.remove().await;
+        }
+    }
+
+    /// Ends all of them; returns when every connection has ended.
+    pub(super) async fn stop(&self) {
+        self.stop.lock().cancel();
+        self.serving.close();
+        self.serving.wait().await;
+    }
+
+    /// Opens all of them again after [`Self::stop`], as they are configured by now; or none.
+    pub(super) fn resume(&self) -> Result<(), BindError> {
+        let handles = self.handles();
+        let bound = handles.iter().map(Listener::bind_again);
+        let bound = bound.collect::<Result<Vec<_>, _>>()?;
+        *self.stop.lock() = CancellationToken::new();
+        self.serving.reopen();
+        self.open.lock().clear();
+        bound.into_iter().for_each(|listener| self.serve(listener));
+        Ok(())
+    }
 }

@@ -3,8 +3,8 @@ use std::convert::Infallible;
 use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::readiness::ServiceManager;
 use super::reload::Reloader;
-use super::service_manager::ServiceManager;
 
 /// The signals that a node knows. What comes before anybody waits for it is not lost.
 #[derive(Debug)]
@@ -23,8 +23,6 @@ pub(super) struct StopSignals {
 /// SIGHUP.
 #[derive(Debug)]
 pub(super) struct ReloadSignal(Signal);
-
-// === impl Signals ===
 
 impl Signals {
     /// Takes the signals over, for as long as the process lives: SIGHUP at a moment when there is

@@ -1,12 +1,531 @@
 //! Queues for stanzas whose receiver is slow, restarting or moving (contract D2, D4, P2). No I/O.
 
-mod lane;
 mod queue;
-mod queues;
-
 #[cfg(test)]
 mod tests;
 
-pub(crate) use queues::{
-    Ceiling, PendingQueues, QueueKey, QueueKind, QueueState, SlowInstance, Waiting, WaitingTotal,
-};
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use switchyard_listener::{Domain, OutboxAccount, Sender, Timestamp};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use self::queue::{Lane, Queue, SenderKey, key_of, sender_of};
+use super::batch::Batch;
+use super::route::Sink;
+use crate::config::WaitingLimits;
+use crate::peer::{ConnectionRef, Lineup};
+
+/// Each sender may queue this much for a domain even when its share is used up. The last quarter of the node's budget
+/// is kept for that (contract D4, G3).
+const RESERVE: usize = 64 * 1024;
+/// About what the worker and the tables of a queue take.
+const QUEUE_OVERHEAD: usize = 6 * 1024;
+/// About what a stalled connection takes beyond a full outbox budget, besides one stanza. By then the queues may be
+/// full, so [`Ceiling::Low`] keeps this free in advance.
+const STALL_COST: usize = 8 * 1024;
+
+/// How much of the node's budget may be in use when a sender queues more for a full receiver. The rest stays free for
+/// domains that are away or moving.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ceiling {
+    /// Three quarters, less what the open connections would take if all stalled with stanzas of this size. One
+    /// sixteenth always remains.
+    Low(usize),
+    /// Seven eighths.
+    High,
+    None,
+}
+
+/// Starts the worker of a new queue, which the `Notify` wakes. Called with the queues locked.
+type StartWorker = Box<dyn Fn(QueueKey, Arc<Notify>) + Send + Sync>;
+
+/// One queue for each domain that cannot take its stanzas now, and one for each slow instance among several. While a
+/// queue exists, newer stanzas join it (contract D2).
+pub(crate) struct PendingQueues {
+    pub(crate) limits: WaitingLimits,
+    /// What it holds beyond its own budget counts against a [`Ceiling`].
+    pub(crate) outboxes: Arc<OutboxAccount>,
+    generation: AtomicU64,
+    inner: Mutex<Inner>,
+    /// Notified when there may be room again.
+    room: Notify,
+    start_worker: StartWorker,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct QueueKey {
+    pub(crate) domain: Domain,
+    pub(crate) kind: QueueKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum QueueKind {
+    /// For the whole domain.
+    Domain,
+    /// For one of several instances, which is slow or awaited.
+    Instance(SlowInstance),
+    /// For responses to an instance that this node does not know. Nothing waits behind them.
+    Strays,
+}
+
+/// One of several instances, with the set of instances under which it was chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct SlowInstance {
+    pub(crate) connection: ConnectionRef,
+    pub(crate) lineup: Lineup,
+}
+
+/// What routing needs to know about the queues of a domain.
+pub(crate) struct QueueState {
+    pub(crate) has_backlog: bool,
+    /// Instances that returned stanzas because they have ended. The table may still list them.
+    pub(crate) ended: Vec<ConnectionRef>,
+    /// When the last of them did.
+    pub(crate) ended_at: Option<Instant>,
+    pub(crate) slow: Vec<SlowInstance>,
+    /// Older batches have returned, so the queues of slow instances must merge with them first.
+    pub(crate) must_merge: bool,
+}
+
+/// What waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct WaitingTotal {
+    /// For how many domains.
+    pub(crate) domains: usize,
+    /// How many stanzas.
+    pub(crate) stanzas: u64,
+    /// Their bytes.
+    pub(crate) bytes: usize,
+}
+
+/// What waits for one domain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Waiting {
+    /// The domain.
+    pub(crate) domain: Domain,
+    /// How many stanzas.
+    pub(crate) stanzas: u64,
+    /// Their bytes.
+    pub(crate) bytes: usize,
+    /// Since when there has been something.
+    pub(crate) since: Instant,
+    /// When the oldest of them came to this node.
+    pub(crate) oldest: Option<Timestamp>,
+    /// The most bytes of them that one connection has sent, and its name.
+    pub(crate) largest_sender: Option<(usize, String)>,
+}
+
+#[derive(Default)]
+struct Inner {
+    queues: HashMap<QueueKey, Queue>,
+    /// The instances that have a queue of their own.
+    slow: HashMap<Domain, Vec<SlowInstance>>,
+    /// See [`QueueState::must_merge`].
+    must_merge: HashSet<Domain>,
+    senders: HashMap<SenderKey, usize>,
+    bytes: usize,
+    /// How many queues have found their receiver full.
+    blocked: usize,
+}
+
+impl From<Domain> for QueueKey {
+    fn from(domain: Domain) -> Self {
+        Self {
+            domain,
+            kind: QueueKind::Domain,
+        }
+    }
+}
+
+impl PendingQueues {
+    pub(crate) fn new(
+        limits: WaitingLimits,
+        outboxes: Arc<OutboxAccount>,
+        start_worker: StartWorker,
+    ) -> Self {
+        Self {
+            limits,
+            outboxes,
+            generation: AtomicU64::new(0),
+            inner: Mutex::default(),
+            room: Notify::new(),
+            start_worker,
+        }
+    }
+
+    /// Increases when a queue starts or ends, and when older batches return to one.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn contains(&self, key: &QueueKey) -> bool {
+        self.inner.lock().queues.contains_key(key)
+    }
+
+    pub(crate) fn has_backlog(&self, domain: &Domain) -> bool {
+        self.contains(&domain.clone().into())
+    }
+
+    pub(crate) fn state(&self, domain: &Domain) -> QueueState {
+        let inner = self.inner.lock();
+        let queue = inner.queues.get(&domain.clone().into());
+        QueueState {
+            has_backlog: queue.is_some(),
+            ended: queue.map(|it| it.ended.clone()).unwrap_or_default(),
+            ended_at: queue.and_then(|it| it.ended_at),
+            must_merge: inner.must_merge.contains(domain),
+            slow: inner.slow.get(domain).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Whether stanzas for full receivers have used up their room.
+    pub(crate) fn is_above(&self, ceiling: Ceiling) -> bool {
+        self.exceeds(&self.inner.lock(), ceiling)
+    }
+
+    fn exceeds(&self, inner: &Inner, ceiling: Ceiling) -> bool {
+        let sixteenth = self.limits.node / 16;
+        let (limit, reserved) = match ceiling {
+            Ceiling::Low(stanza) => {
+                let connections = self.outboxes.connections();
+                let stalls = connections.saturating_mul(STALL_COST + stanza);
+                (12 * sixteenth, stalls.min(11 * sixteenth))
+            }
+            Ceiling::High => (14 * sixteenth, 0),
+            Ceiling::None => return false,
+        };
+        let queued = inner.bytes + inner.blocked * QUEUE_OVERHEAD;
+        queued + self.outboxes.excess().max(reserved) >= limit
+    }
+
+    /// Above its ceiling, a sender keeps one batch in the queue of a receiver that is or may be full.
+    fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &Batch) -> bool {
+        let is_behind = |it: &Queue| {
+            (it.blocked_on.is_some() || !it.is_examined) && it.lane(sender_of(batch)).is_some()
+        };
+        inner.has_room(key, batch, self.limits)
+            && !(self.exceeds(inner, ceiling) && inner.queues.get(key).is_some_and(is_behind))
+    }
+
+    /// Appends a new batch. Returns it if there is no room.
+    #[must_use]
+    pub(crate) fn push_below(
+        &self,
+        ceiling: Ceiling,
+        key: &QueueKey,
+        batch: Batch,
+    ) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        if !self.admits(&inner, ceiling, key, &batch) {
+            return Some(batch);
+        }
+        // The instance's older batches may just have moved to the domain's queue.
+        let of_domain = QueueKey::from(key.domain.clone());
+        let key = if inner.queues.contains_key(&of_domain) {
+            &of_domain
+        } else {
+            key
+        };
+        if let Some(queue) = inner
+            .queues
+            .get(key)
+            .filter(|it| it.lane(sender_of(&batch)).is_none())
+        {
+            queue.wake.notify_one();
+        }
+        self.put(&mut inner, key, batch, Lane::push);
+        None
+    }
+
+    /// Inserts a returned batch ahead of newer ones. Batches in flight are bounded, so only replies can be refused.
+    #[must_use]
+    pub(crate) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        if batch.delivery.is_reply() && !inner.takes_reply(&batch, self.limits) {
+            return Some(batch);
+        }
+        let key = QueueKey::from(batch.envelope.to.clone());
+        let queue = self.put(&mut inner, &key, batch, Lane::insert);
+        if let Some(ended) = ended.filter(|it| !queue.ended.contains(it)) {
+            queue.ended.push(ended);
+            queue.ended_at = Some(Instant::now());
+        }
+        if inner.slow.contains_key(&key.domain) {
+            inner.must_merge.insert(key.domain.clone());
+        }
+        self.changed(&inner, &key.domain);
+        None
+    }
+
+    /// Moves a popped batch to the queue of a slow instance. Returns it if the generation is no longer `seen`.
+    #[must_use]
+    pub(crate) fn divert(&self, slow: SlowInstance, batch: Batch, seen: u64) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        if self.generation() != seen {
+            return Some(batch);
+        }
+        let key = QueueKey {
+            domain: batch.envelope.to.clone(),
+            kind: QueueKind::Instance(slow),
+        };
+        // It may be old. Merging would give newer stanzas its number, ahead of those that the instance can still return.
+        self.put(&mut inner, &key, batch, Lane::insert);
+        None
+    }
+
+    /// Moves popped responses to the queue of strays.
+    pub(crate) fn park(&self, batch: Batch) {
+        let key = QueueKey {
+            domain: batch.envelope.to.clone(),
+            kind: QueueKind::Strays,
+        };
+        self.put(&mut self.inner.lock(), &key, batch, Lane::insert);
+    }
+
+    /// Takes the batches of `sender` out of all queues.
+    pub(crate) fn recall(&self, sender: &Sender) -> Vec<Batch> {
+        let (mut inner, sender) = (self.inner.lock(), key_of(sender));
+        if !inner.senders.contains_key(&sender) {
+            return Vec::new();
+        }
+        let batches: Vec<_> = inner
+            .queues
+            .values_mut()
+            .flat_map(|it| it.take_lane(sender))
+            .collect();
+        batches.iter().for_each(|it| inner.discount(it));
+        self.room.notify_waiters();
+        batches
+    }
+
+    /// Ends the queue of a slow instance and moves its batches to the queue of the domain.
+    pub(crate) fn dissolve(&self, key: &QueueKey) {
+        let mut inner = self.inner.lock();
+        let (mut queue, of_domain) = (inner.remove(key), key.domain.clone().into());
+        while let Some(batch) = queue.as_mut().and_then(Queue::next) {
+            inner.discount(&batch);
+            self.put(&mut inner, &of_domain, batch, Lane::put_back);
+        }
+        self.changed(&inner, &key.domain);
+        self.room.notify_waiters();
+    }
+
+    /// Takes the next batch. Senders take turns.
+    pub(crate) fn pop(&self, key: &QueueKey) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        let batch = inner.queues.get_mut(key)?.next()?;
+        inner.discount(&batch);
+        Some(batch)
+    }
+
+    /// A popped batch has left for good.
+    pub(crate) fn note_room(&self) {
+        self.room.notify_waiters();
+    }
+
+    /// Returns a popped batch, or a part of it. Gives the number of senders in the queue.
+    pub(crate) fn put_back(&self, key: &QueueKey, batch: Batch) -> usize {
+        let mut inner = self.inner.lock();
+        let queue = self.put(&mut inner, key, batch, Lane::put_back);
+        if !std::mem::replace(&mut queue.is_examined, true) && queue.blocked_on.is_none() {
+            self.room.notify_waiters();
+        }
+        queue.senders()
+    }
+
+    /// Ends the queue if it is empty.
+    pub(crate) fn end(&self, key: &QueueKey) -> bool {
+        let mut inner = self.inner.lock();
+        if !inner.queues.get(key).is_none_or(Queue::is_empty) {
+            return false;
+        }
+        inner.remove(key);
+        self.changed(&inner, &key.domain);
+        self.room.notify_waiters();
+        true
+    }
+
+    fn put<'a>(
+        &self,
+        inner: &'a mut Inner,
+        key: &QueueKey,
+        batch: Batch,
+        put: fn(&mut Lane, Batch),
+    ) -> &'a mut Queue {
+        inner.bytes += batch.len();
+        *inner.senders.entry(sender_of(&batch)).or_default() += batch.len();
+        let queue = inner.queues.entry(key.clone()).or_insert_with(|| {
+            let queue = Queue::new();
+            if let QueueKind::Instance(slow) = key.kind {
+                inner.slow.entry(key.domain.clone()).or_default().push(slow);
+            }
+            self.generation.fetch_add(1, Ordering::Release);
+            (self.start_worker)(key.clone(), Arc::clone(&queue.wake));
+            queue
+        });
+        queue.add(batch, put);
+        queue
+    }
+
+    /// Invalidates cached routes and wakes the workers of `domain`.
+    fn changed(&self, inner: &Inner, domain: &Domain) {
+        self.generation.fetch_add(1, Ordering::Release);
+        let instances = inner
+            .slow
+            .get(domain)
+            .into_iter()
+            .flatten()
+            .copied()
+            .map(QueueKind::Instance);
+        for kind in instances.chain([QueueKind::Domain, QueueKind::Strays]) {
+            if let Some(queue) = inner.queues.get(&QueueKey {
+                domain: domain.clone(),
+                kind,
+            }) {
+                queue.wake.notify_one();
+            }
+        }
+    }
+
+    /// Waits until [`Self::push_below`] would take `batch`.
+    pub(crate) async fn wait_for_room(&self, key: &QueueKey, batch: &Batch, ceiling: Ceiling) {
+        loop {
+            let room = self.room.notified();
+            if self.admits(&self.inner.lock(), ceiling, key, batch) {
+                return;
+            }
+            room.await;
+        }
+    }
+
+    /// If the sender of `batch` is short of room because of other queues: the age of its oldest batch in this one.
+    pub(crate) fn crowded_out_for(
+        &self,
+        key: &QueueKey,
+        batch: &Batch,
+        ceiling: Ceiling,
+    ) -> Option<Duration> {
+        let (inner, sender) = (self.inner.lock(), sender_of(batch));
+        let lane = inner.queues.get(key).and_then(|it| it.lane(sender));
+        let of_sender = inner.senders.get(&sender).copied().unwrap_or_default();
+        let is_minor = lane.map_or(0, |it| it.bytes) < of_sender / 2;
+        (is_minor || self.exceeds(&inner, ceiling)).then(|| {
+            lane.and_then(Lane::oldest)
+                .map_or(Duration::ZERO, Timestamp::elapsed)
+        })
+    }
+
+    pub(crate) fn note_blocked(&self, key: &QueueKey, sink: &Sink) {
+        let inner = &mut *self.inner.lock();
+        if let Some(queue) = inner.queues.get_mut(key) {
+            inner.blocked += usize::from(queue.blocked_on.replace(sink.clone()).is_none());
+        }
+    }
+
+    /// Changes while the queue's receiver reads anything.
+    pub(crate) fn progress(&self, key: &QueueKey) -> Option<u64> {
+        let sink = self.inner.lock().queues.get(key)?.blocked_on.clone()?;
+        Some(sink.progress())
+    }
+
+    /// What waits for each domain at this moment, the largest queue first.
+    pub(crate) fn queues(&self) -> Vec<Waiting> {
+        let mut domains: HashMap<Domain, Waiting> = HashMap::new();
+        for (key, queue) in &self.inner.lock().queues {
+            let domain = domains.entry(key.domain.clone());
+            let waiting = domain.or_insert_with(|| Waiting {
+                domain: key.domain.clone(),
+                stanzas: 0,
+                bytes: 0,
+                since: queue.since,
+                oldest: None,
+                largest_sender: None,
+            });
+            waiting.stanzas += queue.stanzas;
+            waiting.bytes += queue.bytes;
+            waiting.largest_sender = waiting.largest_sender.take().max(queue.largest_sender());
+            waiting.since = waiting.since.min(queue.since);
+            waiting.oldest = waiting
+                .oldest
+                .into_iter()
+                .chain(queue.oldest())
+                .reduce(Timestamp::earlier);
+        }
+        let mut queues: Vec<_> = domains.into_values().collect();
+        queues.sort_by_key(|queue| Reverse(queue.bytes));
+        queues
+    }
+
+    /// What waits at this moment.
+    pub(crate) fn total(&self) -> WaitingTotal {
+        let inner = self.inner.lock();
+        let domains = inner.queues.keys().map(|it| &it.domain);
+        WaitingTotal {
+            domains: domains.collect::<HashSet<_>>().len(),
+            stanzas: inner.queues.values().map(|queue| queue.stanzas).sum(),
+            bytes: inner.bytes,
+        }
+    }
+}
+
+impl Inner {
+    fn has_room(&self, key: &QueueKey, batch: &Batch, limits: WaitingLimits) -> bool {
+        let (queue, sender) = (self.queues.get(key), sender_of(batch));
+        let of_queue = queue.map_or(0, |it| it.bytes);
+        let of_sender = self.senders.get(&sender).copied().unwrap_or_default();
+        // One batch always fits, however long it is.
+        let fits = |used: usize, limit: usize| used == 0 || used + batch.len() <= limit;
+        // Shares shrink as the budget fills, so senders to dead receivers leave room for others.
+        let left = (limits.node / 4 * 3).saturating_sub(self.bytes);
+        let share = |limit: usize| limit.min(left / 2).max(RESERVE);
+        let has_share = if batch.delivery.is_reply() {
+            self.takes_reply(batch, limits)
+                && fits(of_queue, share((limits.node / 2 - of_sender) / 2))
+        } else {
+            let of_lane = queue
+                .and_then(|it| it.lane(sender))
+                .map_or(0, |it| it.bytes);
+            let eighth = limits.node / 8;
+            fits(of_sender, share(limits.sender))
+                || fits(of_lane, RESERVE)
+                    && of_sender < limits.sender + eighth
+                    && self.bytes < 7 * eighth
+        };
+        has_share && fits(of_queue, limits.domain) && fits(self.bytes, limits.node)
+    }
+
+    /// Replies may use half of the budget, so that components which ask and leave cannot fill it (contract G3).
+    fn takes_reply(&self, reply: &Batch, limits: WaitingLimits) -> bool {
+        self.senders.get(&None).copied().unwrap_or_default() + reply.len() <= limits.node / 2
+    }
+
+    fn discount(&mut self, batch: &Batch) {
+        let sender = sender_of(batch);
+        self.bytes -= batch.len();
+        if let Some(of_sender) = self.senders.get_mut(&sender) {
+            *of_sender -= batch.len();
+            if *of_sender == 0 {
+                self.senders.remove(&sender);
+            }
+        }
+    }
+
+    fn remove(&mut self, key: &QueueKey) -> Option<Queue> {
+        if let Some(slow) = self.slow.get_mut(&key.domain) {
+            slow.retain(|it| QueueKind::Instance(*it) != key.kind);
+            if slow.is_empty() {
+                self.slow.remove(&key.domain);
+                self.must_merge.remove(&key.domain);
+            }
+        }
+        let queue = self.queues.remove(key)?;
+        self.blocked -= usize::from(queue.blocked_on.is_some());
+        Some(queue)
+    }
+}

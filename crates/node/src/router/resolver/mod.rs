@@ -1,13 +1,14 @@
 //! Decides the route of every batch, for sessions, queue workers and replies alike.
 
 mod chain;
-mod directory;
-mod instances;
-mod known_remote;
+mod domains;
 mod outbound;
-mod quorum_reads;
+mod targets;
 
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,10 +18,8 @@ use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
 use self::chain::Found;
-pub(crate) use self::directory::Domains;
-use self::known_remote::KnownRemote;
+pub(crate) use self::domains::Domains;
 use self::outbound::Exit;
-use self::quorum_reads::QuorumReads;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{Held, Route, Targets, Wait};
@@ -79,7 +78,7 @@ impl Resolver {
             found => found.map(|it| {
                 let prefers_local = matches!(it, Found::Local(_));
                 let (domains, uplinks) = (&self.domains, &self.uplinks);
-                instances::targets(
+                targets::targets(
                     domains,
                     uplinks,
                     (to, &listing),
@@ -188,7 +187,7 @@ impl Resolver {
 
     fn targets(&self, domain: &Domain, prefers_local: bool) -> Targets {
         let listing = self.domains.cluster.topology.listing(domain.as_str());
-        instances::targets(
+        targets::targets(
             &self.domains,
             &self.uplinks,
             (domain, &listing),
@@ -237,4 +236,86 @@ fn departure(listing: &Listing, queue: &QueueState) -> Option<Instant> {
         .ended_at
         .filter(|_| has_ended)
         .map(|at| at + DEPARTURE_TIMEOUT)
+}
+
+/// Domains per generation. The set holds at most twice as many.
+const GENERATION: usize = 16 * 1024;
+
+/// Recently used domains that belong to other servers. Routing to them needs no quorum read (contract R7).
+#[derive(Default)]
+struct KnownRemote {
+    young: HashSet<Domain>,
+    old: HashSet<Domain>,
+}
+
+impl KnownRemote {
+    fn insert(&mut self, domain: &Domain) {
+        if self.young.insert(domain.clone()) && self.young.len() >= GENERATION {
+            self.old = std::mem::take(&mut self.young);
+        }
+    }
+
+    /// Whether `domain` is known. A hit delays its eviction.
+    fn touch(&mut self, domain: &Domain) -> bool {
+        if self.old.remove(domain) {
+            self.insert(domain);
+            return true;
+        }
+        self.young.contains(domain)
+    }
+
+    fn remove(&mut self, domain: &Domain) -> bool {
+        self.young.remove(domain) | self.old.remove(domain)
+    }
+}
+
+/// Numbers this node's quorum reads. One read confirms the table for every stanza that arrived before it started.
+#[derive(Default)]
+struct QuorumReads {
+    started: AtomicU64,
+    succeeded: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl QuorumReads {
+    /// The ticket of a stanza that has just arrived.
+    fn ticket(&self) -> u64 {
+        self.started.load(SeqCst)
+    }
+
+    /// Runs `read`, which must not start before it is polled.
+    async fn run(&self, read: impl Future<Output = bool>) -> bool {
+        let number = self.started.fetch_add(1, SeqCst) + 1;
+        let succeeded = read.await;
+        let latest = if succeeded {
+            &self.succeeded
+        } else {
+            &self.failed
+        };
+        latest.fetch_max(number, SeqCst);
+        succeeded
+    }
+
+    /// Whether a read that started after `ticket` succeeded. `None` if none has finished.
+    fn outcome(&self, ticket: u64) -> Option<bool> {
+        let succeeded = self.succeeded.load(SeqCst) > ticket;
+        (succeeded || self.failed.load(SeqCst) > ticket).then_some(succeeded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_g3_the_set_is_bounded_and_keeps_domains_in_use() {
+        let domain = |number: usize| Domain::prepare(&format!("{number}.example")).unwrap();
+        let (mut known, used) = (KnownRemote::default(), domain(0));
+        for number in 0..3 * GENERATION {
+            known.insert(&domain(number));
+            assert!(known.touch(&used));
+        }
+        assert!(!known.touch(&domain(1)));
+        assert!(known.young.len() + known.old.len() <= 2 * GENERATION);
+    }
 }

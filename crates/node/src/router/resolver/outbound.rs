@@ -7,7 +7,7 @@ use switchyard_listener::{Domain, Sender};
 use switchyard_registry::Registration;
 use tokio::time::Instant;
 
-use super::directory::Domains;
+use super::domains::Domains;
 use crate::peer::{ConnectionRef, Link};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, Target, Targets, Wait};

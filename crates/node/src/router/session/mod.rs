@@ -6,11 +6,8 @@
 mod backpressure;
 mod cache;
 mod context;
-pub(super) mod departure;
 mod entity;
 mod epochs;
-mod focus;
-mod run;
 mod source;
 
 use std::sync::atomic::Ordering;
@@ -18,19 +15,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::jid::{self, domain_of};
+use switchyard_listener::jid::domain_of;
 use switchyard_listener::{
     Delivery, OpenConnection, Origin, OutboxShare, RouteSession, Sender, Stanza, StanzaBatch,
-    Timestamp,
+    Timestamp, jid,
 };
 use tokio::time::{Instant, timeout};
 
-use self::backpressure::{Backpressure, Next, Refused};
-use self::cache::{Buffer, RouteCache};
+use self::backpressure::{Backpressure, Focus, Next, Refused};
+use self::cache::{Buffer, RouteCache, Run};
 pub(crate) use self::context::Context;
 use self::epochs::Epochs;
-use self::focus::Focus;
-use self::run::Run;
 use self::source::Source;
 use super::batch::Batch;
 use super::dispatcher::Refusal;

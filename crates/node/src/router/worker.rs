@@ -1,27 +1,29 @@
 //! Drains one pending queue: sends its batches in order, or bounces them when their `hold` expires (contract P2).
+//!
+//! The events that a blocked queue waits for.
+//!
+//! The state machine that decides how long a queue waits. Time is an input.
 
-mod blockers;
-mod timers;
-
+use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use switchyard_listener::{Delivery, OutboxAccount};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use switchyard_listener::{Delivery, Outbox, OutboxAccount};
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use self::blockers::{Blocker, Blockers};
-use self::timers::Timers;
 use super::batch::{Batch, Envelope, group};
 use super::dispatcher::{Dispatcher, Generation, Refusal};
 use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{REPLY_HOLD, Request, Resolver};
-use super::route::{Held, Route, Target, Targets, Wait};
+use super::route::{Held, Route, Sink, Target, Targets, Wait};
 use crate::config::WaitingLimits;
-use crate::instances::DEPARTURE_TIMEOUT;
+use crate::instances::{DEPARTURE_TIMEOUT, RouteGeneration};
 use crate::telemetry::meters::Meters;
 use crate::undeliverable::Undeliverable;
 
@@ -351,5 +353,139 @@ impl Worker {
 
     fn is_closing(&self) -> bool {
         self.dispatcher.is_closing.load(Ordering::Relaxed)
+    }
+}
+
+/// A link stops waiting for a silent peer after its grace period, and raises no event when that ends.
+const GRACE_CHECK: Duration = Duration::from_millis(250);
+
+/// Why one sender's next batch cannot leave the queue.
+enum Blocker {
+    /// The sink has no room for this many bytes.
+    Full(Box<Sink>, usize),
+    /// The sender has not read its earlier bounces.
+    UnreadBounces(Arc<Outbox>),
+    /// The outbox of an ended connection can still return stanzas.
+    Unsettled(Arc<Outbox>),
+    /// A link can still return stanzas.
+    InFlight,
+    Until(Instant),
+}
+
+/// The blockers of one pass over a queue, with the state from before that pass.
+struct Blockers {
+    all: Vec<Blocker>,
+    routes: RouteGeneration,
+    acknowledgements: u64,
+}
+
+impl Blockers {
+    fn new(resolver: &Resolver) -> Self {
+        let acknowledgements = resolver
+            .domains
+            .cluster
+            .topology
+            .link_events()
+            .progress
+            .count();
+        Self {
+            all: Vec::new(),
+            routes: resolver.domains.cluster.generation(),
+            acknowledgements,
+        }
+    }
+
+    /// Waits until another pass can make progress. Events that every queue of the node sees count only after `debounce`.
+    async fn wait(&self, resolver: &Resolver, wake: &Notify, debounce: Duration) {
+        let mut cleared: FuturesUnordered<_> = self.all.iter().map(Blocker::cleared).collect();
+        let acknowledged = async {
+            if !self.all.iter().any(|it| matches!(it, Blocker::InFlight)) {
+                pending::<()>().await;
+            }
+            resolver
+                .domains
+                .cluster
+                .topology
+                .link_events()
+                .progress
+                .changed(self.acknowledgements)
+                .await;
+        };
+        let shared = async {
+            sleep(debounce).await;
+            tokio::select! {
+                biased;
+                () = resolver.domains.cluster.changed(self.routes) => {}
+                () = acknowledged => {}
+            }
+        };
+        tokio::select! {
+            biased;
+            () = wake.notified() => {}
+            _ = cleared.next() => {}
+            () = shared => {}
+        }
+    }
+}
+
+impl Blocker {
+    async fn cleared(&self) {
+        match self {
+            Self::Full(sink, bytes) => sink.wait_for_room(*bytes).await,
+            Self::UnreadBounces(outbox) => outbox.wait_for_reply_room().await,
+            Self::Unsettled(outbox) => outbox.settled().await,
+            Self::InFlight => sleep(GRACE_CHECK).await,
+            Self::Until(deadline) => sleep_until(*deadline).await,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Timers {
+    /// Since when the destination has been absent or unreachable.
+    absent_since: Option<Instant>,
+    closed_at: Option<Instant>,
+    phase: Phase,
+}
+
+#[derive(Default, PartialEq)]
+enum Phase {
+    #[default]
+    Present,
+    /// The last connection is still closing.
+    Leaving,
+    Absent,
+}
+
+impl Timers {
+    /// When the last connection finished closing, assuming that it has by `now`.
+    fn closed_at(&mut self, now: Instant) -> Option<Instant> {
+        if self.phase == Phase::Leaving {
+            self.closed_at = Some(now);
+        }
+        self.closed_at
+    }
+
+    /// Follows the route to a component.
+    fn on_route(&mut self, route: &Route, now: Instant) {
+        match route {
+            Route::Queue(Wait::Leaving(_)) => self.phase = Phase::Leaving,
+            Route::Queue(Wait::Absent(_) | Wait::Confirmation) | Route::Bounce(_) => {
+                self.phase = Phase::Absent;
+                self.absent_since.get_or_insert(now);
+            }
+            _ if self.phase != Phase::Present => *self = Self::default(),
+            _ => {}
+        }
+    }
+
+    /// The target took a batch or is merely full.
+    fn on_reachable(&mut self) {
+        self.absent_since = None;
+    }
+
+    /// The target cannot be reached. Returns the deadline, or `None` when `hold` has expired.
+    fn on_unreachable(&mut self, hold: Duration, now: Instant) -> Option<Instant> {
+        Some(*self.absent_since.get_or_insert(now) + hold).filter(|until| now < *until)
     }
 }

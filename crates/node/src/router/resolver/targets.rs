@@ -6,7 +6,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::{Incarnation, InstanceId, Listing, Policy, Registration, Seat, Seated};
 use tokio::time::Instant;
 
-use super::directory::Domains;
+use super::domains::Domains;
 use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
 use crate::router::balance::{Candidate, Selector};

@@ -1,20 +1,107 @@
 //! Stanzas that links deliver or return.
+//!
+//! Routing for inbound s2s streams (contract F).
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchyard_listener::Delivery;
+use switchyard_listener::{
+    Claim, Delivery, Domain, Meter, Outbox, Router, Sender, ServerRouter, StanzaCondition, Verdict,
+    Visit,
+};
 use switchyard_registry::Incarnation;
 
 use super::batch::{Batch, Envelope};
 use super::dispatcher::Dispatcher;
-use super::session::departure;
+use super::session::Session;
 use super::switch::Switch;
-use crate::instances::{LocalInstance, StreamKey};
+use crate::instances::{
+    LocalInstance, OpenIds, StreamKey, withdraw_unacknowledged, withdraw_unwritten,
+};
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
 use crate::telemetry::trace::{Event, Step};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplink;
+
+impl Router for Switch {
+    type Session = Session;
+
+    fn session(&self, outbox: Arc<Outbox>) -> Session {
+        self.open_session(Sender::new(outbox))
+    }
+
+    fn undelivered(&self, deliveries: Vec<Delivery>) {
+        for delivery in deliveries {
+            self.dispatcher.take_back_unwritten(delivery, None);
+        }
+    }
+
+    fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>) {
+        withdraw_unwritten(self.locals(), outbox, &deliveries);
+        for delivery in deliveries {
+            self.dispatcher.take_back_unwritten(delivery, Some(outbox));
+        }
+    }
+
+    fn unacknowledged(&self, mut delivery: Delivery) {
+        withdraw_unacknowledged(self.locals(), &mut delivery);
+        self.dispatcher
+            .bounce(&delivery, Undeliverable::Unacknowledged);
+    }
+}
+
+impl ServerRouter for Switch {
+    type Session = Session;
+
+    fn session(&self, meter: Arc<Meter>) -> Session {
+        self.open_session(Sender::server(meter, true))
+    }
+
+    fn reply(&self, reply: Delivery) {
+        self.dispatcher.reply(None, reply);
+    }
+
+    async fn serves(&self, domain: &Domain) -> bool {
+        if self.domains().is_federated(domain) {
+            return true;
+        }
+        // Without quorum nobody can tell: its stanzas will be answered so.
+        !self.dispatcher.confirm().await || self.domains().is_federated(domain)
+    }
+
+    fn admits(&self, domain: &Domain) -> bool {
+        self.topology.federation.admits(domain)
+            && !self.domains().is_below_host(domain)
+            && !self.domains().contains(domain)
+    }
+
+    fn admits_pair(&self, local: &Domain, remote: &Domain) -> bool {
+        self.topology.federation.admits_pair(local, remote)
+    }
+
+    fn welcome(&self, visit: &Arc<Visit>) {
+        for (remote, _) in visit.proven() {
+            self.dispatcher.resolver.note_remote(&remote);
+        }
+        self.topology.federation.welcome(visit);
+    }
+
+    async fn verify(&self, claim: &Claim, peer: IpAddr) -> Verdict {
+        match self.topology.federation.verify(claim, peer).await {
+            Ok(verdict) => verdict,
+            Err(failure) => {
+                let (from, to) = (&claim.from, &claim.to);
+                tracing::debug!(%from, %to, %failure, "Dialback key not verified");
+                Verdict::Error(StanzaCondition::RemoteServerTimeout)
+            }
+        }
+    }
+
+    fn has_made(&self, claim: &Claim) -> bool {
+        self.topology.federation.has_made(claim)
+    }
+}
 
 impl LocalDelivery for Switch {
     fn deliver(&self, to: &Destination, mut delivery: Delivery) -> Outcome {
@@ -22,7 +109,7 @@ impl LocalDelivery for Switch {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
         };
-        if departure::accept_report(&holder, &mut delivery) {
+        if accept_report(&holder, &mut delivery) {
             return Outcome::Accepted;
         }
         if let Some(domain) = Uplink::domain_in(&to.name) {
@@ -58,6 +145,18 @@ impl LocalDelivery for Switch {
             }
         })
     }
+}
+
+/// Takes `delivery` from another node if it is such a report.
+fn accept_report(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
+    let Some(ids) = OpenIds::from_xml(&delivery.bytes) else {
+        return false;
+    };
+    instance.state.lock().avoid_ids(&ids);
+    if let Some(receipt) = delivery.receipt.take() {
+        receipt.written();
+    }
+    true
 }
 
 /// A node of cluster version 1 cannot read a partial reject, so this node takes over such a delivery and its bounces.

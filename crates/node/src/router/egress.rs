@@ -1,18 +1,20 @@
 //! Hands a batch to its target without waiting. Rejected stanzas go back to the caller, which bounces them.
-
-mod addresses;
-mod admission;
+//!
+//! Servers end a stream when a domain is spelled differently from the one they authenticated (contract U3, F9).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strum::VariantArray;
+use switchyard_listener::jid::domain_of;
 use switchyard_listener::{
     Delivery, Domain, LogLimit, Origin, Outbox, Portion, PushError, Sender, filter, for_servers,
+    jid,
 };
 use switchyard_registry::Policy;
 
+use super::admission;
 use super::batch::Envelope;
-use super::metrics::RouterMetrics;
 use super::route::{ComponentTarget, Sink, Target, Targets};
 use crate::federation::{Answering, Federation};
 use crate::instances::LocalInstance;
@@ -182,8 +184,9 @@ impl Egress {
             return Err((delivery, Blocked::Gone));
         };
         if envelope.needs_inspection {
-            let portions =
-                admission::select(&delivery, |it| filter::breaks_slixmpp(&delivery.bytes, it));
+            let portions = super::admission::select(&delivery, |it| {
+                filter::breaks_slixmpp(&delivery.bytes, it)
+            });
             reject(
                 &mut delivery,
                 &portions,
@@ -199,7 +202,7 @@ impl Egress {
         let Some(instance) = &component.holder else {
             return push(delivery);
         };
-        let strays = admission::strays(&delivery, instance);
+        let strays = super::admission::strays(&delivery, instance);
         if !strays.is_empty() {
             let why = "the instance that sent the request has disconnected";
             self.discard(&delivery.take_out(&strays), why);
@@ -291,7 +294,7 @@ impl Egress {
         };
         let bytes = delivery.bytes.clone();
         if envelope.needs_inspection {
-            delivery.bytes = addresses::for_stream(&bytes, from, to);
+            delivery.bytes = for_stream(&bytes, from, to);
         }
         delivery.bytes = for_servers(&delivery.bytes).unwrap_or(delivery.bytes);
         self.push_to_outbox(&outbox, delivery, &self.metrics.to_remote)
@@ -440,7 +443,7 @@ impl Egress {
         if !outbox.is_strict() {
             return Vec::new();
         }
-        admission::select(delivery, |stanza| {
+        super::admission::select(delivery, |stanza| {
             let Err(fault) = filter::check_strict(&delivery.bytes, stanza) else {
                 return false;
             };
@@ -472,17 +475,17 @@ fn reject(
 fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
     outbox
         .access()
-        .map_or_else(Vec::new, |rule| admission::denied(delivery, &rule))
+        .map_or_else(Vec::new, |rule| super::admission::denied(delivery, &rule))
 }
 
 fn denied_or_stray(instance: &LocalInstance, delivery: &Delivery) -> Vec<Portion> {
     let denied = denied(&instance.outbox, delivery);
-    let strays = admission::strays(delivery, instance);
+    let strays = super::admission::strays(delivery, instance);
     if denied.is_empty() || strays.is_empty() {
         return [denied, strays].concat();
     }
     let covers = |it: &Portion, at| (it.offset..it.offset + it.size.bytes).contains(&at);
-    admission::select(delivery, |stanza| {
+    super::admission::select(delivery, |stanza| {
         let mut portions = denied.iter().chain(&strays);
         portions.any(|it| covers(it, stanza.span.start as usize))
     })
@@ -497,4 +500,85 @@ fn queued(outbox: &Outbox) -> Event {
         (Some(to), bytes) => format!("for {}, where {} wait", to.address, units::bytes(bytes)),
     };
     Event::new(Step::Queued, detail)
+}
+
+/// `stanzas` with the domains of their s2s stream. Servers ignore ASCII case there.
+fn for_stream(stanzas: &Bytes, from: &Domain, to: &Domain) -> Bytes {
+    let differs = |address: &[u8], domain: &Domain| {
+        !domain_of(address).eq_ignore_ascii_case(domain.as_str().as_bytes())
+    };
+    rewrite_addresses(
+        stanzas,
+        |it| {
+            canonical_sender(it, from.as_str())
+                .filter(|_| differs(it, from) || jid::check(it).is_err())
+        },
+        |it| jid::with_domain(it, to.as_str()).filter(|_| differs(it, to)),
+    )
+}
+
+/// What the router did with the stanzas of this node's components. Every stanza ends up in exactly
+/// one of these (contract D1), or in a peer's, once a link has taken it.
+#[derive(Debug, Default)]
+pub(crate) struct RouterMetrics {
+    /// Handed to a component on this node.
+    pub(crate) to_local: Count,
+    /// Handed to the link of another node.
+    pub(crate) to_peer: Count,
+    /// Handed to an s2s stream or an uplink of this node.
+    pub(crate) to_remote: Count,
+    /// Handed to a component on this node by another node.
+    pub(crate) from_peer: Count,
+    /// Answered or taken by the router's own entity.
+    pub(crate) to_entity: Count,
+    bounced: [Count; Undeliverable::VARIANTS.len()],
+    /// Not delivered and, being errors or iq results, not to be answered, or with nobody left to
+    /// answer to.
+    pub(crate) dropped: Count,
+    /// Withheld from components of this node by `strict` listeners.
+    pub(crate) filtered: Count,
+    /// Misses that were confirmed with the registry before an answer (contract R7).
+    pub(crate) confirmations: Count,
+}
+
+impl RouterMetrics {
+    /// Counts stanzas that were answered with an error.
+    pub(crate) fn bounced(&self, why: Undeliverable, stanzas: u64) {
+        if let Some(count) = self.bounced.get(why as usize) {
+            count.add(stanzas);
+        }
+    }
+
+    /// How many stanzas were answered with an error, by reason.
+    pub(crate) fn bounces(&self) -> impl Iterator<Item = (Undeliverable, u64)> {
+        Undeliverable::VARIANTS
+            .iter()
+            .copied()
+            .zip(self.bounced.iter().map(Count::get))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_f9_domains_are_spelled_as_the_stream_has_them() {
+        let [from, to] = ["bücher.example", "b.example"].map(|it| Domain::prepare(it).unwrap());
+        for (sent, expected) in [
+            (
+                "to='u@b。example' from='A@xn--bcher-kva.example/r'",
+                "to='u@b.example' from='A@bücher.example/r'",
+            ),
+            (
+                "from='a@bücher.example/' to='B.example'",
+                "from='bücher.example' to='B.example'",
+            ),
+        ] {
+            assert_eq!(
+                for_stream(&format!("<iq {sent}/>").into(), &from, &to),
+                format!("<iq {expected}/>")
+            );
+        }
+    }
 }
