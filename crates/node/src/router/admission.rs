@@ -11,7 +11,7 @@ pub(super) fn select(
     delivery: &Delivery,
     is_rejected: impl FnMut(&Stanza) -> bool,
 ) -> Vec<Portion> {
-    portions(
+    parts(
         stanzas_in(&delivery.bytes)
             .into_iter()
             .filter(is_rejected)
@@ -30,7 +30,7 @@ pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<Portion> {
 }
 
 /// The responses to requests of an instance that has left.
-pub(super) fn strays(delivery: &Delivery, instance: &LocalInstance) -> Vec<Portion> {
+pub(super) fn orphans(delivery: &Delivery, instance: &LocalInstance) -> Vec<Portion> {
     let mut state = instance.state.lock();
     if !state.may_have_strays(&delivery.bytes, Instant::now) {
         return Vec::new();
@@ -39,23 +39,23 @@ pub(super) fn strays(delivery: &Delivery, instance: &LocalInstance) -> Vec<Porti
 }
 
 /// Neighbours become one.
-fn portions(stanzas: impl Iterator<Item = Span>) -> Vec<Portion> {
-    let mut portions: Vec<Portion> = Vec::new();
+fn parts(stanzas: impl Iterator<Item = Span>) -> Vec<Portion> {
+    let mut parts: Vec<Portion> = Vec::new();
     for stanza in stanzas {
         let (offset, bytes) = (stanza.start as usize, (stanza.end - stanza.start) as usize);
-        let last = portions.last_mut();
+        let last = parts.last_mut();
         match last.filter(|last| last.offset + last.size.bytes == offset) {
             Some(last) => {
                 last.size.stanzas += 1;
                 last.size.bytes += bytes;
             }
-            None => portions.push(Portion {
+            None => parts.push(Portion {
                 offset,
                 size: Progress { stanzas: 1, bytes },
             }),
         }
     }
-    portions
+    parts
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_l2_each_stanza_of_a_run_is_let_in_or_denied_in_order() {
+    fn contract_l2_each_stanza_of_a_delivery_is_allowed_or_denied_in_order() {
         assert!(denied(&delivery("alice carol"), &rule()).is_empty());
         let mut mixed = delivery("bob alice alice Bob bob carol");
         let denied = mixed.take_out(&denied(&mixed, &rule()));

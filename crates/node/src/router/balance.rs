@@ -11,7 +11,7 @@ use crate::stanzas::{is_request, is_response};
 
 /// What the choice needs to know about an instance.
 #[derive(Debug, Clone)]
-pub(crate) struct Candidate {
+pub(crate) struct BalanceCandidate {
     pub(crate) node: NodeId,
     pub(crate) id: RegistrationId,
     pub(crate) instance: InstanceId,
@@ -22,7 +22,7 @@ pub(crate) struct Candidate {
     /// It has no connection at the moment, and keeps its role and share (contract C1).
     pub(crate) is_held: bool,
     /// It waits to continue an instance on a silent node (contract C2).
-    pub(crate) is_heir: bool,
+    pub(crate) is_pending_successor: bool,
 }
 
 /// The rule that maps stanzas to indexes in a list of candidates.
@@ -30,7 +30,7 @@ pub(crate) struct Candidate {
 pub(crate) struct Selector {
     pub(crate) policy: Policy,
     /// The instances that take new traffic.
-    active: Vec<Active>,
+    active: Vec<ActiveInstance>,
     /// With the index of their instance.
     tags: Vec<(Tag, usize)>,
     /// Receives untagged responses. Only a sole instance sends untagged requests, and all others joined after it.
@@ -38,7 +38,7 @@ pub(crate) struct Selector {
 }
 
 #[derive(Debug)]
-struct Active {
+struct ActiveInstance {
     index: usize,
     node: NodeId,
     seed: u64,
@@ -49,7 +49,7 @@ impl Selector {
     /// `None` if no candidate may take traffic.
     pub(crate) fn new(
         domain: &Domain,
-        candidates: &[Candidate],
+        candidates: &[BalanceCandidate],
         preferred: Option<NodeId>,
         uses_tags: bool,
     ) -> Option<Self> {
@@ -59,12 +59,12 @@ impl Selector {
             .placement
             .policy;
         let mut active: Vec<_> = candidates.iter().enumerate().collect();
-        let mut prefer = |is_better: &dyn Fn(&Candidate) -> bool| {
+        let mut prefer = |is_better: &dyn Fn(&BalanceCandidate) -> bool| {
             if active.iter().any(|(_, it)| is_better(it)) {
                 active.retain(|(_, it)| is_better(it));
             }
         };
-        prefer(&|it| !it.is_heir);
+        prefer(&|it| !it.is_pending_successor);
         if policy == Policy::Local {
             prefer(&|it| !it.is_held);
             prefer(&|it| !it.placement.is_draining);
@@ -80,7 +80,7 @@ impl Selector {
             let listed = active.into_iter().filter(|(_, it)| it.rank.is_some());
             active = vec![listed.min_by_key(|(_, it)| (order(it), it.node, it.id))?];
         }
-        let seed = |it: &Candidate| match it.rank.filter(|_| policy != Policy::Local) {
+        let seed = |it: &BalanceCandidate| match it.rank.filter(|_| policy != Policy::Local) {
             Some(rank) => hash(&[&rank.slot.to_be_bytes()]),
             None => hash(&[&it.instance.0.1.0.to_be_bytes()]),
         };
@@ -98,7 +98,7 @@ impl Selector {
             policy,
             active: active
                 .into_iter()
-                .map(|(index, it)| Active {
+                .map(|(index, it)| ActiveInstance {
                     index,
                     node: it.node,
                     seed: seed(it),
@@ -188,12 +188,12 @@ impl Selector {
     }
 }
 
-fn order(candidate: &Candidate) -> u64 {
+fn order(candidate: &BalanceCandidate) -> u64 {
     candidate.rank.map_or(u64::MAX, |it| it.order)
 }
 
 /// Of all versions.
-const NAMESPACE: &str = "urn:xmpp:delegation:";
+const DELEGATION_NS_PREFIX: &str = "urn:xmpp:delegation:";
 
 /// The bare JID that sent the iq which `stanza` forwards, if a server sends `stanza`.
 #[inline]
@@ -201,10 +201,10 @@ fn delegating_user(bytes: &[u8], stanza: &Stanza) -> Option<String> {
     let xml = stanza.span.of(bytes);
     let is_candidate = is_request(bytes, stanza)
         && memchr2(b'@', b'/', stanza.sender_in(bytes)).is_none()
-        && memmem::find(xml, NAMESPACE.as_bytes()).is_some();
+        && memmem::find(xml, DELEGATION_NS_PREFIX.as_bytes()).is_some();
     let iq = is_candidate.then(|| Tree::read(xml))??;
     let is_wrapper =
-        |it: &&Tree| it.name() == "delegation" && it.namespace().starts_with(NAMESPACE);
+        |it: &&Tree| it.name() == "delegation" && it.namespace().starts_with(DELEGATION_NS_PREFIX);
     let delegation = iq.children.iter().find(is_wrapper)?;
     let forwarded = delegation.child("forwarded", "urn:xmpp:forward:0")?;
     let inner = forwarded.children.iter().find(|it| it.name() == "iq")?;
@@ -221,8 +221,8 @@ mod tests {
     }
 
     /// Instance `n` is the `n`th oldest, and two instances share each node.
-    fn candidates(policy: Policy, instances: &[u64]) -> Vec<Candidate> {
-        let candidate = |n: &u64| Candidate {
+    fn candidates(policy: Policy, instances: &[u64]) -> Vec<BalanceCandidate> {
+        let candidate = |n: &u64| BalanceCandidate {
             node: NodeId(11 * (1 + n / 2)),
             id: RegistrationId(*n),
             instance: InstanceId((NodeId(11 * (1 + n / 2)), RegistrationId(*n))),
@@ -236,12 +236,12 @@ mod tests {
             }),
             is_reachable: true,
             is_held: false,
-            is_heir: false,
+            is_pending_successor: false,
         };
         instances.iter().map(candidate).collect()
     }
 
-    fn choice(candidates: &[Candidate], xml: &str) -> Option<u64> {
+    fn choice(candidates: &[BalanceCandidate], xml: &str) -> Option<u64> {
         let selector = Selector::new(&bot(), candidates, None, true)?;
         let index = selector.choose(&bot(), xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])?;
         Some(candidates[index].id.0)
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_b2_an_instances_id_outranks_the_same_id_of_a_former_heir() {
+    fn contract_b2_an_instances_id_outranks_the_same_id_of_a_former_successor() {
         let mut both = candidates(Policy::Sender, &[0, 2]);
         (both[0].instance, both[1].instance) = (both[1].instance, both[0].instance);
         let selector = Selector::new(&bot(), &both, None, true).unwrap();

@@ -7,7 +7,7 @@ use crate::stanzas::{split, stanzas_in};
 
 /// Consecutive stanzas of one connection that share a route.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub(crate) struct RouteBatch {
     pub(crate) delivery: Delivery,
     pub(crate) envelope: Envelope,
 }
@@ -35,7 +35,7 @@ impl Envelope {
     }
 }
 
-impl Batch {
+impl RouteBatch {
     /// The connection that sent the batch. The router's own replies have none.
     pub(crate) fn sender(&self) -> Option<&Sender> {
         self.delivery.origin.as_ref().map(|origin| &*origin.sender)

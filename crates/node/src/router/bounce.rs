@@ -14,7 +14,7 @@ use crate::undeliverable::Undeliverable;
 const MUC_USER: &[u8] = b"http://jabber.org/protocol/muc#user";
 
 /// The errors for one delivery.
-pub(super) struct Errors {
+pub(super) struct BounceErrors {
     /// For the senders.
     pub(super) bounces: Delivery,
     /// For the recipients of discarded iq responses.
@@ -28,7 +28,7 @@ pub(super) fn errors(
     why: Undeliverable,
     is_remote: impl Fn(&[u8]) -> bool,
     tracer: &Tracer,
-) -> Errors {
+) -> BounceErrors {
     let (buffer, (condition, reason)) = (&delivery.bytes, why.error());
     let (mut bounces, mut substitutes) = (BytesMut::new(), BytesMut::new());
     let (mut bounced, mut substituted) = (0, 0);
@@ -78,7 +78,7 @@ pub(super) fn errors(
     }
     // The outbox budget counts length, so the buffer must not keep spare capacity.
     let bounces = Bytes::copy_from_slice(&bounces);
-    Errors {
+    BounceErrors {
         bounces: Delivery::reply(bounces, bounced),
         substitutes: Delivery::reply(substitutes, substituted),
     }

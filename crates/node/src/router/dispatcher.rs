@@ -13,12 +13,12 @@ use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
-use super::batch::{Batch, Envelope};
-use super::bounce::{self, Errors};
+use super::batch::{Envelope, RouteBatch};
+use super::bounce::{self, BounceErrors};
 use super::egress::{Blocked, Egress};
 use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
-use super::resolver::{Request, Resolver};
-use super::route::{Route, Sink, Target, Targets, Wait};
+use super::resolver::{Resolver, RouteRequest};
+use super::route::{Route, RouteTarget, Sink, Targets, Wait};
 use crate::federation::{Answering, FailureKind};
 use crate::instances::{ClusterView, LocalInstance, RouteGeneration, Tag};
 use crate::peer::{ConnectionRef, Parcel, ReturnReason};
@@ -46,7 +46,7 @@ pub(crate) struct Dispatcher {
 
 /// A route of [`Dispatcher::route`] stays valid while this value is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Generation {
+pub(super) struct DispatchGeneration {
     pub(super) routes: RouteGeneration,
     pub(super) queues: u64,
 }
@@ -55,7 +55,7 @@ pub(super) struct Generation {
 type Replies = (Option<Arc<Outbox>>, Delivery);
 
 /// Why [`Dispatcher::send`] did not send a batch.
-pub(super) enum Refusal {
+pub(super) enum SendRefusal {
     Blocked(Blocked),
     /// One of several instances is full, has a backlog or is awaited. The batch belongs in that instance's queue (contract D4).
     Slow(SlowInstance),
@@ -81,8 +81,8 @@ impl Dispatcher {
         }
     }
 
-    pub(super) fn generation(&self) -> Generation {
-        Generation {
+    pub(super) fn generation(&self) -> DispatchGeneration {
+        DispatchGeneration {
             routes: self.cluster.generation(),
             queues: self.pending.generation(),
         }
@@ -94,7 +94,7 @@ impl Dispatcher {
         if queue.has_backlog {
             return Route::Queue(Wait::Backlog);
         }
-        let request = Request {
+        let request = RouteRequest {
             envelope,
             sender,
             queue: &queue,
@@ -121,10 +121,10 @@ impl Dispatcher {
         self: &Arc<Self>,
         targets: &Targets,
         index: usize,
-        seen: Generation,
+        seen: DispatchGeneration,
         envelope: &Envelope,
         delivery: Delivery,
-    ) -> Result<(), (Delivery, Refusal)> {
+    ) -> Result<(), (Delivery, SendRefusal)> {
         self.bouncing(|rejected| self.offer(targets, index, seen, envelope, delivery, rejected))
     }
 
@@ -132,7 +132,7 @@ impl Dispatcher {
     pub(super) fn send_to(
         self: &Arc<Self>,
         targets: &Targets,
-        target: &Target,
+        target: &RouteTarget,
         envelope: &Envelope,
         delivery: Delivery,
     ) -> Result<(), (Delivery, Blocked)> {
@@ -140,7 +140,7 @@ impl Dispatcher {
     }
 
     /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
-    pub(super) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
+    pub(super) fn try_route(self: &Arc<Self>, batch: RouteBatch) -> Option<RouteBatch> {
         self.bouncing(|rejected| self.offer_batch(batch, rejected))
     }
 
@@ -158,46 +158,46 @@ impl Dispatcher {
         self: &Arc<Self>,
         targets: &Targets,
         index: usize,
-        seen: Generation,
+        seen: DispatchGeneration,
         envelope: &Envelope,
         delivery: Delivery,
         rejected: &mut Rejections,
-    ) -> Result<(), (Delivery, Refusal)> {
+    ) -> Result<(), (Delivery, SendRefusal)> {
         let target = &targets.all[index];
         let several = target.component().filter(|_| targets.all.len() > 1);
         let slow = several.map(|it| SlowInstance {
             connection: it.connection,
-            lineup: targets.lineup,
+            set_hash: targets.set_hash,
         });
         if let Some(slow) = slow {
             if self.pending.contains(&QueueKey {
                 domain: envelope.to.clone(),
                 kind: QueueKind::Instance(slow),
             }) {
-                return Err((delivery, Refusal::Slow(slow)));
+                return Err((delivery, SendRefusal::Slow(slow)));
             }
             if self.pending.generation() != seen.queues {
-                return Err((delivery, Refusal::Stale));
+                return Err((delivery, SendRefusal::Stale));
             }
         }
         let is_held = several.is_some_and(|it| it.held.is_some());
         self.offer_to(targets, target, envelope, delivery, rejected)
             .map_err(|(delivery, blocked)| match (blocked, slow) {
-                (Blocked::Full(_), Some(slow)) => (delivery, Refusal::Slow(slow)),
-                (Blocked::Gone, Some(slow)) if is_held => (delivery, Refusal::Slow(slow)),
-                (blocked, _) => (delivery, Refusal::Blocked(blocked)),
+                (Blocked::Full(_), Some(slow)) => (delivery, SendRefusal::Slow(slow)),
+                (Blocked::Gone, Some(slow)) if is_held => (delivery, SendRefusal::Slow(slow)),
+                (blocked, _) => (delivery, SendRefusal::Blocked(blocked)),
             })
     }
 
     fn offer_to(
         self: &Arc<Self>,
         targets: &Targets,
-        target: &Target,
+        target: &RouteTarget,
         envelope: &Envelope,
         delivery: Delivery,
         rejected: &mut Rejections,
     ) -> Result<(), (Delivery, Blocked)> {
-        if let Target::Uplink {
+        if let RouteTarget::Uplink {
             uplink,
             sink: Some(Sink::Outbox(_)),
             ..
@@ -215,7 +215,7 @@ impl Dispatcher {
             return Err((delivery, Blocked::Gone));
         }
         let is_held = target.component().is_some_and(|it| it.held.is_some());
-        let instance = target.component().and_then(|it| it.holder.as_deref());
+        let instance = target.component().and_then(|it| it.local.as_deref());
         let send = |it| {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
@@ -236,14 +236,18 @@ impl Dispatcher {
         }
     }
 
-    fn offer_batch(self: &Arc<Self>, batch: Batch, rejected: &mut Rejections) -> Option<Batch> {
+    fn offer_batch(
+        self: &Arc<Self>,
+        batch: RouteBatch,
+        rejected: &mut Rejections,
+    ) -> Option<RouteBatch> {
         let seen = self.generation();
         let why = match self.route(&batch.envelope, batch.sender()) {
             Route::Send(targets) if !targets.needs_choice(&batch.delivery) => {
                 let (delivery, _) = self
                     .offer(&targets, 0, seen, &batch.envelope, batch.delivery, rejected)
                     .err()?;
-                return Some(Batch { delivery, ..batch });
+                return Some(RouteBatch { delivery, ..batch });
             }
             Route::Send(_) | Route::Queue(_) => return Some(batch),
             Route::Entity => Undeliverable::UnknownDomain,
@@ -254,7 +258,12 @@ impl Dispatcher {
     }
 
     /// Queues a new batch. Returns it if there is no room.
-    pub(super) fn enqueue(&self, key: &QueueKey, batch: Batch, ceiling: Ceiling) -> Option<Batch> {
+    pub(super) fn enqueue(
+        &self,
+        key: &QueueKey,
+        batch: RouteBatch,
+        ceiling: Ceiling,
+    ) -> Option<RouteBatch> {
         let attempt = self.egress.tracer.attempt(&batch.delivery);
         let refused = self.pending.push_below(ceiling, key, batch);
         if refused.is_none() {
@@ -265,8 +274,8 @@ impl Dispatcher {
     }
 
     /// Splits a delivery without an envelope into batches.
-    pub(super) fn recover(&self, delivery: Delivery) -> impl Iterator<Item = Batch> {
-        let batches = Batch::recover(delivery, self.resolver.ticket(), |to| {
+    pub(super) fn recover(&self, delivery: Delivery) -> impl Iterator<Item = RouteBatch> {
+        let batches = RouteBatch::recover(delivery, self.resolver.ticket(), |to| {
             !self.resolver.domains.contains(to)
         });
         batches.into_iter().filter_map(|batch| {
@@ -320,7 +329,7 @@ impl Dispatcher {
     }
 
     /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance that refused it.
-    pub(super) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) {
+    pub(super) fn take_back(&self, batch: RouteBatch, ended: Option<ConnectionRef>) {
         if self.egress.is_announcement(&batch.delivery) {
             return;
         }
@@ -361,7 +370,7 @@ impl Dispatcher {
         let is_remote = |address: &[u8]| {
             jid::prepared_domain(address).is_ok_and(|it| !self.resolver.domains.contains(&it))
         };
-        let Errors {
+        let BounceErrors {
             mut bounces,
             substitutes,
         } = bounce::errors(delivery, &stanzas, why, is_remote, &self.egress.tracer);
@@ -473,16 +482,16 @@ impl Dispatcher {
         for domain in self.cluster.domains_of(&instance.name) {
             let targets = self.resolver.instances(&domain);
             for other in targets.components() {
-                match (&other.holder, &other.sink) {
+                match (&other.local, &other.sink) {
                     (Some(local), _) => local.state.lock().avoid_ids(&ids),
                     (None, Some(Sink::Link(link, to)))
                         if self.cluster.topology.supports_continuity() =>
                     {
                         let report = self.egress.announcement(ids.to_xml().into(), 1);
-                        let parcel =
-                            Parcel::new(to.clone(), domain.clone(), targets.lineup, report);
+                        let batch =
+                            Parcel::new(to.clone(), domain.clone(), targets.set_hash, report);
                         // Without the report, only a request that repeats an open id can get the wrong response.
-                        let _unsent = link.try_send(parcel);
+                        let _unsent = link.try_send(batch);
                     }
                     (None, _) => {}
                 }

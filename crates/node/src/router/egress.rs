@@ -15,7 +15,7 @@ use switchyard_registry::Policy;
 
 use super::admission;
 use super::batch::Envelope;
-use super::route::{ComponentTarget, Sink, Target, Targets};
+use super::route::{ComponentTarget, RouteTarget, Sink, Targets};
 use crate::federation::{Answering, Federation};
 use crate::instances::LocalInstance;
 use crate::peer::{Lineup, Outcome, Parcel, SendError};
@@ -59,26 +59,30 @@ impl Egress {
     /// Sends `delivery` to `target`, one of `targets`. A new s2s stream reports later failures to `returns`.
     pub(super) fn try_send(
         &self,
-        (targets, target): (&Targets, &Target),
+        (targets, target): (&Targets, &RouteTarget),
         envelope: &Envelope,
         delivery: Delivery,
         returns: &Arc<impl Answering>,
         rejected: &mut Rejections,
     ) -> Sent {
         match target {
-            Target::Component(component) => match self.announce(targets, component) {
-                Ok(()) => {
-                    self.send_to_component(component, targets.lineup, envelope, delivery, rejected)
-                }
+            RouteTarget::Component(component) => match self.announce(targets, component) {
+                Ok(()) => self.send_to_component(
+                    component,
+                    targets.set_hash,
+                    envelope,
+                    delivery,
+                    rejected,
+                ),
                 Err(blocked) => Err((delivery, blocked)),
             },
-            Target::Uplink {
+            RouteTarget::Uplink {
                 uplink,
                 sink: Some(sink),
                 ..
             } => self.send_to_uplink(uplink, sink, envelope, delivery, rejected),
-            Target::Uplink { sink: None, .. } => Err((delivery, Blocked::Gone)),
-            Target::Server(federation) => {
+            RouteTarget::Uplink { sink: None, .. } => Err((delivery, Blocked::Gone)),
+            RouteTarget::Server(federation) => {
                 self.send_to_server(federation, envelope, delivery, returns, rejected)
             }
         }
@@ -112,7 +116,7 @@ impl Egress {
                 let mut rejected = Vec::new();
                 let sent = self.send_to_component(
                     component,
-                    targets.lineup,
+                    targets.set_hash,
                     &envelope,
                     delivery,
                     &mut rejected,
@@ -140,7 +144,7 @@ impl Egress {
         // The replay task retries those that do not fit.
         let _blocked = self.announce(targets, component);
         let (mut delivery, mut rejected) = (self.announcement(stanzas, count), Vec::new());
-        self.screen(outbox, &mut delivery, &mut rejected);
+        self.apply_rules(outbox, &mut delivery, &mut rejected);
         if delivery.count > 0 {
             // If the stream has ended, its successor gets them.
             let _closed = outbox.push_reply(delivery);
@@ -166,7 +170,7 @@ impl Egress {
     fn send_to_component(
         &self,
         component: &ComponentTarget,
-        lineup: Lineup,
+        set_hash: Lineup,
         envelope: &Envelope,
         mut delivery: Delivery,
         rejected: &mut Rejections,
@@ -184,28 +188,28 @@ impl Egress {
             return Err((delivery, Blocked::Gone));
         };
         if envelope.needs_inspection {
-            let portions = super::admission::select(&delivery, |it| {
+            let parts = super::admission::select(&delivery, |it| {
                 filter::breaks_slixmpp(&delivery.bytes, it)
             });
             reject(
                 &mut delivery,
-                &portions,
+                &parts,
                 Undeliverable::UnparsableSender,
                 rejected,
             );
         }
         // For a component on another node, that node applies the listener's rules.
         if let Sink::Outbox(outbox) = sink {
-            self.screen(outbox, &mut delivery, rejected);
+            self.apply_rules(outbox, &mut delivery, rejected);
         }
-        let push = |it| self.push(sink, lineup, &envelope.to, it, &self.metrics.to_local);
-        let Some(instance) = &component.holder else {
+        let push = |it| self.push(sink, set_hash, &envelope.to, it, &self.metrics.to_local);
+        let Some(instance) = &component.local else {
             return push(delivery);
         };
-        let strays = super::admission::strays(&delivery, instance);
-        if !strays.is_empty() {
+        let orphans = super::admission::orphans(&delivery, instance);
+        if !orphans.is_empty() {
             let why = "the instance that sent the request has disconnected";
-            self.discard(&delivery.take_out(&strays), why);
+            self.discard(&delivery.take_out(&orphans), why);
         }
         let tagged = instance.receive(&mut delivery);
         instance
@@ -218,7 +222,7 @@ impl Egress {
     }
 
     /// Removes the stanzas that the listener of `outbox` denies or filters.
-    pub(super) fn screen(
+    pub(super) fn apply_rules(
         &self,
         outbox: &Outbox,
         delivery: &mut Delivery,
@@ -294,7 +298,7 @@ impl Egress {
         };
         let bytes = delivery.bytes.clone();
         if envelope.needs_inspection {
-            delivery.bytes = for_stream(&bytes, from, to);
+            delivery.bytes = respell_for_stream(&bytes, from, to);
         }
         delivery.bytes = for_servers(&delivery.bytes).unwrap_or(delivery.bytes);
         self.push_to_outbox(&outbox, delivery, &self.metrics.to_remote)
@@ -313,7 +317,7 @@ impl Egress {
     fn push(
         &self,
         sink: &Sink,
-        lineup: Lineup,
+        set_hash: Lineup,
         to: &Domain,
         delivery: Delivery,
         local: &Count,
@@ -327,7 +331,7 @@ impl Egress {
         match link.try_send(Parcel::new(
             destination.clone(),
             to.clone(),
-            lineup,
+            set_hash,
             delivery,
         )) {
             Ok(()) => {
@@ -336,10 +340,10 @@ impl Egress {
                 self.metrics.to_peer.add(count.into());
                 Ok(())
             }
-            Err(SendError::Full(parcel)) => {
-                Err((parcel.delivery, Blocked::Full(Box::new(sink.clone()))))
+            Err(SendError::Full(batch)) => {
+                Err((batch.delivery, Blocked::Full(Box::new(sink.clone()))))
             }
-            Err(SendError::Unreachable(parcel)) => Err((parcel.delivery, Blocked::Gone)),
+            Err(SendError::Unreachable(batch)) => Err((batch.delivery, Blocked::Gone)),
         }
     }
 
@@ -347,7 +351,7 @@ impl Egress {
         let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
         match outbox.push(delivery) {
             Ok(()) => {
-                attempt.note(|| queued(outbox));
+                attempt.note(|| queued_event(outbox));
                 counter.add(count.into());
                 Ok(())
             }
@@ -369,22 +373,22 @@ impl Egress {
         let outbox = &*instance.outbox;
         for outcome in [Outcome::Denied, Outcome::Filtered] {
             let is_filter = outcome == Outcome::Filtered;
-            let portions = if is_filter {
+            let parts = if is_filter {
                 self.filtered(outbox, &delivery)
             } else {
-                denied_or_stray(instance, &delivery)
+                denied_or_orphaned(instance, &delivery)
             };
-            if portions.is_empty() {
+            if parts.is_empty() {
                 continue;
             }
-            drop(delivery.take_out(&portions));
+            drop(delivery.take_out(&parts));
             match &delivery.receipt {
                 _ if delivery.count == 0 => {
                     delivery.refuse();
                     return outcome;
                 }
-                Some(receipt) if is_filter => receipt.filtered(&portions),
-                Some(receipt) => receipt.denied(&portions),
+                Some(receipt) if is_filter => receipt.filtered(&parts),
+                Some(receipt) => receipt.denied(&parts),
                 None => {}
             }
         }
@@ -396,7 +400,7 @@ impl Egress {
         };
         let (delivery, outcome) = match pushed {
             Ok(()) => {
-                attempt.note(|| queued(outbox));
+                attempt.note(|| queued_event(outbox));
                 self.metrics.from_peer.add(count.into());
                 return if outbox.is_congested() {
                     Outcome::Congested
@@ -417,10 +421,10 @@ impl Egress {
     ///
     /// Returns the replies if the connection has ended.
     pub(super) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
-        let portions = denied(outbox, &replies);
-        if !portions.is_empty() {
+        let parts = denied(outbox, &replies);
+        if !parts.is_empty() {
             self.discard(
-                &replies.take_out(&portions),
+                &replies.take_out(&parts),
                 "the access rule denies the reply",
             );
         }
@@ -463,12 +467,12 @@ impl Egress {
 
 fn reject(
     delivery: &mut Delivery,
-    portions: &[Portion],
+    parts: &[Portion],
     why: Undeliverable,
     rejected: &mut Rejections,
 ) {
-    if !portions.is_empty() {
-        rejected.push((delivery.take_out(portions), why));
+    if !parts.is_empty() {
+        rejected.push((delivery.take_out(parts), why));
     }
 }
 
@@ -478,32 +482,32 @@ fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
         .map_or_else(Vec::new, |rule| super::admission::denied(delivery, &rule))
 }
 
-fn denied_or_stray(instance: &LocalInstance, delivery: &Delivery) -> Vec<Portion> {
+fn denied_or_orphaned(instance: &LocalInstance, delivery: &Delivery) -> Vec<Portion> {
     let denied = denied(&instance.outbox, delivery);
-    let strays = super::admission::strays(delivery, instance);
-    if denied.is_empty() || strays.is_empty() {
-        return [denied, strays].concat();
+    let orphans = super::admission::orphans(delivery, instance);
+    if denied.is_empty() || orphans.is_empty() {
+        return [denied, orphans].concat();
     }
     let covers = |it: &Portion, at| (it.offset..it.offset + it.size.bytes).contains(&at);
     super::admission::select(delivery, |stanza| {
-        let mut portions = denied.iter().chain(&strays);
-        portions.any(|it| covers(it, stanza.span.start as usize))
+        let mut parts = denied.iter().chain(&orphans);
+        parts.any(|it| covers(it, stanza.span.start as usize))
     })
 }
 
 /// What a trace says of stanzas that `outbox` has taken.
-fn queued(outbox: &Outbox) -> Event {
-    const WORTH_SAYING: u64 = 64 * 1024;
+fn queued_event(outbox: &Outbox) -> Event {
+    const MIN_REPORTED_BYTES: u64 = 64 * 1024;
     let detail = match (outbox.meter().endpoint(), outbox.queued_bytes() as u64) {
         (None, _) => "for a server that is being dialled".to_owned(),
-        (Some(to), ..WORTH_SAYING) => format!("for {}", to.address),
+        (Some(to), ..MIN_REPORTED_BYTES) => format!("for {}", to.address),
         (Some(to), bytes) => format!("for {}, where {} wait", to.address, units::bytes(bytes)),
     };
     Event::new(Step::Queued, detail)
 }
 
 /// `stanzas` with the domains of their s2s stream. Servers ignore ASCII case there.
-fn for_stream(stanzas: &Bytes, from: &Domain, to: &Domain) -> Bytes {
+fn respell_for_stream(stanzas: &Bytes, from: &Domain, to: &Domain) -> Bytes {
     let differs = |address: &[u8], domain: &Domain| {
         !domain_of(address).eq_ignore_ascii_case(domain.as_str().as_bytes())
     };
@@ -576,7 +580,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                for_stream(&format!("<iq {sent}/>").into(), &from, &to),
+                respell_for_stream(&format!("<iq {sent}/>").into(), &from, &to),
                 format!("<iq {expected}/>")
             );
         }

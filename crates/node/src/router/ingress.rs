@@ -12,9 +12,9 @@ use switchyard_listener::{
 };
 use switchyard_registry::Incarnation;
 
-use super::batch::{Batch, Envelope};
+use super::batch::{Envelope, RouteBatch};
 use super::dispatcher::Dispatcher;
-use super::session::Session;
+use super::session::RouterSession;
 use super::switch::Switch;
 use crate::instances::{
     LocalInstance, OpenIds, StreamKey, withdraw_unacknowledged, withdraw_unwritten,
@@ -25,9 +25,9 @@ use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplink;
 
 impl Router for Switch {
-    type Session = Session;
+    type Session = RouterSession;
 
-    fn session(&self, outbox: Arc<Outbox>) -> Session {
+    fn session(&self, outbox: Arc<Outbox>) -> RouterSession {
         self.open_session(Sender::new(outbox))
     }
 
@@ -52,9 +52,9 @@ impl Router for Switch {
 }
 
 impl ServerRouter for Switch {
-    type Session = Session;
+    type Session = RouterSession;
 
-    fn session(&self, meter: Arc<Meter>) -> Session {
+    fn session(&self, meter: Arc<Meter>) -> RouterSession {
         self.open_session(Sender::server(meter, true))
     }
 
@@ -105,11 +105,11 @@ impl ServerRouter for Switch {
 
 impl LocalDelivery for Switch {
     fn deliver(&self, to: &Destination, mut delivery: Delivery) -> Outcome {
-        let Some(holder) = self.locals().holder(to) else {
+        let Some(instance) = self.locals().holder(to) else {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
         };
-        if accept_report(&holder, &mut delivery) {
+        if accept_open_ids(&instance, &mut delivery) {
             return Outcome::Accepted;
         }
         if let Some(domain) = Uplink::domain_in(&to.name) {
@@ -119,13 +119,13 @@ impl LocalDelivery for Switch {
                 .note_sent(domain, &delivery.bytes);
         }
         if to.is_from_version_1() {
-            return accept_from_version_1(&self.dispatcher, &holder, delivery);
+            return accept_from_version_1(&self.dispatcher, &instance, delivery);
         }
-        let accept = |it| self.dispatcher.egress.accept_from_peer(&holder, it);
+        let accept = |it| self.dispatcher.egress.accept_from_peer(&instance, it);
         let is_taken = |it: &Outcome| matches!(it, Outcome::Accepted | Outcome::Congested);
         self.dispatcher.rejoin.behind_joins(
             &self.dispatcher,
-            Some(&holder),
+            Some(&instance),
             delivery,
             accept,
             (Outcome::Accepted, is_taken),
@@ -148,7 +148,7 @@ impl LocalDelivery for Switch {
 }
 
 /// Takes `delivery` from another node if it is such a report.
-fn accept_report(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
+fn accept_open_ids(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
     let Some(ids) = OpenIds::from_xml(&delivery.bytes) else {
         return false;
     };
@@ -168,7 +168,7 @@ fn accept_from_version_1(
     let mut rejected = Vec::new();
     dispatcher
         .egress
-        .screen(&instance.outbox, &mut delivery, &mut rejected);
+        .apply_rules(&instance.outbox, &mut delivery, &mut rejected);
     match rejected[..] {
         [] => return dispatcher.egress.accept_from_peer(instance, delivery),
         [(_, Undeliverable::Denied)] if delivery.count == 0 => {
@@ -201,14 +201,14 @@ fn accept_from_version_1(
 }
 
 impl Returns for Switch {
-    fn returned(&self, peer: &Peer, parcels: Vec<Parcel>, reason: ReturnReason) {
-        self.dispatcher.returned(peer, parcels, reason);
+    fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
+        self.dispatcher.returned(peer, batches, reason);
     }
 }
 
 impl Returns for Arc<Dispatcher> {
     /// Reroutes batches that provably were not delivered and that nothing has overtaken. Bounces the others.
-    fn returned(&self, peer: &Peer, parcels: Vec<Parcel>, reason: ReturnReason) {
+    fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
         let may_retry = matches!(
             reason,
             ReturnReason::Lost | ReturnReason::NotHere | ReturnReason::Unreachable
@@ -220,7 +220,7 @@ impl Returns for Arc<Dispatcher> {
             delivery,
             is_overtaken,
             ..
-        } in parcels
+        } in batches
         {
             let instance = (peer.incarnation, to.registration);
             if reason == ReturnReason::Unreachable && self.egress.is_announcement(&delivery) {
@@ -248,7 +248,7 @@ impl Returns for Arc<Dispatcher> {
                     .for_each(|batch| self.take_back(batch, ended));
             } else {
                 self.take_back(
-                    Batch {
+                    RouteBatch {
                         delivery,
                         envelope: Envelope::new(domain, self.resolver.ticket()),
                     },

@@ -40,16 +40,16 @@ pub(crate) enum Wait {
 
 /// The connections that can take a batch. Only a component with several instances has more than one.
 pub(crate) struct Targets {
-    pub(crate) all: Vec<Target>,
+    pub(crate) all: Vec<RouteTarget>,
     pub(crate) selector: Selector,
-    pub(crate) lineup: Lineup,
+    pub(crate) set_hash: Lineup,
     /// How long batches wait for a target that cannot be reached.
     pub(crate) hold: Duration,
     /// What uplink servers announced to the domain. Each instance receives it before any other stanza (contract U5).
     pub(crate) announcements: Vec<Arc<Announcements>>,
 }
 
-pub(crate) enum Target {
+pub(crate) enum RouteTarget {
     Component(ComponentTarget),
     Uplink {
         uplink: Arc<Uplink>,
@@ -67,9 +67,9 @@ pub(crate) struct ComponentTarget {
     pub(crate) connection: ConnectionRef,
     pub(crate) stream: StreamKey,
     /// Present while it has no connection and is expected back.
-    pub(crate) held: Option<Held>,
+    pub(crate) held: Option<HoldReason>,
     /// Present if it is on this node.
-    pub(crate) holder: Option<Arc<LocalInstance>>,
+    pub(crate) local: Option<Arc<LocalInstance>>,
     /// It takes new traffic. The others only receive responses to their own requests.
     pub(crate) is_active: bool,
     /// Its listener has `s2s = false`.
@@ -80,7 +80,7 @@ pub(crate) struct ComponentTarget {
 
 /// Why stanzas wait for an instance instead of going to another (contract C1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Held {
+pub(crate) enum HoldReason {
     /// The table awaits it.
     Awaited,
     /// The link to its node is down, and its `hold` ends at this time.
@@ -95,11 +95,11 @@ pub(crate) enum Sink {
 }
 
 impl Targets {
-    pub(crate) fn single(target: Target, hold: Duration) -> Arc<Self> {
+    pub(crate) fn single(target: RouteTarget, hold: Duration) -> Arc<Self> {
         Arc::new(Self {
             all: vec![target],
             selector: Selector::default(),
-            lineup: Lineup::default(),
+            set_hash: Lineup::default(),
             hold,
             announcements: Vec::new(),
         })
@@ -129,10 +129,10 @@ impl Targets {
             |(index, seed): (usize, u64)| Some((self.all.get(index)?.component()?.id, seed));
         let active: ActiveSet = self.selector.seeds().filter_map(instance).collect();
         for target in self.components() {
-            if let Some(holder) = &target.holder {
-                let has_backlog = || holder.outbox.backlog().stanzas > 0;
+            if let Some(local) = &target.local {
+                let has_backlog = || local.outbox.backlog().stanzas > 0;
                 let now = (Timestamp::now(), Instant::now());
-                holder
+                local
                     .state
                     .lock()
                     .note_active(target.id, &active, has_backlog, now);
@@ -141,11 +141,11 @@ impl Targets {
     }
 
     pub(crate) fn components(&self) -> impl Iterator<Item = &ComponentTarget> {
-        self.all.iter().filter_map(Target::component)
+        self.all.iter().filter_map(RouteTarget::component)
     }
 }
 
-impl Target {
+impl RouteTarget {
     pub(crate) fn component(&self) -> Option<&ComponentTarget> {
         match self {
             Self::Component(component) => Some(component),
@@ -159,7 +159,7 @@ impl Route {
     pub(crate) fn uplink(&self) -> Option<ConnectionRef> {
         match self {
             Self::Send(targets) => match targets.all[..] {
-                [Target::Uplink { connection, .. }] => Some(connection),
+                [RouteTarget::Uplink { connection, .. }] => Some(connection),
                 _ => None,
             },
             _ => None,

@@ -13,7 +13,7 @@ use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
 use super::egress::Blocked;
 use super::route::{ComponentTarget, Sink};
-use super::session::Session;
+use super::session::RouterSession;
 use super::switch::Switch;
 use crate::instances::{InstanceRouter, LocalInstance, StreamId, StreamKey};
 use crate::rooms::{Member, Occupant, Released, RoomRouter, View};
@@ -23,7 +23,7 @@ use crate::uplink::UplinkRouter;
 impl InstanceRouter for Switch {
     fn is_reserved(&self, domain: &str) -> bool {
         let domains = self.domains();
-        !domains.chain.components_supplant_hosts() && domains.is_host(domain)
+        !domains.chain.components_override_hosts() && domains.is_host(domain)
     }
 
     fn lacks_uplink<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, bool> {
@@ -40,7 +40,7 @@ impl InstanceRouter for Switch {
 }
 
 impl UplinkRouter for Switch {
-    fn server_session(&self, meter: Arc<Meter>) -> Session {
+    fn server_session(&self, meter: Arc<Meter>) -> RouterSession {
         self.open_session(Sender::server(meter, false))
     }
 
@@ -143,7 +143,7 @@ impl RoomRouter for Arc<Dispatcher> {
         } = released;
         let targets = self.resolver.instances(&domain);
         let is_meant =
-            |it: &ComponentTarget| it.holder.is_some() && Some(it.stream.id(it.node)) == stream;
+            |it: &ComponentTarget| it.local.is_some() && Some(it.stream.id(it.node)) == stream;
         let mut all = targets.all.iter();
         let Some(target) = all.find(|it| it.component().is_some_and(is_meant)) else {
             return Some(delivery);
@@ -182,7 +182,7 @@ impl RoomRouter for Arc<Dispatcher> {
 }
 
 fn member(target: &ComponentTarget) -> Member {
-    let local = target.holder.as_ref();
+    let local = target.local.as_ref();
     Member {
         stream: target.stream.id(target.node),
         connection: (target.node, target.connection.1),

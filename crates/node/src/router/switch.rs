@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
 use super::egress::RouterMetrics;
-use super::pending::{Waiting, WaitingTotal};
+use super::pending::{QueueTotals, Waiting};
 use super::resolver::{Chain, Domains, Resolver};
-use super::session::{Context, Session};
+use super::session::{RouterSession, SessionContext};
 use super::worker;
 use crate::config::{Disco, WaitingLimits};
 use crate::entity::Entity;
@@ -33,12 +33,12 @@ pub(crate) struct Switch {
     /// This node's incarnation while its lease is valid.
     pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
     pub(crate) uplinks: UplinkContext,
-    sessions: Arc<Context>,
+    sessions: Arc<SessionContext>,
 }
 
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// When a node ends, what waits is answered, and the answers are sent on, until that has not gone on for so long.
-const ANSWERING: Duration = Duration::from_secs(3);
+const BOUNCE_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How a switch routes.
 pub(crate) struct SwitchConfig {
@@ -47,7 +47,7 @@ pub(crate) struct SwitchConfig {
     /// `general.routing_modules`.
     pub(crate) chain: Chain,
     /// How long a sender waits for a slow destination.
-    pub(crate) patience: Duration,
+    pub(crate) backpressure_timeout: Duration,
     /// How much may wait for components that cannot take it now.
     pub(crate) waiting: WaitingLimits,
     /// The node's outbox budget.
@@ -61,7 +61,7 @@ pub(crate) struct SwitchConfig {
 }
 
 impl Switch {
-    /// A switch without links: [`Self::connect`] follows before any component is let in.
+    /// A switch without links: [`Self::set_peers`] follows before any component is let in.
     pub(crate) fn new(config: SwitchConfig, registry: Registry, entity: Entity) -> Self {
         let (incarnation, routes) = (registry.incarnation(), Arc::clone(registry.routes()));
         let topology = Arc::new(LiveTopology {
@@ -87,7 +87,12 @@ impl Switch {
             meters: Arc::clone(&config.meters),
         };
         let dispatcher = worker::start(resolver, config.waiting, config.outboxes, config.meters);
-        let sessions = Context::new(Arc::clone(&dispatcher), entity, routes, config.patience);
+        let sessions = SessionContext::new(
+            Arc::clone(&dispatcher),
+            entity,
+            routes,
+            config.backpressure_timeout,
+        );
         Self {
             dispatcher,
             topology,
@@ -110,8 +115,8 @@ impl Switch {
     }
 
     /// Starts routing for a connection.
-    pub(crate) fn open_session(&self, sender: Arc<Sender>) -> Session {
-        Session::new(Arc::clone(&self.sessions), sender)
+    pub(crate) fn open_session(&self, sender: Arc<Sender>) -> RouterSession {
+        RouterSession::new(Arc::clone(&self.sessions), sender)
     }
 
     /// Makes the queue workers bounce what they cannot send.
@@ -121,7 +126,7 @@ impl Switch {
     }
 
     /// Gives the switch its links to other nodes. Only the first call counts.
-    pub(crate) fn connect(&self, peers: Arc<Peers>) {
+    pub(crate) fn set_peers(&self, peers: Arc<Peers>) {
         let _ = self.topology.peers.set(peers);
     }
 
@@ -157,25 +162,25 @@ impl Switch {
     }
 
     /// Waits until nothing waits any more for a component of the cluster, and at the deadline answers what does.
-    pub(crate) async fn empty(&self, deadline: Instant) {
+    pub(crate) async fn drain_queues(&self, deadline: Instant) {
         let is_empty = || self.dispatcher.pending.total().domains == 0;
         while !is_empty() && Instant::now() < deadline {
-            sleep(LOOK_AGAIN).await;
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
         self.close_queues();
         // However much it is, and however busy the machine: whoever has sent it is told.
         let (mut least, mut since) = (u64::MAX, Instant::now());
-        while !is_empty() && since.elapsed() < ANSWERING {
+        while !is_empty() && since.elapsed() < BOUNCE_IDLE_TIMEOUT {
             let left = self.dispatcher.pending.total().stanzas;
             if left < least {
                 (least, since) = (left, Instant::now());
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
     /// What waits for components that cannot take it now.
-    pub(crate) fn waiting(&self) -> WaitingTotal {
+    pub(crate) fn waiting(&self) -> QueueTotals {
         self.dispatcher.pending.total()
     }
 

@@ -16,12 +16,12 @@ use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::batch::{Batch, Envelope, group};
-use super::dispatcher::{Dispatcher, Generation, Refusal};
+use super::batch::{Envelope, RouteBatch, group};
+use super::dispatcher::{DispatchGeneration, Dispatcher, SendRefusal};
 use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
-use super::resolver::{REPLY_HOLD, Request, Resolver};
-use super::route::{Held, Route, Sink, Target, Targets, Wait};
+use super::resolver::{REPLY_HOLD, Resolver, RouteRequest};
+use super::route::{HoldReason, Route, RouteTarget, Sink, Targets, Wait};
 use crate::config::WaitingLimits;
 use crate::instances::{DEPARTURE_TIMEOUT, RouteGeneration};
 use crate::telemetry::meters::Meters;
@@ -67,7 +67,7 @@ struct Worker {
 }
 
 /// What to do about stanzas that stay in the queue.
-enum Next {
+enum WorkerAction {
     Retry,
     Confirm,
     Wait(Blocker),
@@ -75,7 +75,7 @@ enum Next {
     Dissolve,
 }
 
-type Step = Result<(), (Delivery, Next)>;
+type StepResult = Result<(), (Delivery, WorkerAction)>;
 
 impl Worker {
     async fn run(mut self, wake: Arc<Notify>) {
@@ -87,7 +87,7 @@ impl Worker {
         while !pending.end(&self.key) {
             consume_budget().await;
             let seen = dispatcher.generation();
-            let Some(Batch { delivery, envelope }) = pending.pop(&self.key) else {
+            let Some(RouteBatch { delivery, envelope }) = pending.pop(&self.key) else {
                 continue;
             };
             let Err((delivery, next)) = self.step(&envelope, delivery, seen) else {
@@ -98,13 +98,13 @@ impl Worker {
             // Senders to a component share its route. Senders to a remote domain may each have their own.
             let blocks_all = envelope.from.is_none()
                 && !delivery.is_reply()
-                && !matches!(next, Next::Wait(Blocker::UnreadBounces(_)));
-            let senders = pending.put_back(&self.key, Batch { delivery, envelope });
+                && !matches!(next, WorkerAction::Wait(Blocker::UnreadBounces(_)));
+            let senders = pending.put_back(&self.key, RouteBatch { delivery, envelope });
             match next {
-                Next::Dissolve => return pending.dissolve(&self.key),
-                Next::Retry => {}
-                Next::Confirm => drop(dispatcher.confirm().await),
-                Next::Wait(blocker) => {
+                WorkerAction::Dissolve => return pending.dissolve(&self.key),
+                WorkerAction::Retry => {}
+                WorkerAction::Confirm => drop(dispatcher.confirm().await),
+                WorkerAction::Wait(blocker) => {
                     blockers.all.push(blocker);
                     if !blocks_all && blockers.all.len() < senders {
                         continue;
@@ -118,14 +118,19 @@ impl Worker {
     }
 
     /// Routes one batch, which was popped at generation `seen`.
-    fn step(&mut self, envelope: &Envelope, delivery: Delivery, seen: Generation) -> Step {
+    fn step(
+        &mut self,
+        envelope: &Envelope,
+        delivery: Delivery,
+        seen: DispatchGeneration,
+    ) -> StepResult {
         if self.dispatcher.cluster.fenced.sent(&delivery) {
             let why = "the sender's connection broke before the stanza was acknowledged";
             self.dispatcher.egress.discard(&delivery, why);
             return Ok(());
         }
         let now = Instant::now();
-        let route = self.dispatcher.resolver.resolve(&Request {
+        let route = self.dispatcher.resolver.resolve(&RouteRequest {
             envelope,
             sender: delivery.origin.as_ref().map(|it| &*it.sender),
             queue: &self.dispatcher.pending.state(&envelope.to),
@@ -135,7 +140,7 @@ impl Worker {
         });
         // An older batch may have returned to the queue, or the instances may have changed.
         if self.dispatcher.generation() != seen {
-            return Err((delivery, Next::Retry));
+            return Err((delivery, WorkerAction::Retry));
         }
         if let QueueKind::Instance(slow) = self.key.kind {
             return self.send_to_slow(slow, &route, envelope, delivery);
@@ -149,11 +154,11 @@ impl Worker {
             Route::Send(targets) => self.distribute(&targets, envelope, delivery, seen),
             Route::Entity => self.bounce(delivery, Undeliverable::UnknownDomain),
             Route::Bounce(why) => self.bounce(delivery, why),
-            Route::Queue(Wait::Backlog) => Err((delivery, Next::Retry)),
+            Route::Queue(Wait::Backlog) => Err((delivery, WorkerAction::Retry)),
             Route::Queue(Wait::Confirmation) if self.is_closing() && envelope.from.is_none() => {
                 self.bounce(delivery, unavailable)
             }
-            Route::Queue(Wait::Confirmation) => Err((delivery, Next::Confirm)),
+            Route::Queue(Wait::Confirmation) => Err((delivery, WorkerAction::Confirm)),
             Route::Queue(Wait::Absent(until)) => {
                 self.wait(delivery, Blocker::Until(until), unavailable)
             }
@@ -171,8 +176,8 @@ impl Worker {
         targets: &Targets,
         envelope: &Envelope,
         delivery: Delivery,
-        seen: Generation,
-    ) -> Step {
+        seen: DispatchGeneration,
+    ) -> StepResult {
         if !targets.needs_choice(&delivery) {
             return self.send(targets, 0, envelope, delivery, seen);
         }
@@ -188,7 +193,7 @@ impl Worker {
         for (_, delivery) in parts.rev() {
             self.dispatcher.pending.put_back(
                 &self.key,
-                Batch {
+                RouteBatch {
                     delivery,
                     envelope: envelope.clone(),
                 },
@@ -198,20 +203,25 @@ impl Worker {
     }
 
     /// Drops responses to an unknown instance, unless that instance may be too new for this node's table.
-    fn drop_orphans(&self, envelope: &Envelope, responses: Delivery, seen: Generation) -> Step {
+    fn drop_orphans(
+        &self,
+        envelope: &Envelope,
+        responses: Delivery,
+        seen: DispatchGeneration,
+    ) -> StepResult {
         if self.dispatcher.resolver.may_be_behind(envelope) && !self.is_closing() {
-            if self.key.kind == QueueKind::Strays {
-                return Err((responses, Next::Confirm));
+            if self.key.kind == QueueKind::Orphans {
+                return Err((responses, WorkerAction::Confirm));
             }
             // Anybody can send such a response, so the domain's traffic must not wait for the quorum read.
-            self.dispatcher.pending.park(Batch {
+            self.dispatcher.pending.park(RouteBatch {
                 delivery: responses,
                 envelope: envelope.clone(),
             });
             return Ok(());
         }
         if self.dispatcher.generation() != seen {
-            return Err((responses, Next::Retry));
+            return Err((responses, WorkerAction::Retry));
         }
         self.dispatcher.egress.discard(
             &responses,
@@ -226,14 +236,14 @@ impl Worker {
         index: usize,
         envelope: &Envelope,
         delivery: Delivery,
-        seen: Generation,
-    ) -> Step {
+        seen: DispatchGeneration,
+    ) -> StepResult {
         let sent = self
             .dispatcher
             .send(targets, index, seen, envelope, delivery);
         if !matches!(
             sent,
-            Err((_, Refusal::Blocked(Blocked::Gone) | Refusal::Stale))
+            Err((_, SendRefusal::Blocked(Blocked::Gone) | SendRefusal::Stale))
         ) {
             self.timers.on_reachable();
         }
@@ -241,30 +251,30 @@ impl Worker {
             return Ok(());
         };
         match refusal {
-            Refusal::Stale => Err((delivery, Next::Retry)),
-            Refusal::Slow(_) if self.is_closing() => {
+            SendRefusal::Stale => Err((delivery, WorkerAction::Retry)),
+            SendRefusal::Slow(_) if self.is_closing() => {
                 self.bounce(delivery, Undeliverable::Overloaded)
             }
-            Refusal::Slow(slow) => {
-                let batch = Batch {
+            SendRefusal::Slow(slow) => {
+                let batch = RouteBatch {
                     delivery,
                     envelope: envelope.clone(),
                 };
                 self.dispatcher
                     .pending
                     .divert(slow, batch, seen.queues)
-                    .map_or(Ok(()), |batch| Err((batch.delivery, Next::Retry)))
+                    .map_or(Ok(()), |batch| Err((batch.delivery, WorkerAction::Retry)))
             }
-            Refusal::Blocked(Blocked::Full(sink)) => {
+            SendRefusal::Blocked(Blocked::Full(sink)) => {
                 let blocker = Blocker::Full(sink, delivery.bytes.len());
                 self.wait(delivery, blocker, Undeliverable::Overloaded)
             }
-            Refusal::Blocked(Blocked::Reopening(outbox)) => self.wait(
+            SendRefusal::Blocked(Blocked::Reopening(outbox)) => self.wait(
                 delivery,
                 Blocker::Unsettled(outbox),
                 Undeliverable::PeerUnreachable,
             ),
-            Refusal::Blocked(Blocked::Gone) => {
+            SendRefusal::Blocked(Blocked::Gone) => {
                 let hold = if delivery.is_reply() {
                     REPLY_HOLD.max(targets.hold)
                 } else {
@@ -288,8 +298,8 @@ impl Worker {
         route: &Route,
         envelope: &Envelope,
         delivery: Delivery,
-    ) -> Step {
-        let is_it = |target: &&Target| {
+    ) -> StepResult {
+        let is_it = |target: &&RouteTarget| {
             target
                 .component()
                 .is_some_and(|it| it.connection == slow.connection)
@@ -305,19 +315,24 @@ impl Worker {
                 }
                 Err((delivery, _)) => match target.component().and_then(|it| it.held) {
                     Some(held) => self.wait_for_return(delivery, held, targets.hold),
-                    None => Err((delivery, Next::Dissolve)),
+                    None => Err((delivery, WorkerAction::Dissolve)),
                 },
             };
         }
-        Err((delivery, Next::Dissolve))
+        Err((delivery, WorkerAction::Dissolve))
     }
 
     /// Waits until a held instance is back, or its share passes to another (contract C1).
-    fn wait_for_return(&mut self, delivery: Delivery, held: Held, hold: Duration) -> Step {
+    fn wait_for_return(
+        &mut self,
+        delivery: Delivery,
+        held: HoldReason,
+        hold: Duration,
+    ) -> StepResult {
         let until = match held {
-            Held::Unreachable(until) => Some(until),
+            HoldReason::Unreachable(until) => Some(until),
             // The leader ends the hold, so this timer matters only without a quorum.
-            Held::Awaited => self
+            HoldReason::Awaited => self
                 .timers
                 .on_unreachable(hold + 2 * DEPARTURE_TIMEOUT, Instant::now()),
         };
@@ -328,24 +343,24 @@ impl Worker {
     }
 
     /// Waits for `blocker`. A node that is about to exit bounces with `why` instead, but keeps trying replies.
-    fn wait(&self, delivery: Delivery, blocker: Blocker, why: Undeliverable) -> Step {
+    fn wait(&self, delivery: Delivery, blocker: Blocker, why: Undeliverable) -> StepResult {
         if self.is_closing() && !delivery.is_reply() {
             return self.bounce(delivery, why);
         }
         if let Blocker::Full(sink, _) = &blocker {
             self.dispatcher.pending.note_blocked(&self.key, sink);
         }
-        Err((delivery, Next::Wait(blocker)))
+        Err((delivery, WorkerAction::Wait(blocker)))
     }
 
     /// Bounces are longer than their stanzas, so they are built only as fast as the sender reads them (contract G3).
-    fn bounce(&self, delivery: Delivery, why: Undeliverable) -> Step {
+    fn bounce(&self, delivery: Delivery, why: Undeliverable) -> StepResult {
         let outbox = delivery.origin.as_ref().map(|it| &it.sender.outbox);
         if let Some(outbox) = outbox
             .filter(|it| it.is_overfull() && !self.is_closing())
             .cloned()
         {
-            return Err((delivery, Next::Wait(Blocker::UnreadBounces(outbox))));
+            return Err((delivery, WorkerAction::Wait(Blocker::UnreadBounces(outbox))));
         }
         self.dispatcher.bounce(&delivery, why);
         Ok(())

@@ -22,13 +22,13 @@ use crate::api_access::{CALLS_OF_CONNECTION, Gate, guard};
 use crate::tls::{LiveServer, MostConnections, incoming, let_in, welcome};
 
 /// A client that says nothing for so long is asked whether it lives...
-const SILENCE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// ...and disconnected if it does not answer within this: a `Watch` may be silent for ever.
-const PATIENCE: Duration = Duration::from_secs(20);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Streams that HTTP/2 lets a connection have: more than calls, so that one too many is refused in
 /// words. A client that is told of a limit waits in silence.
-const STREAMS: u32 = 2 * CALLS_OF_CONNECTION as u32;
+const MAX_STREAMS: u32 = 2 * CALLS_OF_CONNECTION as u32;
 /// What a client may send ahead, in bytes: questions are short. The least that HTTP/2 begins with.
 const WINDOW: u32 = 65_535;
 
@@ -41,7 +41,7 @@ const WINDOW: u32 = 65_535;
 pub(super) async fn serve(
     listener: TcpListener,
     tls: Option<LiveServer>,
-    most: MostConnections,
+    limits: MostConnections,
     gate: Arc<Gate>,
     mut services: RoutesBuilder,
     state: ServiceState,
@@ -57,21 +57,21 @@ pub(super) async fn serve(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     // A watch or a reflection stream may stay open for ever: the server does not wait for it.
-    let undescribed = "cannot describe the API";
-    let described = reflection().build_v1().context(undescribed)?;
+    let reflection_error = "cannot describe the API";
+    let reflection_v1 = reflection().build_v1().context(reflection_error)?;
     // grpcurl and others still ask for the older version.
-    let described_before = reflection().build_v1alpha().context(undescribed)?;
+    let reflection_v1alpha = reflection().build_v1alpha().context(reflection_error)?;
     services
         .add_service(health_service.max_decoding_message_size(LONGEST_QUESTION))
-        .add_service(described.max_decoding_message_size(LONGEST_QUESTION))
-        .add_service(described_before.max_decoding_message_size(LONGEST_QUESTION));
-    let incoming = incoming(listener, tls, most, "API");
+        .add_service(reflection_v1.max_decoding_message_size(LONGEST_QUESTION))
+        .add_service(reflection_v1alpha.max_decoding_message_size(LONGEST_QUESTION));
+    let incoming = incoming(listener, tls, limits, "API");
     let serving = Server::builder()
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
-        .http2_keepalive_interval(Some(SILENCE))
-        .http2_keepalive_timeout(Some(PATIENCE))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_routes(welcome(guard(let_in(services.routes()), gate)))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     tokio::select! {
@@ -81,7 +81,7 @@ pub(super) async fn serve(
 }
 
 /// What gRPC's health protocol tells of the node as a whole.
-const NODE: &str = "";
+const WHOLE_NODE: &str = "";
 
 /// Keeps the health service in step with `/readyz`.
 struct HealthFollower {
@@ -94,7 +94,7 @@ impl HealthFollower {
     async fn new(state: ServiceState) -> (Self, HealthServer<impl Health>) {
         let (reporter, service) = health_reporter();
         let follower = Self { reporter, state };
-        follower.tell(false).await;
+        follower.set_status(false).await;
         (follower, service)
     }
 
@@ -106,7 +106,7 @@ impl HealthFollower {
             let ready = self.state.readiness().is_ready();
             // Who watches is told of changes only.
             if ready != last {
-                self.tell(ready).await;
+                self.set_status(ready).await;
                 last = ready;
             }
             if changes.next().await.is_none() {
@@ -115,12 +115,12 @@ impl HealthFollower {
         }
     }
 
-    async fn tell(&self, ready: bool) {
+    async fn set_status(&self, ready: bool) {
         let status = match ready {
             true => ServingStatus::Serving,
             false => ServingStatus::NotServing,
         };
-        for service in API_SERVICES.into_iter().chain([TRAFFIC, NODE]) {
+        for service in API_SERVICES.into_iter().chain([TRAFFIC, WHOLE_NODE]) {
             self.reporter.set_service_status(service, status).await;
         }
     }

@@ -11,31 +11,31 @@ use crate::config::Config;
 use crate::tls::MostConnections;
 
 /// What is kept for everything else, at most: the data directory, links, and the other ports.
-const RESERVE: u64 = 4096;
+const MAX_RESERVE: u64 = 4096;
 /// A smaller part of the limit is kept where the limit is low: one in so many.
-const RESERVED_PART: u64 = 4;
+const RESERVE_DIVISOR: u64 = 4;
 
 /// Of what components may have, servers of elsewhere get one part in so many, in either direction.
-const SERVERS_PART: u64 = 8;
+const SERVERS_DIVISOR: u64 = 8;
 
 /// Of what is left, one part in so many is kept for connections to the ports of components that are
 /// not authenticated...
-const STRANGERS_PART: u64 = 8;
+const UNAUTHENTICATED_DIVISOR: u64 = 8;
 /// ...at most so many. They may use what components do not need...
-const STRANGERS: u64 = 1024;
+const MAX_RESERVED_UNAUTHENTICATED: u64 = 1024;
 /// ...up to so many in all.
-const MOST_STRANGERS: usize = 4096;
+const MAX_UNAUTHENTICATED: usize = 4096;
 
 /// How many connections there may be at once.
 #[derive(Debug, Clone)]
-pub(super) struct Budget {
+pub(super) struct DescriptorBudget {
     /// Of components, on all listeners together.
     pub(super) components: Arc<Semaphore>,
     /// Of servers that have connected, and of those that were dialled: see [`ServerReserve`].
     pub(super) servers: Arc<Crowd>,
     pub(super) dialled: usize,
     /// On the same ports, not authenticated.
-    pub(super) strangers: Arc<Crowd>,
+    pub(super) unauthenticated: Arc<Crowd>,
     /// On `cluster.listen`.
     pub(super) peers: MostConnections,
     /// On `api.listen`.
@@ -46,7 +46,7 @@ pub(super) struct Budget {
 
 /// The features that need descriptors and that only a restart adds.
 #[derive(Debug, Clone, Copy)]
-struct Ports {
+struct OptionalPorts {
     has_peers: bool,
     has_http: bool,
 }
@@ -64,11 +64,11 @@ pub(super) struct ServerReserve {
     is_reserved: [bool; 2],
 }
 
-impl Budget {
+impl DescriptorBudget {
     /// Raises the limit of open files as far as the process may, and shares it out.
     pub(super) fn new(config: &Config) -> anyhow::Result<(Self, ServerReserve)> {
         let limit = raise();
-        let ports = Ports {
+        let ports = OptionalPorts {
             has_peers: config.cluster.is_some(),
             has_http: config.http.is_some(),
         };
@@ -79,11 +79,14 @@ impl Budget {
         Ok((budget, reserve))
     }
 
-    fn within(limit: Option<u64>, ports: Ports) -> Self {
-        let reserve = limit.map_or(RESERVE, |limit| (limit / RESERVED_PART).min(RESERVE));
+    fn within(limit: Option<u64>, ports: OptionalPorts) -> Self {
+        let reserve = limit.map_or(MAX_RESERVE, |limit| {
+            (limit / RESERVE_DIVISOR).min(MAX_RESERVE)
+        });
         let connections = limit.map_or(u64::MAX, |limit| limit - reserve);
-        let strangers = (connections / STRANGERS_PART).min(STRANGERS);
-        let servers = count((connections - strangers) / SERVERS_PART);
+        let unauthenticated =
+            (connections / UNAUTHENTICATED_DIVISOR).min(MAX_RESERVED_UNAUTHENTICATED);
+        let servers = count((connections - unauthenticated) / SERVERS_DIVISOR);
         let part = |divisor| count(reserve / divisor).max(1);
         // Three sixteenths are left for the data directory and the links that this node opens.
         let port = MostConnections {
@@ -93,15 +96,20 @@ impl Budget {
         let http = part(16);
         let unused = usize::from(!ports.has_peers) * (port.known + port.strangers)
             + usize::from(!ports.has_http) * http;
-        let components = count((connections - strangers).saturating_add(unused as u64));
+        let components = count((connections - unauthenticated).saturating_add(unused as u64));
         let components = Arc::new(Semaphore::new(components));
-        let strangers = count(strangers);
-        let strangers = Crowd::sharing("components", strangers, &components, MOST_STRANGERS);
+        let unauthenticated = count(unauthenticated);
+        let unauthenticated = Crowd::sharing(
+            "components",
+            unauthenticated,
+            &components,
+            MAX_UNAUTHENTICATED,
+        );
         Self {
             components,
             servers: Crowd::new("servers", servers),
             dialled: servers,
-            strangers,
+            unauthenticated,
             peers: port,
             api: port,
             http,
@@ -110,7 +118,7 @@ impl Budget {
 }
 
 impl ServerReserve {
-    fn new(budget: &Budget, open_files: Option<u64>) -> Self {
+    fn new(budget: &DescriptorBudget, open_files: Option<u64>) -> Self {
         let connections = budget.components.available_permits();
         Self {
             components: Arc::clone(&budget.components),
@@ -208,20 +216,20 @@ pub(crate) fn raise() -> Option<u64> {
 mod tests {
     use super::*;
 
-    const ALL: Ports = Ports {
+    const ALL: OptionalPorts = OptionalPorts {
         has_peers: true,
         has_http: true,
     };
 
-    fn components(limit: Option<u64>, ports: Ports, s2s: [bool; 2]) -> usize {
-        let budget = Budget::within(limit, ports);
+    fn components(limit: Option<u64>, ports: OptionalPorts, s2s: [bool; 2]) -> usize {
+        let budget = DescriptorBudget::within(limit, ports);
         ServerReserve::new(&budget, limit).take(s2s).unwrap();
         budget.components.available_permits()
     }
 
     #[test]
     fn only_configured_features_take_descriptors_from_components() {
-        let alone = Ports {
+        let alone = OptionalPorts {
             has_peers: false,
             has_http: false,
         };
@@ -237,7 +245,7 @@ mod tests {
 
     #[test]
     fn s2s_is_reserved_once_and_only_from_free_descriptors() {
-        let budget = Budget::within(Some(20_000), ALL);
+        let budget = DescriptorBudget::within(Some(20_000), ALL);
         let mut reserve = ServerReserve::new(&budget, None);
         let connected = budget.components.try_acquire_many(12_000).unwrap();
         assert!(reserve.take([true; 2]).is_err());
@@ -251,14 +259,14 @@ mod tests {
     #[test]
     fn the_other_ports_stay_within_what_is_kept_for_them() {
         for (limit, reserve) in [(1024, 256), (65_536, 4096), (u64::MAX, 4096)] {
-            let Budget {
+            let DescriptorBudget {
                 peers, api, http, ..
-            } = Budget::within(Some(limit), ALL);
+            } = DescriptorBudget::within(Some(limit), ALL);
             let of = |port: MostConnections| port.known + port.strangers;
             let all = of(peers) + of(api) + http;
             assert_eq!(all, reserve / 16 * 13, "{limit}");
         }
-        let unlimited = Budget::within(None, ALL);
+        let unlimited = DescriptorBudget::within(None, ALL);
         assert_eq!((unlimited.api.known, unlimited.http), (1024, 256));
     }
 }

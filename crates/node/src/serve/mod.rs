@@ -19,11 +19,11 @@ use anyhow::Context;
 use switchyard_registry::{NodeSecret, Registry};
 
 pub(crate) use self::descriptors::raise as raise_file_limit;
-use self::node::Node;
 pub(crate) use self::node::Removed;
-use self::ports::Ports;
+use self::node::RunningNode;
+use self::ports::BoundPorts;
 use self::readiness::ServiceManager;
-use self::security::Security;
+use self::security::PortSecurity;
 pub(crate) use self::signals::Signals;
 use crate::config::Config;
 use crate::logging::Logging;
@@ -53,13 +53,13 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
         logging,
         mut signals,
     } = start;
-    let ports = Ports::bind(&config)?;
-    let security = Security::new(&config);
+    let ports = BoundPorts::bind(&config)?;
+    let security = PortSecurity::new(&config);
     let secret = fresh_secret()?;
     let settings = settings::registry(&config, security.dialer(), secret);
     let (registry, peer_services) = Registry::open(settings).await?;
     ports.log();
-    let (mut node, mut reloader) = Node::start(
+    let (mut node, mut reloader) = RunningNode::start(
         config,
         &file,
         logging,
@@ -76,7 +76,7 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
             Ok(())
         }
         never = signals.reload.drive(&mut reloader, &manager) => match never {},
-        never = manager.follow() => match never {},
+        never = manager.run() => match never {},
     };
     ServiceManager::stopping(&outcome);
     node.drain().await;
@@ -85,7 +85,7 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
 
 /// What the registry must know of a node that does not run.
 pub(crate) fn registry_settings(config: &Config) -> switchyard_registry::Config {
-    let dialer = Security::new(config).dialer();
+    let dialer = PortSecurity::new(config).dialer();
     settings::registry(config, dialer, NodeSecret::default())
 }
 

@@ -15,12 +15,12 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
 
-use super::descriptors::Budget;
-use super::ports::{ComponentPorts, Ports};
+use super::descriptors::DescriptorBudget;
+use super::ports::{BoundPorts, ComponentPorts};
 use super::readiness::ServiceState;
 use super::reload::{ReloadCounters, Reloader};
-use super::renewal::Watcher;
-use super::security::Security;
+use super::renewal::CertificateWatcher;
+use super::security::PortSecurity;
 use super::{api_server, node_metrics, peer_server, settings};
 use crate::admin::domains::DomainMonitor;
 use crate::admin::http::{HttpServer, HttpState};
@@ -50,7 +50,7 @@ const LINK_DRAIN: Duration = Duration::from_secs(3);
 const UPLINK_HEAD_START: Duration = Duration::from_secs(3);
 
 /// A running node.
-pub(super) struct Node {
+pub(super) struct RunningNode {
     registry: Registry,
     switch: Switch,
     instances: Arc<Instances>,
@@ -60,7 +60,7 @@ pub(super) struct Node {
     components: Arc<ComponentPorts>,
     uplinks: Arc<Connections>,
     domains: Arc<DomainMonitor>,
-    tasks: Tasks,
+    tasks: ServerTasks,
     state: ServiceState,
 }
 
@@ -71,13 +71,13 @@ pub(crate) struct Removed(anyhow::Error);
 
 /// What runs, and how it is told to stop.
 #[derive(Default)]
-struct Tasks {
+struct ServerTasks {
     /// Ends with the first that fails.
     servers: JoinSet<anyhow::Result<()>>,
     stop_servers: CancellationToken,
 }
 
-impl Node {
+impl RunningNode {
     /// Puts the parts together and starts to serve on every port. Components are accepted at once,
     /// and refused in words until the node has joined. Gives what replaces `config`, which is
     /// that in `file`, while the node runs.
@@ -85,14 +85,14 @@ impl Node {
         config: Config,
         file: &Path,
         logging: Logging,
-        security: Security,
-        ports: Ports,
+        security: PortSecurity,
+        ports: BoundPorts,
         registry: Registry,
         peer_services: PeerServices,
     ) -> anyhow::Result<(Self, Reloader)> {
         registry.set_profile(Arc::new(NodeProfile::new(&config, &[])));
         let entity = Entity::new(config.disco.clone());
-        let (budget, descriptors) = Budget::new(&config)?;
+        let (budget, descriptors) = DescriptorBudget::new(&config)?;
         let keys = Keys::new(registry.clone());
         let meters = Arc::default();
         let outboxes = Arc::new(OutboxAccount::new(config.node.max_outbox_bytes));
@@ -103,13 +103,13 @@ impl Node {
             Arc::clone(&meters),
             Arc::clone(&outboxes),
         );
-        let switching = settings::switch(
+        let switch_config = settings::switch(
             &config,
             Arc::clone(&federation),
             Arc::clone(&meters),
             Arc::clone(&outboxes),
         );
-        let switch = Switch::new(switching, registry.clone(), entity);
+        let switch = Switch::new(switch_config, registry.clone(), entity);
         switch.expect(config.expected());
         let routing = Arc::new(switch.clone());
         let context = InstanceContext {
@@ -131,7 +131,7 @@ impl Node {
         )
         .context("cannot get random numbers from the operating system")?;
         let peers = Arc::new(peers);
-        switch.connect(Arc::clone(&peers));
+        switch.set_peers(Arc::clone(&peers));
         let components = ComponentPorts::new(
             Arc::clone(&instances),
             switch.clone(),
@@ -155,7 +155,7 @@ impl Node {
             logging,
             security: security.clone(),
             counters: Arc::default(),
-            watcher: Watcher::default(),
+            watcher: CertificateWatcher::default(),
             pending: Some(Vec::new()),
         };
         let mut node = Self {
@@ -173,7 +173,7 @@ impl Node {
             components,
             uplinks,
             domains,
-            tasks: Tasks::default(),
+            tasks: ServerTasks::default(),
         };
         node.serve(
             ports,
@@ -188,10 +188,10 @@ impl Node {
 
     fn serve(
         &mut self,
-        ports: Ports,
+        ports: BoundPorts,
         peer_services: PeerServices,
-        budget: &Budget,
-        security: &Security,
+        budget: &DescriptorBudget,
+        security: &PortSecurity,
         reloads: &Arc<ReloadCounters>,
         http: Option<&Http>,
     ) {
@@ -245,19 +245,19 @@ impl Node {
             self.state.clone(),
             stop.clone(),
         );
-        servers.spawn(apart("API", || api));
+        servers.spawn(run_on_own_thread("API", || api));
         let reminding = security.certificates().clone().remind();
         servers.spawn(async { match reminding.await {} });
         let dispatcher = Arc::clone(&self.switch.dispatcher);
         servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} });
         let replicating = self.joins.clone().run();
         servers.spawn(async { match replicating.await {} });
-        let follow = follow(self.registry.clone(), self.peers.clone());
+        let follow_links = follow_nodes(self.registry.clone(), self.peers.clone());
         let follow_losses = Arc::clone(&self.instances).follow_losses(self.registry.losses());
         let sample = Arc::clone(self.switch.meters()).run();
         servers.spawn(async {
             tokio::select! {
-                _ = async { tokio::join!(follow, follow_losses) } => {}
+                _ = async { tokio::join!(follow_links, follow_losses) } => {}
                 () = sample => {}
             }
             Ok(())
@@ -265,9 +265,9 @@ impl Node {
         if let Some(http) = http {
             let counting = Arc::clone(&self.domains).run();
             servers.spawn(async { match counting.await {} });
-            let (most, stop) = (budget.http, stop.clone());
-            servers.spawn(apart("HTTP server", move || async move {
-                Ok(http.serve(http_state, most, stop).await?)
+            let (max_connections, stop) = (budget.http, stop.clone());
+            servers.spawn(run_on_own_thread("HTTP server", move || async move {
+                Ok(http.serve(http_state, max_connections, stop).await?)
             }));
         }
         for listener in ports.components {
@@ -283,20 +283,20 @@ impl Node {
         traffic: TrafficService,
         recorder: Recorder,
     ) -> HttpServer {
-        let (reporter, asking) = Reporter::new(self.registry.clone(), traffic, recorder.clone());
+        let (reporter, requests) = Reporter::new(self.registry.clone(), traffic, recorder.clone());
         if http.page != PageAccess::Off {
             let servers = &mut self.tasks.servers;
             servers.spawn(async { match recorder.run().await {} });
-            servers.spawn(apart("page", || async {
+            servers.spawn(run_on_own_thread("page", || async {
                 reporter.run().await;
                 // The HTTP server has ended, and says why.
                 std::future::pending().await
             }));
         }
-        server.with(page::routes(http.clone(), asking))
+        server.with(page::routes(http.clone(), requests))
     }
 
-    fn http_state(&self, reloads: &Arc<ReloadCounters>, security: &Security) -> HttpState {
+    fn http_state(&self, reloads: &Arc<ReloadCounters>, security: &PortSecurity) -> HttpState {
         let mut metrics = Metrics::new();
         node_metrics::add_registry(&mut metrics, &self.registry);
         self.switch.meters().export(&mut metrics);
@@ -379,7 +379,9 @@ impl Node {
                 "Components did not close in time"
             );
         }
-        self.switch.empty(Instant::now() + WAITING_DRAIN).await;
+        self.switch
+            .drain_queues(Instant::now() + WAITING_DRAIN)
+            .await;
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
         let links = self.peers.shutdown(Instant::now() + LINK_DRAIN);
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
@@ -435,10 +437,13 @@ fn prepare(domain: &str) -> Result<DomainKey, String> {
 }
 
 /// Keeps links to the nodes that the registry knows, until the registry ends.
-async fn follow(registry: Registry, peers: Arc<Peers>) {
+async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
     let mut nodes = registry.routes().subscribe_nodes();
     let mut incarnation = registry.incarnation();
-    peers.set_life(life(&registry, *incarnation.borrow_and_update()));
+    peers.set_life(local_incarnation(
+        &registry,
+        *incarnation.borrow_and_update(),
+    ));
     loop {
         tokio::select! {
             event = nodes.recv() => match event {
@@ -453,14 +458,14 @@ async fn follow(registry: Registry, peers: Arc<Peers>) {
                     return;
                 }
                 let incarnation = *incarnation.borrow_and_update();
-                peers.set_life(life(&registry, incarnation));
+                peers.set_life(local_incarnation(&registry, incarnation));
             }
         }
     }
 }
 
 /// A node that is in a life knows its cluster's id.
-fn life(registry: &Registry, incarnation: Option<Incarnation>) -> Option<Life> {
+fn local_incarnation(registry: &Registry, incarnation: Option<Incarnation>) -> Option<Life> {
     let (cluster, incarnation) = registry.cluster_id().zip(incarnation)?;
     Some(Life {
         cluster_id: cluster.to_string(),
@@ -475,7 +480,10 @@ fn life(registry: &Registry, incarnation: Option<Incarnation>) -> Option<Life> {
 /// # Errors
 ///
 /// Those of `server`, and when the system gives no thread.
-async fn apart<F>(name: &str, server: impl FnOnce() -> F + Send + 'static) -> anyhow::Result<()>
+async fn run_on_own_thread<F>(
+    name: &str,
+    server: impl FnOnce() -> F + Send + 'static,
+) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,
 {

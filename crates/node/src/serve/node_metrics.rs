@@ -21,7 +21,7 @@ use crate::tls::expiry::{CertificateFile, CertificateFiles};
 use crate::uplink::Connections;
 
 /// So many domains have a value of their own.
-const LARGEST: usize = 20;
+const MAX_LABELLED_DOMAINS: usize = 20;
 
 pub(super) fn add_registry(metrics: &mut Metrics, registry: &Registry) {
     let node = Info::new([("name", registry.name().to_owned())]);
@@ -60,7 +60,7 @@ pub(super) fn remotes(federation: &Arc<Federation>, scrape: &mut Scrape<'_>) {
     }
     let mut queues: Vec<_> = queues.into_iter().collect();
     queues.sort_by_key(|(_, bytes)| Reverse(*bytes));
-    queues.truncate(LARGEST);
+    queues.truncate(MAX_LABELLED_DOMAINS);
     let help = "Bytes queued for a remote domain (largest queues only)";
     scrape.gauges("remote_waiting_bytes", help, "domain", queues);
 }
@@ -153,7 +153,7 @@ pub(super) fn router((switch, instances): &(Switch, Arc<Instances>), scrape: &mu
     let help = "Domains with a pending queue";
     scrape.gauge("waiting_domains", help, waiting.domains as u64);
     let help = "Time since a domain's pending queue was last empty (largest queues only)";
-    let queues = switch.queues().into_iter().take(LARGEST);
+    let queues = switch.queues().into_iter().take(MAX_LABELLED_DOMAINS);
     let ages = queues.map(|it| (it.domain, it.since.elapsed().as_secs()));
     scrape.gauges("waiting_seconds", help, "domain", ages);
 

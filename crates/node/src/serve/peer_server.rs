@@ -26,12 +26,12 @@ use crate::tls::{LiveServer, MostConnections, Stranger, incoming, welcome};
 pub(super) async fn serve(
     listener: TcpListener,
     tls: Option<LiveServer>,
-    most: MostConnections,
+    limits: MostConnections,
     services: Routes,
     gate: PeerGate,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let incoming = incoming(listener, tls, most, "peers");
+    let incoming = incoming(listener, tls, limits, "peers");
     peer::tune(Server::builder(), &Timings::default())
         .add_routes(welcome(guard(services, gate)))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
@@ -40,26 +40,31 @@ pub(super) async fn serve(
 }
 
 /// Octets of the longest request of a stranger: to say hello, or to ask to be taken in.
-const MOST: usize = 16 * 1024;
+const MAX_NON_MEMBER_BYTES: usize = 16 * 1024;
 /// How long he may take to say it. Whoever means it says it at once.
-const LONGEST: Duration = Duration::from_secs(2);
+const NON_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The services whose messages may be of any size: memory is set aside for one as soon as it is
 /// announced, five octets in all.
-const LARGE: [&str; 2] = ["/switchyard.peer.v1.Raft/", "/switchyard.peer.v1.Link/"];
+const UNBOUNDED_SERVICES: [&str; 2] = ["/switchyard.peer.v1.Raft/", "/switchyard.peer.v1.Link/"];
 
 /// `services`, which decide for themselves whom they hear, in front of which `gate` keeps strangers short.
 fn guard(services: Routes, gate: PeerGate) -> Routes {
     let router = services.into_axum_router();
-    router.layer(from_fn_with_state(gate, pass)).into()
+    router
+        .layer(from_fn_with_state(gate, limit_non_members))
+        .into()
 }
 
-async fn pass(State(gate): State<PeerGate>, request: Request, next: Next) -> Response {
+async fn limit_non_members(State(gate): State<PeerGate>, request: Request, next: Next) -> Response {
     let caller = Caller::of(request.extensions());
     if gate.knows(&caller) {
         return next.run(request).await;
     }
     let path = request.uri().path();
-    if LARGE.iter().any(|service| path.starts_with(service)) {
+    if UNBOUNDED_SERVICES
+        .iter()
+        .any(|service| path.starts_with(service))
+    {
         return match gate.comes_to_know(&caller).await {
             true => next.run(request).await,
             false => Status::unavailable("the certificate belongs to no member known to this node")
@@ -67,10 +72,11 @@ async fn pass(State(gate): State<PeerGate>, request: Request, next: Next) -> Res
         };
     }
     let (head, body) = request.into_parts();
-    let mut answer = match timeout(LONGEST, to_bytes(body, MOST)).await {
+    let mut response = match timeout(NON_MEMBER_TIMEOUT, to_bytes(body, MAX_NON_MEMBER_BYTES)).await
+    {
         Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
         _ => Status::resource_exhausted("non-member request too large or too slow").into_http(),
     };
-    answer.extensions_mut().insert(Stranger);
-    answer
+    response.extensions_mut().insert(Stranger);
+    response
 }

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::descriptors::Budget;
+use super::descriptors::DescriptorBudget;
 use crate::admin::http::HttpServer;
 use crate::config::Config;
 use crate::instances::Instances;
@@ -20,7 +20,7 @@ const BACKLOG: u32 = 1024;
 
 /// Every port of a node, bound: nothing is written to disk before all of them are.
 #[derive(Debug)]
-pub(super) struct Ports {
+pub(super) struct BoundPorts {
     /// `cluster.listen`; `None` in a cluster of one.
     pub(super) peers: Option<TcpListener>,
     /// `api.listen`
@@ -31,7 +31,7 @@ pub(super) struct Ports {
     pub(super) components: Vec<Listener>,
 }
 
-impl Ports {
+impl BoundPorts {
     /// Binds the ports of `config`.
     ///
     /// # Errors
@@ -61,24 +61,24 @@ impl Ports {
 
     /// Says where the node listens.
     pub(super) fn log(&self) {
-        let say = |purpose, address: Option<SocketAddr>| {
+        let log_port = |purpose, address: Option<SocketAddr>| {
             if let Some(address) = address {
                 tracing::info!(event = "listening", %address, purpose, "Listening");
             }
         };
-        say(
+        log_port(
             "peers",
             self.peers
                 .as_ref()
                 .and_then(|peers| peers.local_addr().ok()),
         );
-        say("API", self.api.local_addr().ok());
-        say(
+        log_port("API", self.api.local_addr().ok());
+        log_port(
             "HTTP",
             self.http.as_ref().and_then(|http| http.local_addr().ok()),
         );
         for listener in &self.components {
-            say(purpose(listener), Some(listener.local_addr()));
+            log_port(purpose(listener), Some(listener.local_addr()));
         }
     }
 }
@@ -121,7 +121,7 @@ pub(super) struct ComponentPorts {
     /// Servers of elsewhere that have shown who they are.
     servers: Arc<Crowd>,
     /// The connections to any of them that are not authenticated.
-    strangers: Arc<Crowd>,
+    unauthenticated: Arc<Crowd>,
     /// The node's outbox budget.
     outboxes: Arc<OutboxAccount>,
     /// Those that accept connections, unless the node is drained.
@@ -133,7 +133,7 @@ impl ComponentPorts {
     pub(super) fn new(
         instances: Arc<Instances>,
         switch: Switch,
-        budget: &Budget,
+        budget: &DescriptorBudget,
         outboxes: Arc<OutboxAccount>,
     ) -> Self {
         Self {
@@ -143,7 +143,7 @@ impl ComponentPorts {
             stop: Mutex::default(),
             components: Arc::clone(&budget.components),
             servers: Arc::clone(&budget.servers),
-            strangers: Arc::clone(&budget.strangers),
+            unauthenticated: Arc::clone(&budget.unauthenticated),
             outboxes,
             open: Mutex::default(),
         }
@@ -153,7 +153,7 @@ impl ComponentPorts {
     pub(super) fn serve(&self, listener: Listener) {
         self.open.lock().push(listener.handle());
         let listener = listener
-            .beside(Arc::clone(&self.strangers))
+            .beside(Arc::clone(&self.unauthenticated))
             .accounted(Arc::clone(&self.outboxes));
         let (switch, stop) = (Arc::clone(&self.switch), self.stop.lock().clone());
         if listener.handle().config().load().servers.is_some() {

@@ -63,7 +63,7 @@ impl ServiceState {
 
 /// How long `systemctl start` waits for the node to be ready. The first node of three cannot be before the others
 /// run, and must hold up neither its machine's boot nor the operator who is about to start them.
-const START_PATIENCE: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Tells systemd what the node does (`Type=notify`). Without `NOTIFY_SOCKET` nobody is told anything.
 pub(super) struct ServiceManager {
@@ -82,14 +82,14 @@ impl ServiceManager {
     }
 
     /// Says when the start is over, and keeps the status in step with `/readyz`.
-    pub(super) async fn follow(&self) -> Infallible {
+    pub(super) async fn run(&self) -> Infallible {
         let mut changes = pin!(self.state.changes());
-        let deadline = Instant::now() + START_PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            self.tell_status();
+            self.notify_status();
             let is_due = self.state.readiness().is_ready() || Instant::now() >= deadline;
             if is_due && !self.has_started.swap(true, Ordering::Relaxed) {
-                tell(&[NotifyState::Ready]);
+                notify(&[NotifyState::Ready]);
             }
             tokio::select! {
                 Some(()) = changes.next() => {}
@@ -104,12 +104,12 @@ impl ServiceManager {
         // The word for the end of a reload would end the start as well.
         let has_started = self.has_started.load(Ordering::Relaxed);
         if has_started && let Ok(now) = NotifyState::monotonic_usec_now() {
-            tell(&[NotifyState::Reloading, now]);
+            notify(&[NotifyState::Reloading, now]);
         }
         self.reload_failed.store(!reload.await, Ordering::Relaxed);
-        self.tell_status();
+        self.notify_status();
         if has_started {
-            tell(&[NotifyState::Ready]);
+            notify(&[NotifyState::Ready]);
         }
     }
 
@@ -120,10 +120,10 @@ impl ServiceManager {
             // A second line would be another message, and these may be the words of a peer.
             Err(error) => error.to_string().replace(char::is_control, " "),
         };
-        tell(&[NotifyState::Stopping, NotifyState::Status(&status)]);
+        notify(&[NotifyState::Stopping, NotifyState::Status(&status)]);
     }
 
-    fn tell_status(&self) {
+    fn notify_status(&self) {
         let readiness = self.state.readiness();
         let mut status = match readiness.is_ready() {
             true => "ready".to_owned(),
@@ -132,11 +132,11 @@ impl ServiceManager {
         if self.reload_failed.load(Ordering::Relaxed) {
             status.push_str("; the last reload failed: see the log");
         }
-        tell(&[NotifyState::Status(&status)]);
+        notify(&[NotifyState::Status(&status)]);
     }
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(
             event = "service_notify_failed",

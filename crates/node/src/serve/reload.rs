@@ -16,8 +16,8 @@ use tokio::task::spawn_blocking;
 
 use super::descriptors::ServerReserve;
 use super::ports::{ComponentPorts, purpose};
-use super::renewal::{Renewal, Watcher};
-use super::security::Security;
+use super::renewal::{CertificateRenewal, CertificateWatcher};
+use super::security::PortSecurity;
 use crate::admin::domains::DomainMonitor;
 use crate::config::profile::NodeProfile;
 use crate::config::{self, Changes, Config, FileChange};
@@ -41,9 +41,9 @@ pub(super) struct Reloader {
     pub(super) uplinks: Arc<Connections>,
     pub(super) domains: Arc<DomainMonitor>,
     pub(super) logging: Logging,
-    pub(super) security: Security,
+    pub(super) security: PortSecurity,
     pub(super) counters: Arc<ReloadCounters>,
-    pub(super) watcher: Watcher,
+    pub(super) watcher: CertificateWatcher,
     /// Changed keys that need a restart; `None`: the last reload was refused.
     pub(super) pending: Option<Vec<String>>,
 }
@@ -71,7 +71,7 @@ impl Reloader {
                     %file,
                     "Configuration not reloaded: kept the old configuration"
                 );
-                self.counters.note_refusal();
+                self.counters.note_failure();
             }
         }
         outcome.is_ok()
@@ -105,7 +105,8 @@ impl Reloader {
     /// Uses the changed files for new connections, as far as they are valid.
     pub(super) async fn renew(&mut self, changes: Vec<FileChange>) {
         let (file, running) = (self.file.clone(), self.running.clone());
-        let Ok(renewal) = spawn_blocking(move || Renewal::new(&file, running, &changes)).await
+        let Ok(renewal) =
+            spawn_blocking(move || CertificateRenewal::new(&file, running, &changes)).await
         else {
             return;
         };
@@ -179,12 +180,12 @@ impl Reloader {
     fn bind(&self, config: ListenerConfig) -> anyhow::Result<Listener> {
         let address = config.address;
         let mut running = self.running.ports().map(|running| running.address);
-        let holder = running.find(|running| running.port() == address.port());
+        let same_port = running.find(|running| running.port() == address.port());
         Listener::bind(config).map_err(|error| {
             let error = anyhow::Error::from(error);
-            match holder {
-                Some(holder) => anyhow!(
-                    "{error:#}: the listener on {holder} may hold the port: reload without \
+            match same_port {
+                Some(same_port) => anyhow!(
+                    "{error:#}: the listener on {same_port} may hold the port: reload without \
                      it first, then with the one on {address}"
                 ),
                 None => error,
@@ -249,15 +250,15 @@ impl Reloader {
     }
 }
 
-type Outcome = [(&'static str, &'static str); 1];
+type OutcomeLabel = [(&'static str, &'static str); 1];
 
-const APPLIED: Outcome = [("outcome", "applied")];
-const REFUSED: Outcome = [("outcome", "refused")];
+const APPLIED: OutcomeLabel = [("outcome", "applied")];
+const REFUSED: OutcomeLabel = [("outcome", "refused")];
 
 /// What became of the configurations that the node was given.
 #[derive(Debug)]
 pub(super) struct ReloadCounters {
-    reloads: Family<Outcome, Counter>,
+    reloads: Family<OutcomeLabel, Counter>,
     is_successful: Gauge,
     /// Unix time, in seconds, at which the present configuration was read.
     last_success: Gauge<u64, AtomicU64>,
@@ -289,7 +290,7 @@ impl ReloadCounters {
     }
 
     /// The file is wrong.
-    pub(super) fn note_refusal(&self) {
+    pub(super) fn note_failure(&self) {
         self.is_successful.set(0);
         self.reloads.get_or_create(&REFUSED).inc();
     }

@@ -20,14 +20,14 @@ const RETRY: Duration = Duration::from_secs(600);
 
 /// Polls the TLS files of the running configuration.
 #[derive(Default)]
-pub(super) struct Watcher {
+pub(super) struct CertificateWatcher {
     /// Changes that could not be applied, and when they were tried.
     rejected: Option<(Vec<FileChange>, Instant)>,
     system_roots_read: Option<Instant>,
 }
 
 /// The result of trying a set of changes.
-pub(super) struct Renewal {
+pub(super) struct CertificateRenewal {
     /// The running configuration with the usable changes.
     pub(super) config: Config,
     pub(super) applied: Vec<FileChange>,
@@ -35,7 +35,7 @@ pub(super) struct Renewal {
     pub(super) rejected: Vec<(FileChange, String)>,
 }
 
-impl Watcher {
+impl CertificateWatcher {
     /// Waits until the files differ from `snapshot` in a way that has not been tried. The result is empty when rejected
     /// files have been restored. Cancel-safe.
     pub(super) async fn changed(&mut self, snapshot: &Arc<Snapshot>) -> Vec<FileChange> {
@@ -73,7 +73,7 @@ async fn scan(snapshot: &Arc<Snapshot>, with_system_roots: bool) -> Vec<FileChan
     scanning.await.unwrap_or_default()
 }
 
-impl Renewal {
+impl CertificateRenewal {
     /// Applies as many of `changes` as possible to `running`, which was loaded from `file`.
     pub(super) fn new(file: &Path, running: Config, changes: &[FileChange]) -> Self {
         let mut renewal = Self {

@@ -11,7 +11,7 @@ use crate::tls::{LiveServer, PeerTls, PortTls, TlsDialer};
 /// What protects the ports of peers and of the API (contract A2): certificates are replaced while
 /// the node runs. Connections that are open go on, unless the other side's is trusted no longer.
 #[derive(Clone)]
-pub(super) struct Security {
+pub(super) struct PortSecurity {
     peers: Option<LivePeerTls>,
     api: Option<watch::Sender<PortTls>>,
     gate: Arc<Gate>,
@@ -24,7 +24,7 @@ struct LivePeerTls {
     port: watch::Sender<PortTls>,
 }
 
-impl Security {
+impl PortSecurity {
     /// As `config` has it.
     pub(super) fn new(config: &Config) -> Self {
         let peers = peer_tls(config).map(|tls| LivePeerTls {

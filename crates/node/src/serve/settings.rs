@@ -15,10 +15,10 @@ use crate::router::{Chain, SwitchConfig};
 use crate::telemetry::meters::Meters;
 
 /// How long a sender waits for a slow destination (contract D3).
-const PATIENCE: Duration = Duration::from_secs(10);
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The name of a cluster of one.
-const ALONE: &str = "standalone";
+const STANDALONE_NAME: &str = "standalone";
 
 /// What the registry must know.
 pub(super) fn registry(
@@ -73,7 +73,7 @@ pub(super) fn switch(
     SwitchConfig {
         hosts: config.general.hosts.clone().into(),
         chain,
-        patience: PATIENCE,
+        backpressure_timeout: BACKPRESSURE_TIMEOUT,
         waiting: config.waiting,
         outboxes,
         federation,
@@ -104,8 +104,8 @@ pub(super) fn peers(
 }
 
 fn cluster_name(config: &Config) -> String {
-    config
-        .cluster
-        .as_ref()
-        .map_or_else(|| ALONE.to_owned(), |cluster| cluster.name.clone())
+    config.cluster.as_ref().map_or_else(
+        || STANDALONE_NAME.to_owned(),
+        |cluster| cluster.name.clone(),
+    )
 }

@@ -32,7 +32,7 @@ pub(super) enum Entry {
 
 struct Row {
     registration: Registration,
-    seat: Option<Seat>,
+    record: Option<Seat>,
     is_awaited: bool,
 }
 
@@ -64,13 +64,13 @@ impl Cluster {
         };
         let mut rows = self.rows.lock();
         match entry {
-            Entry::Put(registration, seat) => {
+            Entry::Put(registration, record) => {
                 let new = Row {
                     registration,
-                    seat,
+                    record,
                     is_awaited: false,
                 };
-                let instance = |row: &Row| row.seat.map_or_else(|| row.key(), |it| it.instance.0);
+                let instance = |row: &Row| row.record.map_or_else(|| row.key(), |it| it.instance.0);
                 rows.retain(|it| instance(it) != instance(&new));
                 rows.push(new);
             }
@@ -136,10 +136,10 @@ impl Topology for Cluster {
             rows.iter()
                 .filter(|it| it.registration.name.domain.as_str() == name)
         };
-        let seated = |it: &Row| {
+        let registered = |it: &Row| {
             Some(Seated::new(
                 it.registration.clone(),
-                it.seat?,
+                it.record?,
                 it.is_awaited,
             ))
         };
@@ -148,7 +148,7 @@ impl Topology for Cluster {
                 .filter(|it| !it.is_awaited)
                 .map(|it| it.registration.clone())
                 .collect(),
-            rows().filter_map(seated).collect(),
+            rows().filter_map(registered).collect(),
         )
     }
 

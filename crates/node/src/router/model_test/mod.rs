@@ -17,8 +17,8 @@ use switchyard_listener::{Domain, OutboxShare};
 use switchyard_registry::Policy;
 use tokio::time::sleep;
 
-use self::world::{Life, NODES, Record, SENDERS, SHARE, UPLINK, World};
-use super::balance::{Candidate, Selector};
+use self::world::{NODES, SENDERS, SHARE, SimInstance, StanzaRecord, UPLINK, World};
+use super::balance::{BalanceCandidate, Selector};
 
 const POLICIES: [Policy; 4] = [
     Policy::Local,
@@ -47,16 +47,16 @@ async fn step(world: &mut World, rng: &mut Rng) {
         .enumerate()
         .filter(|it| it.1.is_awaited);
     let awaited = awaited.next().map(|it| it.0);
-    match (rng.u8(..if world.has_seats { 116 } else { 100 }), awaited) {
+    match (rng.u8(..if world.has_records { 116 } else { 100 }), awaited) {
         (100..103, _) => world.suspend(receiver),
         (103..112, Some(instance)) => drop(world.resume(instance, rng.u64(..NODES))),
         (112, Some(instance)) => world.end(instance),
         (113, _) => world.move_sender(rng.usize(..SENDERS)),
-        (action, _) => step_without_seats(world, rng, action, peer, receiver).await,
+        (action, _) => step_without_records(world, rng, action, peer, receiver).await,
     }
 }
 
-async fn step_without_seats(
+async fn step_without_records(
     world: &mut World,
     rng: &mut Rng,
     action: u8,
@@ -95,8 +95,8 @@ async fn step_without_seats(
             world.cut(peer);
             for instance in 0..world.instances.len() {
                 let row = &world.receivers[world.instances[instance].receiver].row;
-                if row.node.0 == peer && !world.has_seats {
-                    world.excuse(instance);
+                if row.node.0 == peer && !world.has_records {
+                    world.exempt(instance);
                 }
             }
         }
@@ -105,13 +105,13 @@ async fn step_without_seats(
         77..80 => world.read_bounces(),
         80..82 => {
             // Time passes for the table too, and ends the hold of instances that are not back.
-            while world.has_seats && world.cluster.apply() {}
+            while world.has_records && world.cluster.apply() {}
             for instance in 0..world.instances.len() {
-                let life = &world.instances[instance];
-                let row = &world.receivers[life.receiver].row;
+                let sim = &world.instances[instance];
+                let row = &world.receivers[sim.receiver].row;
                 let link = world.cluster.links.lock().get(&row.node).cloned();
-                if life.is_awaited || link.is_some_and(|it| !it.is_open()) {
-                    world.excuse(instance);
+                if sim.is_awaited || link.is_some_and(|it| !it.is_open()) {
+                    world.exempt(instance);
                 }
             }
             sleep(Duration::from_millis(rng.u64(..3000))).await;
@@ -128,22 +128,22 @@ async fn step_without_seats(
 }
 
 /// Whether the policy gives the traffic of `user` to `a` rather than to `b`.
-fn outranks(policy: Policy, stanza: &Record, a: &Life, b: &Life) -> bool {
-    let candidate = |life: &Life| Candidate {
-        node: life.id.0.0,
-        id: life.id.0.1,
-        instance: life.id,
+fn outranks(policy: Policy, stanza: &StanzaRecord, a: &SimInstance, b: &SimInstance) -> bool {
+    let candidate = |sim: &SimInstance| BalanceCandidate {
+        node: sim.id.0.0,
+        id: sim.id.0.1,
+        instance: sim.id,
         placement: switchyard_registry::Placement {
             policy,
             ..Default::default()
         },
-        rank: Some(life.rank),
+        rank: Some(sim.rank),
         is_reachable: true,
         is_held: false,
-        is_heir: false,
+        is_pending_successor: false,
     };
     let domain = Domain::prepare(SHARED).unwrap();
-    let Record { user, sender, .. } = stanza;
+    let StanzaRecord { user, sender, .. } = stanza;
     let (from, to) = (format!("{user}@s{sender}.test"), format!("{user}@{SHARED}"));
     let selector = Selector::new(&domain, &[candidate(a), candidate(b)], None, true).unwrap();
     a.rank.order != b.rank.order
@@ -154,7 +154,7 @@ fn outranks(policy: Policy, stanza: &Record, a: &Life, b: &Life) -> bool {
 /// No stanza has gone to another instance while the one that the policy selects was connected or awaited.
 fn check_policy(world: &World) -> usize {
     let is_shared =
-        |life: &&Life| world.receivers[life.receiver].row.name.domain.as_str() == SHARED;
+        |sim: &&SimInstance| world.receivers[sim.receiver].row.name.domain.as_str() == SHARED;
     let mut compared = 0;
     for &(id, receiver) in &world.deliveries {
         let (stanza, chosen) = (
@@ -166,7 +166,7 @@ fn check_policy(world: &World) -> usize {
         }
         for other in world.instances.iter().filter(is_shared) {
             if other.listed_at.is_some_and(|at| at <= stanza.sent_at)
-                && other.excused_at.is_none_or(|at| at > stanza.delivered_at)
+                && other.exempt_at.is_none_or(|at| at > stanza.delivered_at)
                 && other.id != chosen.id
             {
                 compared += 1;
@@ -183,15 +183,15 @@ fn check_policy(world: &World) -> usize {
 }
 
 fn check(world: &World) {
-    let is_dropped = |it: &Record| it.requester.is_some() && it.outcomes.is_empty();
+    let is_dropped = |it: &StanzaRecord| it.requester.is_some() && it.outcomes.is_empty();
     let dropped = world.stanzas.iter().filter(|it| is_dropped(it)).count();
     assert!(
         dropped as u64 <= world.dispatcher.egress.metrics.dropped.get(),
         "a dropped response was not counted"
     );
     // Otherwise a response is dropped only where a message would bounce.
-    let is_reliable = |it: &&Record| {
-        let is_safe = |life: &Life| life.excused_at.is_none() && life.killed_at < it.sent_at;
+    let is_reliable = |it: &&StanzaRecord| {
+        let is_safe = |sim: &SimInstance| sim.exempt_at.is_none() && sim.killed_at < it.sent_at;
         it.requester.is_some_and(|it| is_safe(&world.instances[it]))
     };
     let lost = world
@@ -263,7 +263,7 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
         runtime.unwrap().block_on(async {
             let (mut world, mut rng) = (World::new(), Rng::with_seed(seed));
             world.policy = POLICIES[seed as usize % POLICIES.len()];
-            world.has_seats = seed % 8 >= 4;
+            world.has_records = seed % 8 >= 4;
             for name in NAMES.into_iter().chain([SHARED]) {
                 world.connect(name, rng.u64(..NODES));
             }

@@ -11,7 +11,7 @@ use super::{POLICIES, SHARED};
 
 pub(super) fn start(policy: Policy, nodes: &[u64]) -> World {
     let mut world = World::new();
-    world.has_seats = true;
+    world.has_records = true;
     world.policy = policy;
     for node in nodes {
         world.connect(SHARED, *node);
@@ -21,7 +21,7 @@ pub(super) fn start(policy: Policy, nodes: &[u64]) -> World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn contract_b1_without_seats_a_standby_takes_over_before_the_table_changes() {
+async fn contract_b1_without_instance_records_a_standby_takes_over_before_the_table_changes() {
     let mut world = World::new();
     world.policy = Policy::Standby;
     for node in [1, 0, 2] {

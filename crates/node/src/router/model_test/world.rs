@@ -26,7 +26,7 @@ use crate::peer::proto::reject::Reason;
 use crate::peer::{Destination, Link, Peer, PeersConfig, proto};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::resolver::{Chain, Domains, Resolver};
-use crate::router::session::{Context, Session};
+use crate::router::session::{RouterSession, SessionContext};
 use crate::router::worker;
 use crate::stanzas::stanzas_in;
 use crate::topology::Topology;
@@ -46,11 +46,11 @@ pub(super) struct World {
     /// For new connections.
     pub(super) policy: Policy,
     /// Whether new instances get seats, as from cluster version 4 on.
-    pub(super) has_seats: bool,
+    pub(super) has_records: bool,
     pub(super) cluster: Arc<Cluster>,
     pub(super) dispatcher: Arc<Dispatcher>,
     senders: Vec<(UnboundedSender<Input>, Arc<Outbox>)>,
-    pub(super) instances: Vec<Life>,
+    pub(super) instances: Vec<SimInstance>,
     /// Counts the events that the policy check orders.
     clock: u64,
     pub(super) receivers: Vec<Receiver>,
@@ -59,7 +59,7 @@ pub(super) struct World {
     /// By node: its last registration id.
     ids: [u64; NODES as usize],
     /// By stanza id.
-    pub(super) stanzas: Vec<Record>,
+    pub(super) stanzas: Vec<StanzaRecord>,
     /// Stanza id and receiver, in order of delivery.
     pub(super) deliveries: Vec<(usize, usize)>,
 }
@@ -72,10 +72,10 @@ enum Input {
 }
 
 /// An instance, over all its connections.
-pub(super) struct Life {
+pub(super) struct SimInstance {
     pub(super) id: InstanceId,
     pub(super) rank: Rank,
-    seat: Option<Seat>,
+    record: Option<Seat>,
     /// Its last connection.
     pub(super) receiver: usize,
     pub(super) is_awaited: bool,
@@ -83,7 +83,7 @@ pub(super) struct Life {
     /// When this node's table listed it first.
     pub(super) listed_at: Option<u64>,
     /// From then on its traffic may go elsewhere, and its responses may be dropped.
-    pub(super) excused_at: Option<u64>,
+    pub(super) exempt_at: Option<u64>,
     /// When a node last died with stanzas for it in flight.
     pub(super) killed_at: u64,
 }
@@ -96,13 +96,13 @@ pub(super) struct Receiver {
     pub(super) is_open: bool,
     pub(super) is_stalled: bool,
     /// Used on this node.
-    holder: Arc<LocalInstance>,
+    local: Arc<LocalInstance>,
     /// Used on a peer: the batches that it has taken and not written.
     held: VecDeque<(u64, Bytes)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct StanzaRecord {
     pub(super) sender: usize,
     pub(super) user: usize,
     pub(super) to: String,
@@ -144,7 +144,7 @@ impl World {
             Arc::default(),
             Arc::default(),
         );
-        let context = Context::new(
+        let context = SessionContext::new(
             dispatcher.clone(),
             Entity::new(Disco::default()),
             Arc::default(),
@@ -153,7 +153,7 @@ impl World {
         let senders = (0..SENDERS).map(|_| start_sender(&context)).collect();
         let mut world = Self {
             policy: Policy::Local,
-            has_seats: false,
+            has_records: false,
             instances: Vec::new(),
             clock: 0,
             ids: [0; NODES as usize],
@@ -183,7 +183,7 @@ impl World {
                 "<message from='{user}@s{sender}.test' to='{user}@{to}' id='{id}'>{:padding$}</message>",
                 ""
             );
-            self.stanzas.push(Record {
+            self.stanzas.push(StanzaRecord {
                 sender,
                 user,
                 to: to.to_owned(),
@@ -206,22 +206,20 @@ impl World {
     /// Advances the clock, and notes which instances the table lists by now.
     fn tick(&mut self) -> u64 {
         self.clock += 1;
-        for life in self
+        for sim in self
             .instances
             .iter_mut()
             .filter(|it| it.listed_at.is_none())
         {
-            let row = &self.receivers[life.receiver].row;
+            let row = &self.receivers[sim.receiver].row;
             let rows = self.cluster.listing(row.name.domain.as_str()).rows;
-            life.listed_at = rows.contains(row).then_some(self.clock);
+            sim.listed_at = rows.contains(row).then_some(self.clock);
         }
         self.clock
     }
 
-    pub(super) fn excuse(&mut self, instance: usize) {
-        self.instances[instance]
-            .excused_at
-            .get_or_insert(self.clock);
+    pub(super) fn exempt(&mut self, instance: usize) {
+        self.instances[instance].exempt_at.get_or_insert(self.clock);
     }
 
     /// A receiver sends a request, and `sender` responds with the id that it sees.
@@ -229,14 +227,14 @@ impl World {
         let (sent_at, id) = (self.tick(), self.stanzas.len());
         let Receiver {
             row,
-            holder,
+            local,
             instance,
             ..
         } = &self.receivers[requester];
         let to = row.name.domain.to_string();
         let xml = format!("<iq type='get' from='s{sender}.test' to='{to}' id='{id}'/>");
         let tag = Tag::new(&Domain::prepare(&to).unwrap(), self.instances[*instance].id);
-        let request = holder.state.lock().send(
+        let request = local.state.lock().send(
             xml.as_bytes(),
             &stanzas_in(xml.as_bytes()),
             |_| Requester::Tagged(tag),
@@ -245,7 +243,7 @@ impl World {
         let response = str::from_utf8(&request.unwrap())
             .unwrap()
             .replace("'get'", "'result'");
-        self.stanzas.push(Record {
+        self.stanzas.push(StanzaRecord {
             sender,
             user: usize::MAX,
             to,
@@ -272,8 +270,8 @@ impl World {
             self.cluster
                 .log
                 .lock()
-                .push_back(Entry::Put(row, self.instances[instance].seat));
-            self.excuse(instance);
+                .push_back(Entry::Put(row, self.instances[instance].record));
+            self.exempt(instance);
         }
     }
 
@@ -284,16 +282,16 @@ impl World {
         });
         let rank = Rank::after(&others.map(|it| it.rank).collect::<Vec<_>>(), self.policy);
         let id = InstanceId((NodeId(node), RegistrationId(self.ids[node as usize] + 1)));
-        let has_seat = self.has_seats && name != UPLINK;
-        self.instances.push(Life {
+        let has_record = self.has_records && name != UPLINK;
+        self.instances.push(SimInstance {
             id,
             rank,
-            seat: has_seat.then(|| Seat::new(id, [127, 0, 0, 1].into(), None)),
+            record: has_record.then(|| Seat::new(id, [127, 0, 0, 1].into(), None)),
             receiver: self.receivers.len(),
             is_awaited: false,
             has_ended: false,
             listed_at: None,
-            excused_at: None,
+            exempt_at: None,
             killed_at: 0,
         });
         self.open(name, node, self.instances.len() - 1)
@@ -320,22 +318,22 @@ impl World {
             Name::of_domain(DomainKey::prepared(name)),
             Outbox::new(OUTBOX),
         );
-        let holder = Arc::new(LocalInstance {
+        let local = Arc::new(LocalInstance {
             placement,
             ..LocalInstance::new(key.clone(), ConnectionId(id.0), id, Arc::new(outbox))
         });
         // The hold for an unreachable node may be over already.
         if node != OWN.0 && !self.link(node).is_open() {
-            self.excuse(instance);
+            self.exempt(instance);
         }
-        let life = &mut self.instances[instance];
-        (life.receiver, life.is_awaited) = (self.receivers.len(), false);
-        if life.seat.is_some() {
-            let tag = Tag::new(&Domain::prepare(name).unwrap(), life.id);
-            holder.state.lock().expect_tags([tag]);
+        let sim = &mut self.instances[instance];
+        (sim.receiver, sim.is_awaited) = (self.receivers.len(), false);
+        if sim.record.is_some() {
+            let tag = Tag::new(&Domain::prepare(name).unwrap(), sim.id);
+            local.state.lock().expect_tags([tag]);
         }
         if node == OWN.0 {
-            self.dispatcher.cluster.locals.take(&holder).unwrap();
+            self.dispatcher.cluster.locals.take(&local).unwrap();
         }
         let row = Registration {
             node: NodeId(node),
@@ -347,18 +345,18 @@ impl World {
             hold_ms: HOLD.as_millis() as u32,
             exclusive: false,
             placement,
-            rank: life.rank,
+            rank: sim.rank,
         };
         self.cluster
             .log
             .lock()
-            .push_back(Entry::Put(row.clone(), life.seat));
+            .push_back(Entry::Put(row.clone(), sim.record));
         self.receivers.push(Receiver {
             instance,
             row,
             is_open: true,
             is_stalled: false,
-            holder,
+            local,
             held: VecDeque::new(),
         });
         self.receivers.len() - 1
@@ -375,7 +373,7 @@ impl World {
     pub(super) fn suspend(&mut self, index: usize) {
         let Receiver { row, instance, .. } = &self.receivers[index];
         let (key, instance) = ((row.node, row.id), *instance);
-        if self.instances[instance].seat.is_none() || row.placement.is_draining {
+        if self.instances[instance].record.is_none() || row.placement.is_draining {
             self.disconnect(index);
         } else if self.close(index) {
             self.instances[instance].is_awaited = true;
@@ -387,30 +385,30 @@ impl World {
 
     /// Removes an instance that has no connection.
     pub(super) fn end(&mut self, instance: usize) {
-        let life = &mut self.instances[instance];
-        (life.is_awaited, life.has_ended) = (false, true);
-        let row = &self.receivers[life.receiver].row;
+        let sim = &mut self.instances[instance];
+        (sim.is_awaited, sim.has_ended) = (false, true);
+        let row = &self.receivers[sim.receiver].row;
         self.cluster
             .log
             .lock()
             .push_back(Entry::Remove((row.node, row.id)));
-        self.excuse(instance);
+        self.exempt(instance);
     }
 
     fn close(&mut self, index: usize) -> bool {
         let Receiver {
             row,
             is_open,
-            holder,
+            local,
             ..
         } = &mut self.receivers[index];
         if row.node == OWN {
             self.dispatcher
                 .cluster
                 .locals
-                .release(&row.name, holder.connection);
+                .release(&row.name, local.connection);
         }
-        holder.outbox.close(CloseReason::Ended);
+        local.outbox.close(CloseReason::Ended);
         std::mem::take(is_open)
     }
 
@@ -487,15 +485,15 @@ impl World {
         let Poll::Ready(Some(frame)) = link.poll_batch(1, 64 * 1024, Waker::noop()) else {
             return;
         };
-        for (seq, parcel) in (frame.first_seq..).zip(frame.parcels) {
-            let id = frame.destinations[parcel.destination as usize].registration;
+        for (seq, batch) in (frame.first_seq..).zip(frame.parcels) {
+            let id = frame.destinations[batch.destination as usize].registration;
             match self
                 .receivers
                 .iter_mut()
                 .find(|it| (it.row.node.0, it.row.id.0) == (node, id) && it.is_open)
             {
                 Some(receiver) => {
-                    receiver.held.push_back((seq, parcel.stanzas));
+                    receiver.held.push_back((seq, batch.stanzas));
                     link.set_congested(&Destination::of(&receiver.row), receiver.held.len() > 3);
                 }
                 None => reject(&link, seq, Reason::NotHere),
@@ -513,7 +511,7 @@ impl World {
     pub(super) fn read(&mut self, index: usize) {
         let now = self.clock;
         let receiver = &mut self.receivers[index];
-        let (outbox, mut written) = (&receiver.holder.outbox, Vec::new());
+        let (outbox, mut written) = (&receiver.local.outbox, Vec::new());
         let link = self.cluster.links.lock().get(&receiver.row.node).cloned();
         match link {
             _ if receiver.is_open && receiver.is_stalled => {}
@@ -536,7 +534,7 @@ impl World {
                         })
                         .unwrap();
                         let restored = receiver
-                            .holder
+                            .local
                             .state
                             .lock()
                             .receive(&bytes, tokio::time::Instant::now);
@@ -573,7 +571,7 @@ impl World {
     }
 
     /// Runs everything that is not stalled or cut, until each stanza that `is_due` has an outcome.
-    pub(super) async fn settle(&mut self, is_due: impl Fn(&Record) -> bool) {
+    pub(super) async fn settle(&mut self, is_due: impl Fn(&StanzaRecord) -> bool) {
         for _ in 0..3000 {
             sleep(Duration::from_millis(20)).await;
             while self.cluster.apply() {}
@@ -595,9 +593,9 @@ impl World {
     }
 }
 
-fn start_sender(context: &Arc<Context>) -> (UnboundedSender<Input>, Arc<Outbox>) {
+fn start_sender(context: &Arc<SessionContext>) -> (UnboundedSender<Input>, Arc<Outbox>) {
     let outbox = Arc::new(Outbox::new(OUTBOX));
-    let mut session = Session::new(context.clone(), Sender::new(outbox.clone()));
+    let mut session = RouterSession::new(context.clone(), Sender::new(outbox.clone()));
     let (socket, mut reads) = unbounded_channel();
     tokio::spawn(async move {
         while let Some(input) = reads.recv().await {

@@ -15,8 +15,8 @@ use switchyard_listener::{Domain, OutboxAccount, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::queue::{Lane, Queue, SenderKey, key_of, sender_of};
-use super::batch::Batch;
+use self::queue::{Queue, SenderKey, SenderLane, key_of, sender_of};
+use super::batch::RouteBatch;
 use super::route::Sink;
 use crate::config::WaitingLimits;
 use crate::peer::{ConnectionRef, Lineup};
@@ -71,14 +71,14 @@ pub(crate) enum QueueKind {
     /// For one of several instances, which is slow or awaited.
     Instance(SlowInstance),
     /// For responses to an instance that this node does not know. Nothing waits behind them.
-    Strays,
+    Orphans,
 }
 
 /// One of several instances, with the set of instances under which it was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SlowInstance {
     pub(crate) connection: ConnectionRef,
-    pub(crate) lineup: Lineup,
+    pub(crate) set_hash: Lineup,
 }
 
 /// What routing needs to know about the queues of a domain.
@@ -95,7 +95,7 @@ pub(crate) struct QueueState {
 
 /// What waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct WaitingTotal {
+pub(crate) struct QueueTotals {
     /// For how many domains.
     pub(crate) domains: usize,
     /// How many stanzas.
@@ -205,7 +205,7 @@ impl PendingQueues {
     }
 
     /// Above its ceiling, a sender keeps one batch in the queue of a receiver that is or may be full.
-    fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &Batch) -> bool {
+    fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &RouteBatch) -> bool {
         let is_behind = |it: &Queue| {
             (it.blocked_on.is_some() || !it.is_examined) && it.lane(sender_of(batch)).is_some()
         };
@@ -219,16 +219,16 @@ impl PendingQueues {
         &self,
         ceiling: Ceiling,
         key: &QueueKey,
-        batch: Batch,
-    ) -> Option<Batch> {
+        batch: RouteBatch,
+    ) -> Option<RouteBatch> {
         let mut inner = self.inner.lock();
         if !self.admits(&inner, ceiling, key, &batch) {
             return Some(batch);
         }
         // The instance's older batches may just have moved to the domain's queue.
-        let of_domain = QueueKey::from(key.domain.clone());
-        let key = if inner.queues.contains_key(&of_domain) {
-            &of_domain
+        let domain_key = QueueKey::from(key.domain.clone());
+        let key = if inner.queues.contains_key(&domain_key) {
+            &domain_key
         } else {
             key
         };
@@ -239,19 +239,23 @@ impl PendingQueues {
         {
             queue.wake.notify_one();
         }
-        self.put(&mut inner, key, batch, Lane::push);
+        self.put(&mut inner, key, batch, SenderLane::push);
         None
     }
 
     /// Inserts a returned batch ahead of newer ones. Batches in flight are bounded, so only replies can be refused.
     #[must_use]
-    pub(crate) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) -> Option<Batch> {
+    pub(crate) fn take_back(
+        &self,
+        batch: RouteBatch,
+        ended: Option<ConnectionRef>,
+    ) -> Option<RouteBatch> {
         let mut inner = self.inner.lock();
         if batch.delivery.is_reply() && !inner.takes_reply(&batch, self.limits) {
             return Some(batch);
         }
         let key = QueueKey::from(batch.envelope.to.clone());
-        let queue = self.put(&mut inner, &key, batch, Lane::insert);
+        let queue = self.put(&mut inner, &key, batch, SenderLane::insert);
         if let Some(ended) = ended.filter(|it| !queue.ended.contains(it)) {
             queue.ended.push(ended);
             queue.ended_at = Some(Instant::now());
@@ -265,7 +269,12 @@ impl PendingQueues {
 
     /// Moves a popped batch to the queue of a slow instance. Returns it if the generation is no longer `seen`.
     #[must_use]
-    pub(crate) fn divert(&self, slow: SlowInstance, batch: Batch, seen: u64) -> Option<Batch> {
+    pub(crate) fn divert(
+        &self,
+        slow: SlowInstance,
+        batch: RouteBatch,
+        seen: u64,
+    ) -> Option<RouteBatch> {
         let mut inner = self.inner.lock();
         if self.generation() != seen {
             return Some(batch);
@@ -275,21 +284,21 @@ impl PendingQueues {
             kind: QueueKind::Instance(slow),
         };
         // It may be old. Merging would give newer stanzas its number, ahead of those that the instance can still return.
-        self.put(&mut inner, &key, batch, Lane::insert);
+        self.put(&mut inner, &key, batch, SenderLane::insert);
         None
     }
 
     /// Moves popped responses to the queue of strays.
-    pub(crate) fn park(&self, batch: Batch) {
+    pub(crate) fn park(&self, batch: RouteBatch) {
         let key = QueueKey {
             domain: batch.envelope.to.clone(),
-            kind: QueueKind::Strays,
+            kind: QueueKind::Orphans,
         };
-        self.put(&mut self.inner.lock(), &key, batch, Lane::insert);
+        self.put(&mut self.inner.lock(), &key, batch, SenderLane::insert);
     }
 
     /// Takes the batches of `sender` out of all queues.
-    pub(crate) fn recall(&self, sender: &Sender) -> Vec<Batch> {
+    pub(crate) fn recall(&self, sender: &Sender) -> Vec<RouteBatch> {
         let (mut inner, sender) = (self.inner.lock(), key_of(sender));
         if !inner.senders.contains_key(&sender) {
             return Vec::new();
@@ -307,17 +316,17 @@ impl PendingQueues {
     /// Ends the queue of a slow instance and moves its batches to the queue of the domain.
     pub(crate) fn dissolve(&self, key: &QueueKey) {
         let mut inner = self.inner.lock();
-        let (mut queue, of_domain) = (inner.remove(key), key.domain.clone().into());
+        let (mut queue, domain_key) = (inner.remove(key), key.domain.clone().into());
         while let Some(batch) = queue.as_mut().and_then(Queue::next) {
             inner.discount(&batch);
-            self.put(&mut inner, &of_domain, batch, Lane::put_back);
+            self.put(&mut inner, &domain_key, batch, SenderLane::put_back);
         }
         self.changed(&inner, &key.domain);
         self.room.notify_waiters();
     }
 
     /// Takes the next batch. Senders take turns.
-    pub(crate) fn pop(&self, key: &QueueKey) -> Option<Batch> {
+    pub(crate) fn pop(&self, key: &QueueKey) -> Option<RouteBatch> {
         let mut inner = self.inner.lock();
         let batch = inner.queues.get_mut(key)?.next()?;
         inner.discount(&batch);
@@ -330,9 +339,9 @@ impl PendingQueues {
     }
 
     /// Returns a popped batch, or a part of it. Gives the number of senders in the queue.
-    pub(crate) fn put_back(&self, key: &QueueKey, batch: Batch) -> usize {
+    pub(crate) fn put_back(&self, key: &QueueKey, batch: RouteBatch) -> usize {
         let mut inner = self.inner.lock();
-        let queue = self.put(&mut inner, key, batch, Lane::put_back);
+        let queue = self.put(&mut inner, key, batch, SenderLane::put_back);
         if !std::mem::replace(&mut queue.is_examined, true) && queue.blocked_on.is_none() {
             self.room.notify_waiters();
         }
@@ -355,8 +364,8 @@ impl PendingQueues {
         &self,
         inner: &'a mut Inner,
         key: &QueueKey,
-        batch: Batch,
-        put: fn(&mut Lane, Batch),
+        batch: RouteBatch,
+        put: fn(&mut SenderLane, RouteBatch),
     ) -> &'a mut Queue {
         inner.bytes += batch.len();
         *inner.senders.entry(sender_of(&batch)).or_default() += batch.len();
@@ -383,7 +392,7 @@ impl PendingQueues {
             .flatten()
             .copied()
             .map(QueueKind::Instance);
-        for kind in instances.chain([QueueKind::Domain, QueueKind::Strays]) {
+        for kind in instances.chain([QueueKind::Domain, QueueKind::Orphans]) {
             if let Some(queue) = inner.queues.get(&QueueKey {
                 domain: domain.clone(),
                 kind,
@@ -394,7 +403,7 @@ impl PendingQueues {
     }
 
     /// Waits until [`Self::push_below`] would take `batch`.
-    pub(crate) async fn wait_for_room(&self, key: &QueueKey, batch: &Batch, ceiling: Ceiling) {
+    pub(crate) async fn wait_for_room(&self, key: &QueueKey, batch: &RouteBatch, ceiling: Ceiling) {
         loop {
             let room = self.room.notified();
             if self.admits(&self.inner.lock(), ceiling, key, batch) {
@@ -405,18 +414,18 @@ impl PendingQueues {
     }
 
     /// If the sender of `batch` is short of room because of other queues: the age of its oldest batch in this one.
-    pub(crate) fn crowded_out_for(
+    pub(crate) fn age_if_displaced(
         &self,
         key: &QueueKey,
-        batch: &Batch,
+        batch: &RouteBatch,
         ceiling: Ceiling,
     ) -> Option<Duration> {
         let (inner, sender) = (self.inner.lock(), sender_of(batch));
         let lane = inner.queues.get(key).and_then(|it| it.lane(sender));
-        let of_sender = inner.senders.get(&sender).copied().unwrap_or_default();
-        let is_minor = lane.map_or(0, |it| it.bytes) < of_sender / 2;
+        let sender_bytes = inner.senders.get(&sender).copied().unwrap_or_default();
+        let is_minor = lane.map_or(0, |it| it.bytes) < sender_bytes / 2;
         (is_minor || self.exceeds(&inner, ceiling)).then(|| {
-            lane.and_then(Lane::oldest)
+            lane.and_then(SenderLane::oldest)
                 .map_or(Duration::ZERO, Timestamp::elapsed)
         })
     }
@@ -463,10 +472,10 @@ impl PendingQueues {
     }
 
     /// What waits at this moment.
-    pub(crate) fn total(&self) -> WaitingTotal {
+    pub(crate) fn total(&self) -> QueueTotals {
         let inner = self.inner.lock();
         let domains = inner.queues.keys().map(|it| &it.domain);
-        WaitingTotal {
+        QueueTotals {
             domains: domains.collect::<HashSet<_>>().len(),
             stanzas: inner.queues.values().map(|queue| queue.stanzas).sum(),
             bytes: inner.bytes,
@@ -475,10 +484,10 @@ impl PendingQueues {
 }
 
 impl Inner {
-    fn has_room(&self, key: &QueueKey, batch: &Batch, limits: WaitingLimits) -> bool {
+    fn has_room(&self, key: &QueueKey, batch: &RouteBatch, limits: WaitingLimits) -> bool {
         let (queue, sender) = (self.queues.get(key), sender_of(batch));
-        let of_queue = queue.map_or(0, |it| it.bytes);
-        let of_sender = self.senders.get(&sender).copied().unwrap_or_default();
+        let queue_bytes = queue.map_or(0, |it| it.bytes);
+        let sender_bytes = self.senders.get(&sender).copied().unwrap_or_default();
         // One batch always fits, however long it is.
         let fits = |used: usize, limit: usize| used == 0 || used + batch.len() <= limit;
         // Shares shrink as the budget fills, so senders to dead receivers leave room for others.
@@ -486,31 +495,31 @@ impl Inner {
         let share = |limit: usize| limit.min(left / 2).max(RESERVE);
         let has_share = if batch.delivery.is_reply() {
             self.takes_reply(batch, limits)
-                && fits(of_queue, share((limits.node / 2 - of_sender) / 2))
+                && fits(queue_bytes, share((limits.node / 2 - sender_bytes) / 2))
         } else {
-            let of_lane = queue
+            let lane_bytes = queue
                 .and_then(|it| it.lane(sender))
                 .map_or(0, |it| it.bytes);
             let eighth = limits.node / 8;
-            fits(of_sender, share(limits.sender))
-                || fits(of_lane, RESERVE)
-                    && of_sender < limits.sender + eighth
+            fits(sender_bytes, share(limits.sender))
+                || fits(lane_bytes, RESERVE)
+                    && sender_bytes < limits.sender + eighth
                     && self.bytes < 7 * eighth
         };
-        has_share && fits(of_queue, limits.domain) && fits(self.bytes, limits.node)
+        has_share && fits(queue_bytes, limits.domain) && fits(self.bytes, limits.node)
     }
 
     /// Replies may use half of the budget, so that components which ask and leave cannot fill it (contract G3).
-    fn takes_reply(&self, reply: &Batch, limits: WaitingLimits) -> bool {
+    fn takes_reply(&self, reply: &RouteBatch, limits: WaitingLimits) -> bool {
         self.senders.get(&None).copied().unwrap_or_default() + reply.len() <= limits.node / 2
     }
 
-    fn discount(&mut self, batch: &Batch) {
+    fn discount(&mut self, batch: &RouteBatch) {
         let sender = sender_of(batch);
         self.bytes -= batch.len();
-        if let Some(of_sender) = self.senders.get_mut(&sender) {
-            *of_sender -= batch.len();
-            if *of_sender == 0 {
+        if let Some(sender_bytes) = self.senders.get_mut(&sender) {
+            *sender_bytes -= batch.len();
+            if *sender_bytes == 0 {
                 self.senders.remove(&sender);
             }
         }

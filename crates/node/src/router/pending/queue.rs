@@ -7,13 +7,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::peer::ConnectionRef;
-use crate::router::batch::Batch;
+use crate::router::batch::RouteBatch;
 use crate::router::route::Sink;
 
 /// What waits for one domain. Its senders take turns, so that one who has much waiting holds up no other.
 pub(super) struct Queue {
     pub(super) since: Instant,
-    lanes: HashMap<SenderKey, Lane>,
+    lanes: HashMap<SenderKey, SenderLane>,
     /// Those that have something, the next one first.
     turns: VecDeque<SenderKey>,
     pub(super) bytes: usize,
@@ -34,7 +34,7 @@ pub(super) struct Queue {
 /// waits. None: replies, which are of no connection.
 pub(super) type SenderKey = Option<usize>;
 
-pub(super) fn sender_of(batch: &Batch) -> SenderKey {
+pub(super) fn sender_of(batch: &RouteBatch) -> SenderKey {
     key_of(batch.sender()?)
 }
 
@@ -60,7 +60,7 @@ impl Queue {
     }
 
     /// Puts a batch into the lane of its sender by `put`.
-    pub(super) fn add(&mut self, batch: Batch, put: fn(&mut Lane, Batch)) {
+    pub(super) fn add(&mut self, batch: RouteBatch, put: fn(&mut SenderLane, RouteBatch)) {
         let sender = sender_of(&batch);
         self.bytes += batch.len();
         self.stanzas += u64::from(batch.delivery.count);
@@ -73,11 +73,11 @@ impl Queue {
     }
 
     /// Takes out what is next.
-    pub(super) fn next(&mut self) -> Option<Batch> {
+    pub(super) fn next(&mut self) -> Option<RouteBatch> {
         let sender = self.turns.pop_front()?;
         let lane = self.lanes.get_mut(&sender)?;
         let next = lane.pop();
-        lane.bytes -= next.as_ref().map_or(0, Batch::len);
+        lane.bytes -= next.as_ref().map_or(0, RouteBatch::len);
         match lane.is_empty() {
             true => drop(self.lanes.remove(&sender)),
             false => self.turns.push_back(sender),
@@ -90,7 +90,7 @@ impl Queue {
     }
 
     /// Takes out everything of one sender.
-    pub(super) fn take_lane(&mut self, sender: SenderKey) -> Vec<Batch> {
+    pub(super) fn take_lane(&mut self, sender: SenderKey) -> Vec<RouteBatch> {
         let Some(mut lane) = self.lanes.remove(&sender) else {
             return Vec::new();
         };
@@ -113,7 +113,7 @@ impl Queue {
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         self.lanes
             .values()
-            .filter_map(Lane::oldest)
+            .filter_map(SenderLane::oldest)
             .reduce(Timestamp::earlier)
     }
 
@@ -128,27 +128,27 @@ impl Queue {
         self.turns.len()
     }
 
-    pub(super) fn lane(&self, sender: SenderKey) -> Option<&Lane> {
+    pub(super) fn lane(&self, sender: SenderKey) -> Option<&SenderLane> {
         self.lanes.get(&sender)
     }
 }
 
 /// Small runs are put together up to so many bytes, and go on as one.
-const TOGETHER: usize = 16 * 1024;
+const MAX_MERGED_BYTES: usize = 16 * 1024;
 
 /// What one connection has waiting for one domain, in the order in which it was sent.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
-    runs: VecDeque<Batch>,
+pub(super) struct SenderLane {
+    batches: VecDeque<RouteBatch>,
     /// The last run, as long as more can be appended. Its bytes are in `open`.
-    last: Option<Batch>,
+    last: Option<RouteBatch>,
     open: Vec<u8>,
     /// Of all its runs, as its queue counts them.
     bytes: usize,
 }
 
 /// By which of its connection's runs a batch begins; replies, which are of no connection, have none.
-fn number(batch: &Batch) -> u64 {
+fn number(batch: &RouteBatch) -> u64 {
     batch
         .delivery
         .origin
@@ -157,16 +157,16 @@ fn number(batch: &Batch) -> u64 {
 }
 
 /// Copies the stanzas, because a slice keeps its whole read buffer alive and the budget counts only the slice.
-fn alone(mut batch: Batch) -> Batch {
+fn detach(mut batch: RouteBatch) -> RouteBatch {
     batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
     batch
 }
 
-impl Lane {
+impl SenderLane {
     /// Appends what was sent after all the others.
-    pub(super) fn push(&mut self, mut batch: Batch) {
+    pub(super) fn push(&mut self, mut batch: RouteBatch) {
         let length = batch.len();
-        let fits = self.open.len() + length <= TOGETHER;
+        let fits = self.open.len() + length <= MAX_MERGED_BYTES;
         if let Some(last) = self
             .last
             .as_mut()
@@ -184,8 +184,8 @@ impl Lane {
             return;
         }
         self.close();
-        if length > TOGETHER / 2 {
-            self.runs.push_back(alone(batch));
+        if length > MAX_MERGED_BYTES / 2 {
+            self.batches.push_back(detach(batch));
             return;
         }
         self.open.extend_from_slice(&batch.delivery.bytes);
@@ -194,47 +194,47 @@ impl Lane {
     }
 
     /// Puts in what has come back, before everything that was sent after it.
-    pub(super) fn insert(&mut self, batch: Batch) {
-        self.put_in(alone(batch));
+    pub(super) fn insert(&mut self, batch: RouteBatch) {
+        self.insert_sorted(detach(batch));
     }
 
-    fn put_in(&mut self, batch: Batch) {
+    fn insert_sorted(&mut self, batch: RouteBatch) {
         let number = number(&batch);
         if self.last.as_ref().is_some_and(|last| number(last) < number) {
             self.close();
         }
         let at = match number {
             // In the order in which they come.
-            0 => self.runs.len(),
-            _ => self.runs.partition_point(|other| number(other) < number),
+            0 => self.batches.len(),
+            _ => self.batches.partition_point(|other| number(other) < number),
         };
-        self.runs.insert(at, batch);
+        self.batches.insert(at, batch);
     }
 
     /// Puts back what [`Self::pop`] gave last.
-    pub(super) fn put_back(&mut self, batch: Batch) {
+    pub(super) fn put_back(&mut self, batch: RouteBatch) {
         match number(&batch) {
-            0 => self.runs.push_front(batch),
-            _ => self.put_in(batch),
+            0 => self.batches.push_front(batch),
+            _ => self.insert_sorted(batch),
         }
     }
 
     /// Takes out what was sent first.
-    fn pop(&mut self) -> Option<Batch> {
-        if self.runs.is_empty() {
+    fn pop(&mut self) -> Option<RouteBatch> {
+        if self.batches.is_empty() {
             self.close();
         }
-        self.runs.pop_front()
+        self.batches.pop_front()
     }
 
     /// When that came to this node which was sent first.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
-        Some(self.runs.front().or(self.last.as_ref())?.delivery.since)
+        Some(self.batches.front().or(self.last.as_ref())?.delivery.since)
     }
 
     /// What operators call its connection.
     fn sender(&self) -> Option<&str> {
-        self.runs
+        self.batches
             .front()
             .or(self.last.as_ref())?
             .sender()?
@@ -243,13 +243,13 @@ impl Lane {
     }
 
     fn is_empty(&self) -> bool {
-        self.runs.is_empty() && self.last.is_none()
+        self.batches.is_empty() && self.last.is_none()
     }
 
     fn close(&mut self) {
         if let Some(mut last) = self.last.take() {
             last.delivery.bytes = std::mem::take(&mut self.open).into_boxed_slice().into();
-            self.runs.push_back(last);
+            self.batches.push_back(last);
         }
     }
 }

@@ -11,7 +11,7 @@ use switchyard_listener::{
 
 use super::{Ceiling, PendingQueues, QueueKey};
 use crate::config::WaitingLimits;
-use crate::router::batch::{Batch, Envelope};
+use crate::router::batch::{Envelope, RouteBatch};
 use crate::router::route::Sink;
 
 const LIMITS: WaitingLimits = WaitingLimits {
@@ -53,11 +53,11 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Connections that send, and two domains.
 struct World {
-    room: PendingQueues,
+    queues: PendingQueues,
     senders: Vec<Arc<Sender>>,
     domains: [QueueKey; 2],
     /// Of each domain.
-    on_their_way: [Vec<Delivery>; 2],
+    in_flight: [Vec<Delivery>; 2],
     /// Sender and number of each run that has arrived, by domain.
     arrived: [Vec<(u32, u32)>; 2],
     sent: u64,
@@ -66,10 +66,10 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            room: PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {})),
+            queues: PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {})),
             senders: (0..3).map(|_| new_sender()).collect(),
             domains: ["a.example", "b.example"].map(domain),
-            on_their_way: Default::default(),
+            in_flight: Default::default(),
             arrived: Default::default(),
             sent: 0,
         }
@@ -79,35 +79,35 @@ impl World {
         match *step {
             Step::Send { from, to, bytes } => {
                 let number = self.sent + 1;
-                let run = run(&self.senders[from], from as u32, number, bytes);
-                if push(&self.room, &self.domains[to], run) {
+                let run = new_delivery(&self.senders[from], from as u32, number, bytes);
+                if push(&self.queues, &self.domains[to], run) {
                     self.sent = number;
                 }
             }
             Step::Pass { to, parts } => {
-                if let Some(run) = self.room.pop(&self.domains[to]) {
-                    self.on_their_way[to].extend(split(run.delivery, parts));
+                if let Some(run) = self.queues.pop(&self.domains[to]) {
+                    self.in_flight[to].extend(split(run.delivery, parts));
                 }
             }
             Step::Refuse { to } => {
-                if let Some(run) = self.room.pop(&self.domains[to]) {
-                    self.room.put_back(&self.domains[to], run);
+                if let Some(run) = self.queues.pop(&self.domains[to]) {
+                    self.queues.put_back(&self.domains[to], run);
                 }
             }
             Step::Arrive { to, count } => {
-                let count = count.min(self.on_their_way[to].len());
-                for run in self.on_their_way[to].drain(..count) {
+                let count = count.min(self.in_flight[to].len());
+                for run in self.in_flight[to].drain(..count) {
                     self.arrived[to].extend(read(&run.bytes));
                 }
             }
             Step::Return { to, is_reversed } => {
-                let mut back = std::mem::take(&mut self.on_their_way[to]);
+                let mut back = std::mem::take(&mut self.in_flight[to]);
                 if is_reversed {
                     back.reverse();
                 }
                 for run in back {
                     assert!(
-                        self.room
+                        self.queues
                             .take_back(batch(&self.domains[to], run), None)
                             .is_none()
                     );
@@ -121,8 +121,8 @@ fn domain(name: &str) -> QueueKey {
     Domain::prepare(name).expect("a domain").into()
 }
 
-fn batch(to: &QueueKey, delivery: Delivery) -> Batch {
-    Batch {
+fn batch(to: &QueueKey, delivery: Delivery) -> RouteBatch {
+    RouteBatch {
         delivery,
         envelope: Envelope::new(to.domain.clone(), 0),
     }
@@ -141,7 +141,7 @@ fn new_sender() -> Arc<Sender> {
 }
 
 /// A run of one stanza, which begins with who sent it, its number and its length.
-fn run(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> Delivery {
+fn new_delivery(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> Delivery {
     let head = [from, number as u32, bytes.max(12) as u32];
     let mut stanza: Vec<u8> = head.iter().flat_map(|part| part.to_be_bytes()).collect();
     stanza.resize(bytes.max(12), 0);
@@ -194,7 +194,7 @@ proptest! {
         }
         for to in 0..2 {
             world.run(&Step::Return { to, is_reversed: true });
-            while !world.room.end(&world.domains[to]) {
+            while !world.queues.end(&world.domains[to]) {
                 world.run(&Step::Pass { to, parts: 1 });
             }
             world.run(&Step::Arrive { to, count: usize::MAX });
@@ -205,126 +205,131 @@ proptest! {
         }
         let arrived = world.arrived.iter().map(Vec::len).sum::<usize>();
         prop_assert_eq!(arrived as u64, world.sent);
-        prop_assert_eq!(world.room.total(), super::WaitingTotal::default());
+        prop_assert_eq!(world.queues.total(), super::QueueTotals::default());
         // Everybody has the whole of his share again.
         for sender in &world.senders {
             let to = domain("last.example");
             for (number, bytes) in [(1, LIMITS.sender - 12), (2, 12)] {
-                let run = run(sender, 0, number, bytes);
-                prop_assert!(push(&world.room, &to, run));
+                let run = new_delivery(sender, 0, number, bytes);
+                prop_assert!(push(&world.queues, &to, run));
             }
-            while world.room.pop(&to).is_some() {}
-            prop_assert!(world.room.end(&to));
+            while world.queues.pop(&to).is_some() {}
+            prop_assert!(world.queues.end(&to));
         }
     }
 }
 
 #[test]
-fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
+fn contract_d4_g3_greedy_senders_leave_room_for_others() {
     // The fewer they are, the more is left for whoever has to wait for a component that restarts.
     for (greedy, modest) in [(5, 140), (8, 60)] {
-        let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+        let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
         for sender in 0..greedy {
             let to = domain(&format!("slow{sender}.example"));
             let sender = new_sender();
-            while push(&room, &to, run(&sender, 0, 1, 1000)) {}
+            while push(&queues, &to, new_delivery(&sender, 0, 1, 1000)) {}
         }
         let (sender, to) = (new_sender(), domain("restarting.example"));
-        let taken = (0..modest).take_while(|_| push(&room, &to, run(&sender, 0, 1, 1000)));
+        let taken =
+            (0..modest).take_while(|_| push(&queues, &to, new_delivery(&sender, 0, 1, 1000)));
         assert_eq!(taken.count(), modest, "beside {greedy} greedy ones");
     }
 }
 
 #[test]
 fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
-    let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+    let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let mut stalled = Vec::new();
-    while !room.is_above(Ceiling::Low(0)) {
+    while !queues.is_above(Ceiling::Low(0)) {
         let (sender, to) = (new_sender(), domain(&format!("d{}.example", stalled.len())));
-        let next = || batch(&to, run(&sender, 0, 1, 1000));
-        while room.push_below(Ceiling::Low(0), &to, next()).is_none() {
-            room.note_blocked(&to, &Sink::Outbox(Arc::clone(&sender.outbox)));
+        let next = || batch(&to, new_delivery(&sender, 0, 1, 1000));
+        while queues.push_below(Ceiling::Low(0), &to, next()).is_none() {
+            queues.note_blocked(&to, &Sink::Outbox(Arc::clone(&sender.outbox)));
         }
         stalled.push(to);
     }
-    assert!(room.total().bytes <= LIMITS.node / 4 * 3);
-    assert!(!room.is_above(Ceiling::High));
+    assert!(queues.total().bytes <= LIMITS.node / 4 * 3);
+    assert!(!queues.is_above(Ceiling::High));
     let (sender, away) = (new_sender(), domain("away.example"));
     let is_taken = || {
-        let next = batch(&away, run(&sender, 0, 1, 1000));
-        room.push_below(Ceiling::Low(0), &away, next).is_none()
+        let next = batch(&away, new_delivery(&sender, 0, 1, 1000));
+        queues.push_below(Ceiling::Low(0), &away, next).is_none()
     };
     // Only the worker finds out that the receiver is not full.
     assert_eq!([is_taken(), is_taken()], [true, false]);
-    room.put_back(&away, room.pop(&away).unwrap());
+    queues.put_back(&away, queues.pop(&away).unwrap());
     assert!((0..60).all(|_| is_taken()));
     for to in stalled.iter().chain([&away]) {
-        while room.pop(to).is_some() {}
-        assert!(room.end(to));
+        while queues.pop(to).is_some() {}
+        assert!(queues.end(to));
     }
 
     // Only what the outboxes hold beyond their own budget is left to count.
-    let mut outboxes = OutboxShare::new(Arc::clone(&room.outboxes));
+    let mut outboxes = OutboxShare::new(Arc::clone(&queues.outboxes));
     let full = switchyard_listener::OutboxAccount::DEFAULT_BYTES + LIMITS.node / 4 * 3;
     for (held, is_above) in [(full - 2048, false), (full, true)] {
         outboxes.set(held);
-        assert_eq!(room.is_above(Ceiling::Low(0)), is_above);
+        assert_eq!(queues.is_above(Ceiling::Low(0)), is_above);
     }
 }
 
 #[test]
 fn contract_g3_each_open_connection_keeps_room_for_its_stall() {
     let queued = |(connections, stanza)| {
-        let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
-        let _open: Vec<_> = (0..connections).map(|_| room.outboxes.open()).collect();
+        let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+        let _open: Vec<_> = (0..connections).map(|_| queues.outboxes.open()).collect();
         let mut senders = Vec::new();
-        while !room.is_above(Ceiling::Low(stanza)) {
+        while !queues.is_above(Ceiling::Low(stanza)) {
             let (sender, to) = (new_sender(), domain(&format!("d{}.example", senders.len())));
-            assert!(push(&room, &to, run(&sender, 0, 1, 8192)));
+            assert!(push(&queues, &to, new_delivery(&sender, 0, 1, 8192)));
             senders.push(sender);
         }
-        assert!(!room.is_above(Ceiling::High));
-        room.total().bytes / 1024
+        assert!(!queues.is_above(Ceiling::High));
+        queues.total().bytes / 1024
     };
     let cases = [(0, 0), (100, 0), (100, 8192), (100_000, 0)];
     assert_eq!(cases.map(queued), [3072, 3072 - 800, 3072 - 1600, 256]);
 }
 
 #[test]
-fn contract_g3_askers_who_do_not_read_share_the_room_for_replies() {
-    let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+fn contract_g3_requesters_that_do_not_read_share_the_reply_budget() {
+    let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let reply = || Delivery {
         origin: None,
         ..run(&new_sender(), 0, 0, 1000)
     };
-    let deaf: Vec<QueueKey> = (0..5)
+    let stalled: Vec<QueueKey> = (0..5)
         .map(|n| domain(&format!("deaf{n}.example")))
         .collect();
-    for to in &deaf {
-        while push(&room, to, reply()) {}
+    for to in &stalled {
+        while push(&queues, to, reply()) {}
     }
-    assert!(room.total().bytes < LIMITS.node, "{:?}", room.total());
+    assert!(queues.total().bytes < LIMITS.node, "{:?}", queues.total());
     for _ in 0..8 {
-        assert!(push(&room, &domain("reads.example"), reply()));
+        assert!(push(&queues, &domain("reads.example"), reply()));
     }
     // Whoever asks under ever new names, and goes, leaves half of the room to others.
     for number in 0..LIMITS.node / 1000 {
-        let _ = push(&room, &domain(&format!("gone{number}.example")), reply());
+        let _ = push(&queues, &domain(&format!("gone{number}.example")), reply());
     }
-    assert!(room.take_back(batch(&deaf[0], reply()), None).is_some());
+    assert!(
+        queues
+            .take_back(batch(&stalled[0], reply()), None)
+            .is_some()
+    );
     let sender = new_sender();
     for number in 1..300 {
         let to = domain("restarting.example");
-        assert!(push(&room, &to, run(&sender, 0, number, 1000)));
+        assert!(push(&queues, &to, new_delivery(&sender, 0, number, 1000)));
     }
 }
 
 #[test]
 fn contract_g3_a_queued_batch_does_not_keep_its_read_buffer_alive() {
-    let (queues, key) = (World::new().room, domain("a.example"));
+    let (queues, key) = (World::new().queues, domain("a.example"));
     for length in [100, 10_000, 70_000] {
         let buffer = Bytes::from(vec![b' '; 128 * 1024]);
-        let batch = || Batch {
+        let batch = || RouteBatch {
             delivery: Delivery::reply(buffer.slice(..length), 1),
             envelope: Envelope::new(key.domain.clone(), 0),
         };

@@ -8,7 +8,7 @@ use crate::instances::Local;
 
 /// What the routing chain finds for a domain.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum ChainMatch {
     /// A served host (contract H).
     Entity,
     /// A component on this node.
@@ -20,12 +20,12 @@ pub(crate) enum Found {
 /// Those of `routes` that are not out. None: nobody is left.
 pub(crate) fn without(
     routes: &Arc<[Registration]>,
-    is_out: impl Fn(&Registration) -> bool,
+    is_excluded: impl Fn(&Registration) -> bool,
 ) -> Option<Arc<[Registration]>> {
-    if !routes.iter().any(&is_out) {
+    if !routes.iter().any(&is_excluded) {
         return Some(Arc::clone(routes));
     }
-    let left = routes.iter().filter(|route| !is_out(route));
+    let left = routes.iter().filter(|route| !is_excluded(route));
     let left: Arc<[Registration]> = left.cloned().collect();
     Some(left).filter(|routes| !routes.is_empty())
 }
@@ -56,8 +56,8 @@ impl Chain {
     }
 
     /// Where stanzas for `to` go; `None` if no module takes them.
-    pub(crate) fn resolve(&self, to: &Domain, directory: &impl Directory) -> Option<Found> {
-        let directory = self.within_reach(directory);
+    pub(crate) fn resolve(&self, to: &Domain, directory: &impl Directory) -> Option<ChainMatch> {
+        let directory = self.reachable(directory);
         self.modules
             .iter()
             .find_map(|module| run(*module, to, &directory))
@@ -66,8 +66,8 @@ impl Chain {
     /// The components that the modules of this chain find together. Those that have a domain by its name
     /// and those that have it by a prefix are instances of one domain (contract R2, R4), whichever
     /// module takes the stanza; a module that is missing leaves out its kind.
-    pub(crate) fn within_reach<'a, D: Directory>(&'a self, directory: &'a D) -> Reach<'a, D> {
-        Reach {
+    pub(crate) fn reachable<'a, D: Directory>(&'a self, directory: &'a D) -> Reachable<'a, D> {
+        Reachable {
             chain: self,
             directory,
         }
@@ -97,13 +97,13 @@ impl Chain {
     }
 
     /// Whether the last module sends what nobody takes to servers of elsewhere (contract F1).
-    pub(crate) fn leads_out(&self) -> bool {
+    pub(crate) fn has_s2s(&self) -> bool {
         self.has(RoutingModule::S2s)
     }
 
     /// Whether a component may register the name of a served host: only where the external
     /// modules are asked before the host's own entity (contract R1, S8).
-    pub(crate) fn components_supplant_hosts(&self) -> bool {
+    pub(crate) fn components_override_hosts(&self) -> bool {
         let first = |wanted: &[RoutingModule]| {
             self.modules
                 .iter()
@@ -119,13 +119,13 @@ impl Chain {
     }
 }
 
-/// See [`Chain::within_reach`].
-pub(crate) struct Reach<'a, D> {
+/// See [`Chain::reachable`].
+pub(crate) struct Reachable<'a, D> {
     chain: &'a Chain,
     directory: &'a D,
 }
 
-impl<D: Directory> Directory for Reach<'_, D> {
+impl<D: Directory> Directory for Reachable<'_, D> {
     fn serves(&self, domain: &str) -> bool {
         self.directory.serves(domain)
     }
@@ -149,17 +149,17 @@ impl<D: Directory> Directory for Reach<'_, D> {
 }
 
 /// Where `module` sends stanzas for `to`; `None`: the next module decides.
-fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option<Found> {
+fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option<ChainMatch> {
     let domain = to.as_str();
-    let on_this_node = || directory.local(domain).map(Found::Local);
-    let anywhere = || directory.anywhere(domain).map(Found::Instances);
+    let on_this_node = || directory.local(domain).map(ChainMatch::Local);
+    let anywhere = || directory.anywhere(domain).map(ChainMatch::Instances);
     match module {
         // MongooseIM runs its filters here, of which Switchyard has none.
         RoutingModule::Global => None,
-        RoutingModule::Localdomain => directory.serves(domain).then_some(Found::Entity),
+        RoutingModule::Localdomain => directory.serves(domain).then_some(ChainMatch::Entity),
         RoutingModule::ExternalLocalnode => on_this_node(),
         RoutingModule::External => anywhere(),
-        // Which kinds of names count is for the whole chain to say: see `Reach`.
+        // Which kinds of names count is for the whole chain to say: see `Reachable`.
         RoutingModule::DynamicDomains => on_this_node().or_else(anywhere),
         // The resolver tries remote servers after every other module.
         RoutingModule::S2s => None,
@@ -251,23 +251,23 @@ mod tests {
     }
 
     #[test]
-    fn contract_r1_the_order_of_the_modules_decides_who_serves_a_host() {
+    fn contract_r1_module_order_decides_what_serves_a_host() {
         let maps = Maps::default()
             .serving("example.org")
             .with_remote("example.org", false);
         let to = domain("example.org");
         assert!(matches!(
             default_chain().resolve(&to, &maps),
-            Some(Found::Entity)
+            Some(ChainMatch::Entity)
         ));
-        assert!(!default_chain().components_supplant_hosts());
+        assert!(!default_chain().components_override_hosts());
 
         let chain = Chain::new(vec![RoutingModule::External, RoutingModule::Localdomain]);
         assert!(matches!(
             chain.resolve(&to, &maps),
-            Some(Found::Instances(_))
+            Some(ChainMatch::Instances(_))
         ));
-        assert!(chain.components_supplant_hosts());
+        assert!(chain.components_override_hosts());
     }
 
     #[test]
@@ -291,16 +291,16 @@ mod tests {
     }
 
     #[test]
-    fn contract_r4_who_has_a_domain_by_name_and_who_by_prefix_are_instances_of_one() {
+    fn contract_r4_components_by_name_and_by_prefix_are_instances_of_one_domain() {
         use RoutingModule::*;
         let domain = domain("chat.one.org");
         let maps = Maps::default()
             .with_remote("chat.one.org", false)
             .with_remote("chat.one.org", true);
         let instances = |modules: &[RoutingModule]| {
-            let place = Chain::new(modules.to_vec()).resolve(&domain, &maps);
-            match place {
-                Some(Found::Instances(routes)) => {
+            let found = Chain::new(modules.to_vec()).resolve(&domain, &maps);
+            match found {
+                Some(ChainMatch::Instances(routes)) => {
                     routes.iter().map(|route| route.name.is_subdomain).collect()
                 }
                 _ => Vec::new(),
@@ -319,8 +319,11 @@ mod tests {
             let maps = Maps::default()
                 .with_remote("chat.one.org", !is_subdomain)
                 .with_local("chat.one.org", is_subdomain);
-            let place = default_chain().resolve(&domain, &maps);
-            assert!(matches!(place, Some(Found::Local(_))), "{is_subdomain}");
+            let found = default_chain().resolve(&domain, &maps);
+            assert!(
+                matches!(found, Some(ChainMatch::Local(_))),
+                "{is_subdomain}"
+            );
         }
     }
 }

@@ -5,7 +5,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::{Name, Registration};
 use tokio::time::Instant;
 
-use super::chain::{Chain, Directory, Found, without};
+use super::chain::{Chain, ChainMatch, Directory, without};
 use crate::instances::{ClusterView, Local};
 use crate::peer::{ConnectionRef, Destination};
 use crate::router::route::Sink;
@@ -53,7 +53,7 @@ impl Directory for Available<'_> {
 
 impl Domains {
     /// Runs the routing chain, ignoring the `ended` instances.
-    pub(super) fn find(&self, domain: &Domain, ended: &[ConnectionRef]) -> Option<Found> {
+    pub(super) fn find(&self, domain: &Domain, ended: &[ConnectionRef]) -> Option<ChainMatch> {
         self.chain.resolve(
             domain,
             &Available {
@@ -124,9 +124,9 @@ impl Domains {
     /// Whether `domain` is ours and may use s2s (contract F2).
     pub(crate) fn is_federated(&self, domain: &Domain) -> bool {
         match self.find(domain, &[]) {
-            Some(Found::Entity) => true,
-            Some(Found::Local(local)) => local.outbox.is_federated(),
-            Some(Found::Instances(rows)) => rows.iter().any(|row| !row.internal),
+            Some(ChainMatch::Entity) => true,
+            Some(ChainMatch::Local(local)) => local.outbox.is_federated(),
+            Some(ChainMatch::Instances(rows)) => rows.iter().any(|row| !row.internal),
             None => self.absence(domain, Instant::now()).is_some(),
         }
     }
@@ -136,7 +136,7 @@ impl Domains {
         let why = match self.find(domain, &[]) {
             None if self.contains(domain) => "is away",
             None => "has no open route yet",
-            Some(Found::Instances(rows))
+            Some(ChainMatch::Instances(rows))
                 if !rows.iter().any(|row| self.cluster.is_connected(row)) =>
             {
                 "is on an unreachable node"

@@ -17,12 +17,12 @@ use switchyard_registry::Listing;
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
-use self::chain::Found;
+use self::chain::ChainMatch;
 pub(crate) use self::domains::Domains;
 use self::outbound::Exit;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
-use super::route::{Held, Route, Targets, Wait};
+use super::route::{HoldReason, Route, Targets, Wait};
 use crate::instances::DEPARTURE_TIMEOUT;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplinks;
@@ -38,7 +38,7 @@ pub(crate) struct Resolver {
 }
 
 /// The input of [`Resolver::resolve`].
-pub(super) struct Request<'a> {
+pub(super) struct RouteRequest<'a> {
     pub(super) envelope: &'a Envelope,
     /// `None` for the router's own replies.
     pub(super) sender: Option<&'a Sender>,
@@ -61,8 +61,8 @@ impl Resolver {
     }
 
     /// Decides the route. Call it only with a batch to send, because it may recall older batches from a link.
-    pub(super) fn resolve(&self, request: &Request<'_>) -> Route {
-        let Request {
+    pub(super) fn resolve(&self, request: &RouteRequest<'_>) -> Route {
+        let RouteRequest {
             envelope,
             sender,
             queue,
@@ -74,11 +74,11 @@ impl Resolver {
         let confirmation = self.reads.outcome(envelope.ticket);
         let listing = self.domains.cluster.topology.listing(to.as_str());
         let targets = match self.domains.find(to, &queue.ended) {
-            Some(Found::Entity) => return Route::Entity,
+            Some(ChainMatch::Entity) => return Route::Entity,
             found => found.map(|it| {
-                let prefers_local = matches!(it, Found::Local(_));
+                let prefers_local = matches!(it, ChainMatch::Local(_));
                 let (domains, uplinks) = (&self.domains, &self.uplinks);
-                targets::targets(
+                targets::build(
                     domains,
                     uplinks,
                     (to, &listing),
@@ -129,7 +129,7 @@ impl Resolver {
     }
 
     /// The wait for a component that is away (contract P2). `None` when its `hold` has expired.
-    fn hold(&self, request: &Request<'_>, since: Instant, hold: Duration) -> Option<Wait> {
+    fn hold(&self, request: &RouteRequest<'_>, since: Instant, hold: Duration) -> Option<Wait> {
         let (domains, to) = (&self.domains, &request.envelope.to);
         let leaving = domains.cluster.locals.leaving(to.as_str());
         if leaving.is_some() || domains.is_in_flight(&domains.cluster.topology.names_of(to)) {
@@ -145,10 +145,10 @@ impl Resolver {
     /// The wait that keeps a batch behind older ones which were sent to a different set of instances (contract D2).
     /// Links return the older batches that the peer never received, and bounce the rest if they come back late.
     fn order_barrier(&self, to: &Domain, targets: &Targets, queue: &QueueState) -> Option<Wait> {
-        let lineup = targets.lineup;
+        let set_hash = targets.set_hash;
         let leaving = self.domains.cluster.locals.leaving(to.as_str());
         let is_current = |slow: &SlowInstance| {
-            slow.lineup == lineup
+            slow.set_hash == set_hash
                 && targets
                     .components()
                     .any(|it| it.connection == slow.connection)
@@ -166,17 +166,17 @@ impl Resolver {
             let is_listed = |id| {
                 targets.components().any(|it| {
                     (it.node, it.connection) == (link.peer().node, (link.peer().incarnation, id))
-                        && it.held != Some(Held::Awaited)
+                        && it.held != Some(HoldReason::Awaited)
                 })
             };
-            is_clear &= link.make_way(&names, |id, sent_to| sent_to == lineup && is_listed(id));
+            is_clear &= link.make_way(&names, |id, sent_to| sent_to == set_hash && is_listed(id));
         }
         (!is_clear).then_some(Wait::InFlight(None))
     }
 
     /// Every instance of `domain`, including those that take no new traffic.
     pub(crate) fn instances(&self, domain: &Domain) -> Targets {
-        let prefers_local = matches!(self.domains.find(domain, &[]), Some(Found::Local(_)));
+        let prefers_local = matches!(self.domains.find(domain, &[]), Some(ChainMatch::Local(_)));
         self.targets(domain, prefers_local)
     }
 
@@ -187,7 +187,7 @@ impl Resolver {
 
     fn targets(&self, domain: &Domain, prefers_local: bool) -> Targets {
         let listing = self.domains.cluster.topology.listing(domain.as_str());
-        targets::targets(
+        targets::build(
             &self.domains,
             &self.uplinks,
             (domain, &listing),
@@ -239,7 +239,7 @@ fn departure(listing: &Listing, queue: &QueueState) -> Option<Instant> {
 }
 
 /// Domains per generation. The set holds at most twice as many.
-const GENERATION: usize = 16 * 1024;
+const GENERATION_SIZE: usize = 16 * 1024;
 
 /// Recently used domains that belong to other servers. Routing to them needs no quorum read (contract R7).
 #[derive(Default)]
@@ -250,7 +250,7 @@ struct KnownRemote {
 
 impl KnownRemote {
     fn insert(&mut self, domain: &Domain) {
-        if self.young.insert(domain.clone()) && self.young.len() >= GENERATION {
+        if self.young.insert(domain.clone()) && self.young.len() >= GENERATION_SIZE {
             self.old = std::mem::take(&mut self.young);
         }
     }
@@ -311,11 +311,11 @@ mod tests {
     fn contract_g3_the_set_is_bounded_and_keeps_domains_in_use() {
         let domain = |number: usize| Domain::prepare(&format!("{number}.example")).unwrap();
         let (mut known, used) = (KnownRemote::default(), domain(0));
-        for number in 0..3 * GENERATION {
+        for number in 0..3 * GENERATION_SIZE {
             known.insert(&domain(number));
             assert!(known.touch(&used));
         }
         assert!(!known.touch(&domain(1)));
-        assert!(known.young.len() + known.old.len() <= 2 * GENERATION);
+        assert!(known.young.len() + known.old.len() <= 2 * GENERATION_SIZE);
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::domains::Domains;
 use crate::peer::{ConnectionRef, Link};
 use crate::router::batch::Envelope;
-use crate::router::route::{Route, Target, Targets, Wait};
+use crate::router::route::{Route, RouteTarget, Targets, Wait};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
@@ -42,7 +42,7 @@ pub(super) fn exit(
     if let Some(group) = uplinks.of(from).or_else(on_behalf) {
         return Ok(Exit::Uplinks(group));
     }
-    let may_dial = domains.chain.leads_out() && !domains.is_below_host(&envelope.to);
+    let may_dial = domains.chain.has_s2s() && !domains.is_below_host(&envelope.to);
     let federation = domains
         .cluster
         .topology
@@ -53,7 +53,7 @@ pub(super) fn exit(
         return Err(Undeliverable::RemoteDenied);
     }
     Ok(Exit::S2s(Route::Send(Targets::single(
-        Target::Server(Arc::clone(federation)),
+        RouteTarget::Server(Arc::clone(federation)),
         S2S_HOLD,
     ))))
 }
@@ -133,7 +133,7 @@ pub(super) fn through_uplinks(
         }
         *group.in_use.lock() = Some(connection(row));
     }
-    let target = Target::Uplink {
+    let target = RouteTarget::Uplink {
         uplink: Arc::clone(uplink),
         connection: connection(row),
         sink: domains.sink(row),

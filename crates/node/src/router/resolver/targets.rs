@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use super::domains::Domains;
 use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
-use crate::router::balance::{Candidate, Selector};
-use crate::router::route::{ComponentTarget, Held, Sink, Target, Targets};
+use crate::router::balance::{BalanceCandidate, Selector};
+use crate::router::route::{ComponentTarget, HoldReason, RouteTarget, Sink, Targets};
 use crate::uplink::Uplinks;
 
 /// Every instance of `listing` whose connection has not `ended`, and every awaited one. `prefers_local` is the routing
 /// chain's verdict.
-pub(super) fn targets(
+pub(super) fn build(
     domains: &Domains,
     uplinks: &Uplinks,
     (domain, listing): (&Domain, &Listing),
@@ -24,61 +24,64 @@ pub(super) fn targets(
 ) -> Targets {
     let topology = &domains.cluster.topology;
     let own = topology.own_node();
-    let seat_of = |key| {
-        let seated = listing
+    let record_of = |key| {
+        let registered = listing
             .seats
             .iter()
             .find(|it| !it.is_awaited && it.key() == key);
-        seated.map(|it| &it.seat)
+        registered.map(|it| &it.seat)
     };
     let (mut candidates, mut all) = (Vec::new(), Vec::new());
-    for holder in domains.cluster.locals.all_at(domain.as_str()) {
-        let key = (own, holder.registration);
-        let (row, seat) = (
+    for local in domains.cluster.locals.all_at(domain.as_str()) {
+        let key = (own, local.registration);
+        let (row, record) = (
             listing.rows.iter().find(|it| (it.node, it.id) == key),
-            seat_of(key),
+            record_of(key),
         );
         // This node may have been declared dead, and not have registered the connection again yet.
-        let seat = seat.or_else(|| Some(&listing.seats.iter().find(|it| it.key() == key)?.seat));
-        let id = seat.map_or(InstanceId(key), |it| it.instance);
+        let record =
+            record.or_else(|| Some(&listing.seats.iter().find(|it| it.key() == key)?.seat));
+        let id = record.map_or(InstanceId(key), |it| it.instance);
         // A local connection outlives this node's incarnations.
-        let connection = (Incarnation(0), holder.registration);
-        candidates.push(Candidate {
+        let connection = (Incarnation(0), local.registration);
+        candidates.push(BalanceCandidate {
             node: own,
-            id: holder.registration,
+            id: local.registration,
             instance: id,
-            placement: row.map_or(holder.placement, |it| it.placement),
+            placement: row.map_or(local.placement, |it| it.placement),
             rank: row.map(|it| it.rank),
             is_reachable: true,
             is_held: false,
-            is_heir: seat.is_some_and(|it| it.heir_to.is_some()),
+            is_pending_successor: record.is_some_and(|it| it.heir_to.is_some()),
         });
         all.push(ComponentTarget {
             node: own,
             id,
             connection,
-            stream: holder.stream(),
+            stream: local.stream(),
             held: None,
             is_active: false,
-            is_internal: !holder.outbox.is_federated(),
-            sink: Some(Sink::Outbox(holder.outbox.clone())),
-            holder: Some(holder),
+            is_internal: !local.outbox.is_federated(),
+            sink: Some(Sink::Outbox(local.outbox.clone())),
+            local: Some(local),
         });
     }
     let connected = listing
         .rows
         .iter()
         .filter(|it| it.node != own && !ended.contains(&(it.incarnation, it.id)))
-        .map(|row| (row, seat_of((row.node, row.id)), false));
+        .map(|row| (row, record_of((row.node, row.id)), false));
     let awaited = listing.seats.iter().filter(|it| it.is_awaited);
     let awaited = awaited.map(
         |Seated {
-             registration, seat, ..
-         }| (registration, Some(seat), true),
+             registration,
+             seat: record,
+             ..
+         }| (registration, Some(record), true),
     );
-    for (row, seat, is_awaited) in connected.chain(awaited) {
+    for (row, record, is_awaited) in connected.chain(awaited) {
         if row.node == own || domains.chain.reaches(row) {
-            let (candidate, target) = listed(domains, row, seat, is_awaited);
+            let (candidate, target) = listed(domains, row, record, is_awaited);
             candidates.push(candidate);
             all.push(target);
         }
@@ -89,15 +92,20 @@ pub(super) fn targets(
     for (index, target) in all.iter_mut().enumerate() {
         target.is_active = selector.is_active(index);
     }
-    let seats = listing.seats.iter().map(|it| &it.registration);
-    let hold_ms = listing.rows.iter().chain(seats).map(|it| it.hold_ms).max();
+    let recorded = listing.seats.iter().map(|it| &it.registration);
+    let hold_ms = listing
+        .rows
+        .iter()
+        .chain(recorded)
+        .map(|it| it.hold_ms)
+        .max();
     // An instance that moves leaves the lineup unchanged, so the traffic of the others does not pause.
     let states = all.iter().zip(&candidates);
     Targets {
-        lineup: states
+        set_hash: states
             .map(|(it, candidate)| (it.id, it.is_active, candidate.rank.map(|it| it.slot)))
             .collect(),
-        all: all.into_iter().map(Target::Component).collect(),
+        all: all.into_iter().map(RouteTarget::Component).collect(),
         selector,
         hold: Duration::from_millis(hold_ms.unwrap_or_default().into()),
         announcements: uplinks.announcements(domain.as_str()),
@@ -108,28 +116,28 @@ pub(super) fn targets(
 fn listed(
     domains: &Domains,
     row: &Registration,
-    seat: Option<&Seat>,
+    record: Option<&Seat>,
     is_awaited: bool,
-) -> (Candidate, ComponentTarget) {
+) -> (BalanceCandidate, ComponentTarget) {
     let sink = (!is_awaited).then(|| domains.sink(row)).flatten();
     let link = match &sink {
         Some(Sink::Link(link, _)) => Some(link),
         _ => None,
     };
     let held = match link {
-        _ if is_awaited => Some(Held::Awaited),
-        _ if seat.is_none() => None,
+        _ if is_awaited => Some(HoldReason::Awaited),
+        _ if record.is_none() => None,
         // The table is about to drop the row.
-        None => Some(Held::Awaited),
+        None => Some(HoldReason::Awaited),
         Some(link) => link
             .down_since()
             .map(|at| at + Duration::from_millis(row.hold_ms.into()))
             .filter(|until| Instant::now() < *until)
-            .map(Held::Unreachable),
+            .map(HoldReason::Unreachable),
     };
-    let id = seat.map_or(InstanceId((row.node, row.id)), |it| it.instance);
+    let id = record.map_or(InstanceId((row.node, row.id)), |it| it.instance);
     let connection = (row.incarnation, row.id);
-    let candidate = Candidate {
+    let candidate = BalanceCandidate {
         node: row.node,
         id: row.id,
         instance: id,
@@ -141,17 +149,17 @@ fn listed(
             _ => !link.is_down(),
         }),
         is_held: held.is_some(),
-        is_heir: seat.is_some_and(|it| it.heir_to.is_some()),
+        is_pending_successor: record.is_some_and(|it| it.heir_to.is_some()),
     };
     let target = ComponentTarget {
         node: row.node,
         id,
         connection,
-        stream: seat
+        stream: record
             .and_then(|it| it.token)
             .map_or(StreamKey::Plain(connection), StreamKey::Resumable),
         held,
-        holder: None,
+        local: None,
         is_active: false,
         is_internal: row.internal,
         sink,

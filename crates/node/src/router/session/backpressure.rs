@@ -5,15 +5,15 @@ use std::time::Duration;
 use switchyard_listener::{Domain, Holdup, Sender, Timestamp};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::context::Context;
-use crate::router::batch::Batch;
+use super::context::SessionContext;
+use crate::router::batch::RouteBatch;
 use crate::router::pending::{Ceiling, QueueKey, QueueKind};
 use crate::router::route::Sink;
 use crate::undeliverable::Undeliverable;
 
 /// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow reading show in
 /// steps of a megabyte or more.
-const STALL: Duration = Duration::from_secs(3);
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A sender whose share is used up by other receivers waits this long for a fresh queue to drain.
 const GRACE: Duration = Duration::from_secs(1);
 /// Each long grace period adds `GRACE_COST` of debt. Above `MAX_DEBT` the sender no longer waits.
@@ -28,16 +28,16 @@ pub(super) struct Backpressure {
 }
 
 /// What becomes of a batch that a full sink has refused.
-pub(super) enum Next {
+pub(super) enum BackpressureAction {
     Retry,
     Queue,
     Bounce,
 }
 
 /// A batch that a full sink has refused.
-pub(super) struct Refused<'a> {
+pub(super) struct RefusedBatch<'a> {
     pub(super) sink: &'a Sink,
-    pub(super) batch: &'a Batch,
+    pub(super) batch: &'a RouteBatch,
     /// When it was first refused.
     pub(super) since: Instant,
     /// The sender timed out on this sink, which has taken nothing from it since.
@@ -45,10 +45,14 @@ pub(super) struct Refused<'a> {
 }
 
 /// Waits until the sink has room. False if the receiver reads nothing for `limit`, or the node stops.
-async fn wait_while_read(context: &Context, refused: &Refused<'_>, limit: Duration) -> bool {
+async fn wait_while_read(
+    context: &SessionContext,
+    refused: &RefusedBatch<'_>,
+    limit: Duration,
+) -> bool {
     let (sink, mut quiet) = (refused.sink, Duration::ZERO);
     while quiet < limit && !context.is_stopping() {
-        let (progress, step) = (sink.progress(), STALL.min(limit - quiet));
+        let (progress, step) = (sink.progress(), STALL_TIMEOUT.min(limit - quiet));
         let room = sink.wait_for_room(refused.batch.len());
         if timeout(step, room).await.is_ok() {
             return true;
@@ -65,23 +69,25 @@ impl Backpressure {
     /// Blocks a sender that has only this receiver, and briefly any sender while the pending queues are crowded.
     pub(super) async fn wait_for_sink(
         &mut self,
-        context: &Context,
+        context: &SessionContext,
         sender: &Sender,
-        refused: Refused<'_>,
-        traffic: Traffic,
-    ) -> Next {
-        let is_crowded = || {
+        refused: RefusedBatch<'_>,
+        traffic: TrafficPattern,
+    ) -> BackpressureAction {
+        let is_above_ceiling = || {
             let ceiling = self.ceiling(context, traffic, refused.batch);
             context.dispatcher.pending.is_above(ceiling)
         };
-        match (is_crowded(), traffic) {
-            (false, Traffic::Mixed | Traffic::Single) => return Next::Queue,
-            (true, _) if refused.is_stalled => return Next::Bounce,
+        match (is_above_ceiling(), traffic) {
+            (false, TrafficPattern::Mixed | TrafficPattern::Single) => {
+                return BackpressureAction::Queue;
+            }
+            (true, _) if refused.is_stalled => return BackpressureAction::Bounce,
             _ => {}
         }
         let to = refused.batch.envelope.to.clone();
         let _blocked = sender.meter.hold_up(Holdup::Receiver(to));
-        if traffic == Traffic::Mixed {
+        if traffic == TrafficPattern::Mixed {
             let room = refused.sink.wait_for_room(refused.batch.len());
             let has_room = timeout_at(refused.since + GRACE, room).await.is_ok();
             let waited = refused.since.elapsed();
@@ -89,41 +95,41 @@ impl Backpressure {
                 self.add_debt();
             }
             return match has_room && waited < GRACE {
-                true => Next::Retry,
-                false => Next::Bounce,
+                true => BackpressureAction::Retry,
+                false => BackpressureAction::Bounce,
             };
         }
-        for limit in [STALL, context.timeout()] {
+        for limit in [STALL_TIMEOUT, context.timeout()] {
             if wait_while_read(context, &refused, limit).await {
-                return Next::Retry;
+                return BackpressureAction::Retry;
             }
-            if !is_crowded() {
-                return Next::Queue;
+            if !is_above_ceiling() {
+                return BackpressureAction::Queue;
             }
         }
-        Next::Bounce
+        BackpressureAction::Bounce
     }
 
     /// Queues `batch` or bounces it. A sender that has only this receiver waits while the receiver reads.
     pub(super) async fn enqueue(
         &mut self,
-        context: &Context,
+        context: &SessionContext,
         sender: &Sender,
         mut key: QueueKey,
-        mut batch: Batch,
-        traffic: Traffic,
+        mut batch: RouteBatch,
+        traffic: TrafficPattern,
     ) {
         let (dispatcher, pending) = (&context.dispatcher, &context.dispatcher.pending);
         let ceiling = self.ceiling(context, traffic, &batch);
         while let Some(refused) = dispatcher.enqueue(&key, batch, ceiling) {
             batch = refused;
-            let is_crowded = pending.is_above(ceiling);
-            let is_exclusive =
-                traffic == Traffic::Exclusive || traffic == Traffic::Single && is_crowded;
+            let is_above_ceiling = pending.is_above(ceiling);
+            let is_exclusive = traffic == TrafficPattern::Exclusive
+                || traffic == TrafficPattern::Single && is_above_ceiling;
             let limit = if is_exclusive {
                 Some(context.timeout())
             } else {
-                self.grace(pending.crowded_out_for(&key, &batch, ceiling))
+                self.grace(pending.age_if_displaced(&key, &batch, ceiling))
             };
             let Some(limit) = limit.filter(|_| self.timed_out.as_ref() != Some(&key.domain)) else {
                 return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
@@ -152,13 +158,18 @@ impl Backpressure {
     }
 
     /// A sender that cannot wait instead may use the whole waiting budget.
-    fn ceiling(&self, context: &Context, traffic: Traffic, batch: &Batch) -> Ceiling {
+    fn ceiling(
+        &self,
+        context: &SessionContext,
+        traffic: TrafficPattern,
+        batch: &RouteBatch,
+    ) -> Ceiling {
         let stanza = batch.len() / batch.delivery.count.max(1) as usize;
         match traffic {
             _ if context.is_stopping() => Ceiling::None,
-            Traffic::Single | Traffic::Exclusive => Ceiling::Low(stanza),
-            Traffic::Mixed if self.may_wait() => Ceiling::High,
-            Traffic::Mixed => Ceiling::None,
+            TrafficPattern::Single | TrafficPattern::Exclusive => Ceiling::Low(stanza),
+            TrafficPattern::Mixed if self.may_wait() => Ceiling::High,
+            TrafficPattern::Mixed => Ceiling::None,
         }
     }
 
@@ -183,7 +194,7 @@ const SINGLE_BYTES: usize = 1024;
 
 /// Where a connection has been writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Traffic {
+pub(super) enum TrafficPattern {
     Mixed,
     /// To one receiver, but not much yet.
     Single,
@@ -192,14 +203,14 @@ pub(super) enum Traffic {
 
 /// Tracks whether blocking a connection would delay stanzas for other receivers (contract D4).
 #[derive(Debug, Default)]
-pub(super) struct Focus {
+pub(super) struct TrafficTracker {
     receiver: Option<usize>,
     /// Bytes sent to `receiver` since `switched_at`.
     bytes: usize,
     switched_at: Option<Timestamp>,
 }
 
-impl Focus {
+impl TrafficTracker {
     pub(super) fn note(&mut self, receiver: usize, bytes: usize, now: Timestamp) {
         if self
             .receiver
@@ -212,17 +223,17 @@ impl Focus {
     }
 
     /// Whether the connection writes only to `receiver`. After a recent switch that takes a `burst` of bytes.
-    pub(super) fn traffic(&self, receiver: usize, burst: usize) -> Traffic {
+    pub(super) fn traffic(&self, receiver: usize, burst: usize) -> TrafficPattern {
         let has_switched = || {
             self.switched_at
                 .is_some_and(|at| at.elapsed() < EXCLUSIVE_TIME)
         };
         match self.bytes {
-            _ if self.receiver != Some(receiver) => Traffic::Mixed,
-            bytes if bytes >= burst.max(EXCLUSIVE_BYTES) => Traffic::Exclusive,
-            bytes if bytes < SINGLE_BYTES || has_switched() => Traffic::Mixed,
-            ..EXCLUSIVE_BYTES => Traffic::Single,
-            _ => Traffic::Exclusive,
+            _ if self.receiver != Some(receiver) => TrafficPattern::Mixed,
+            bytes if bytes >= burst.max(EXCLUSIVE_BYTES) => TrafficPattern::Exclusive,
+            bytes if bytes < SINGLE_BYTES || has_switched() => TrafficPattern::Mixed,
+            ..EXCLUSIVE_BYTES => TrafficPattern::Single,
+            _ => TrafficPattern::Exclusive,
         }
     }
 }

@@ -10,7 +10,7 @@ use switchyard_listener::jid::domain_of;
 use switchyard_listener::{Domain, Stanza, filter, jid};
 
 use crate::router::batch::Envelope;
-use crate::router::dispatcher::Generation;
+use crate::router::dispatcher::DispatchGeneration;
 use crate::router::route::{Route, Wait};
 
 /// A connection caches up to `MAX_NAMES` spellings, or `MIN_NAMES` when the node has `NODE_NAMES` in all.
@@ -21,27 +21,27 @@ const NODE_NAMES: usize = 32 * 1024;
 const MAX_SPELLING: usize = 255;
 
 pub(super) struct RouteCache {
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<CacheEntry>,
     /// Indexes into `entries`, by each spelling of the destination domain.
     names: HashMap<Box<[u8]>, usize>,
     on_node: Arc<AtomicUsize>,
 }
 
-pub(super) struct Entry {
+pub(super) struct CacheEntry {
     pub(super) envelope: Envelope,
     /// The source domain as written, if the route depends on it.
     pub(super) source: Option<Box<[u8]>>,
     pub(super) route: Route,
     /// When the route was resolved.
-    pub(super) generation: Generation,
+    pub(super) generation: DispatchGeneration,
     /// Stanzas being coalesced, by target.
-    pub(super) buffers: Vec<Buffer>,
+    pub(super) buffers: Vec<CoalesceBuffer>,
     /// The sender timed out on the full receiver, which has taken nothing from it since.
     pub(super) is_stalled: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Buffer {
+pub(super) struct CoalesceBuffer {
     pub(super) bytes: Vec<u8>,
     pub(super) count: u32,
 }
@@ -60,7 +60,11 @@ impl RouteCache {
     }
 
     /// The entry for `spelling`, which a new domain gets without a valid route. `None` if it is not a domain.
-    pub(super) fn insert(&mut self, spelling: &[u8], generation: Generation) -> Option<usize> {
+    pub(super) fn insert(
+        &mut self,
+        spelling: &[u8],
+        generation: DispatchGeneration,
+    ) -> Option<usize> {
         let domain: Domain = jid::prepared_domain(spelling).ok()?;
         let before = self.names.len();
         let index = *self
@@ -73,7 +77,7 @@ impl RouteCache {
                 // Many connections have only one destination.
                 self.entries.reserve_exact(1);
             }
-            self.entries.push(Entry {
+            self.entries.push(CacheEntry {
                 envelope: Envelope::new(domain, 0),
                 source: None,
                 route,
@@ -102,12 +106,12 @@ impl Drop for RouteCache {
     }
 }
 
-impl Entry {
+impl CacheEntry {
     /// Whether the route holds at `generation` for a stanza from the domain `source`. A bounce is never reused, because
     /// each stanza needs its own confirmation (contract R7).
     pub(super) fn is_valid<'a>(
         &self,
-        generation: Generation,
+        generation: DispatchGeneration,
         source: impl FnOnce() -> &'a [u8],
     ) -> bool {
         self.generation == generation
@@ -120,7 +124,7 @@ impl Entry {
 }
 
 /// Adjacent stanzas for one target.
-pub(super) struct Run {
+pub(super) struct StanzaRun {
     pub(super) len: usize,
     /// `None` for responses to an unknown instance, which the queue worker handles.
     pub(super) target: Option<usize>,
@@ -129,7 +133,7 @@ pub(super) struct Run {
     pub(super) needs_inspection: bool,
 }
 
-impl Run {
+impl StanzaRun {
     /// The longest run at the start of `stanzas`. The first stanza is for `to`, which has the cache entry `slot`.
     /// `known` is its target, if the previous run found that.
     pub(super) fn first(

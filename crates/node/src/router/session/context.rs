@@ -8,7 +8,7 @@ use crate::entity::Entity;
 use crate::router::dispatcher::Dispatcher;
 
 /// What all sessions of a node share.
-pub(crate) struct Context {
+pub(crate) struct SessionContext {
     pub(super) dispatcher: Arc<Dispatcher>,
     pub(crate) entity: Entity,
     pub(super) routes: Arc<Routes>,
@@ -20,7 +20,7 @@ pub(crate) struct Context {
     pub(super) buffered: AtomicUsize,
 }
 
-impl Context {
+impl SessionContext {
     pub(crate) fn new(
         dispatcher: Arc<Dispatcher>,
         entity: Entity,

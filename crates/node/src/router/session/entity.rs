@@ -7,13 +7,13 @@ use switchyard_listener::{
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
-use super::context::Context;
+use super::context::SessionContext;
 use crate::entity::{Answer, Request};
 use crate::telemetry::trace::{Event, Step};
 
 /// Responds to `stanzas`. A response can be much longer than its request, so this waits for the sender to read.
 pub(super) async fn respond(
-    context: &Context,
+    context: &SessionContext,
     sender: &Sender,
     host: &Domain,
     bytes: &Bytes,
@@ -29,7 +29,7 @@ pub(super) async fn respond(
             .egress
             .tracer
             .note_framed(bytes, std::slice::from_ref(stanza), handled);
-        let response = match answer(context, sender, host, bytes, stanza).await {
+        let response = match handle(context, sender, host, bytes, stanza).await {
             None => continue,
             Some(Answer::Result(result)) => BytesMut::from(result),
             Some(Answer::Error(condition, text)) => {
@@ -44,8 +44,8 @@ pub(super) async fn respond(
     }
 }
 
-async fn answer(
-    context: &Context,
+async fn handle(
+    context: &SessionContext,
     sender: &Sender,
     host: &Domain,
     bytes: &Bytes,
@@ -70,14 +70,14 @@ async fn answer(
         from_user: jid::has_local(stanza.sender_in(bytes)) || sender.is_outside,
         from_outside: sender.is_outside,
     };
-    let answer = timeout(
+    let response = timeout(
         context.timeout(),
         context
             .entity
             .answer(request, &context.routes, &sender.outbox),
     )
     .await;
-    Some(answer.unwrap_or(Answer::Error(
+    Some(response.unwrap_or(Answer::Error(
         StanzaCondition::ResourceConstraint,
         "the router is too busy to respond: try again later",
     )))

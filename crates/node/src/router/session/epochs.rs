@@ -11,7 +11,7 @@ use crate::router::dispatcher::Dispatcher;
 
 /// Stanzas that are queued for their receiver cannot be overtaken, but they can still come back. A move waits for them
 /// until none has got an outcome for this long.
-const STANDSTILL: Duration = Duration::from_millis(100);
+const RECALL_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest wait, which only a stalled link needs.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -66,7 +66,7 @@ impl Epochs {
                     .any(|it| it.is_open() && it.carries(&sender.outbox))
             };
             if open == 0
-                || progress_at.elapsed() >= STANDSTILL && !is_on_a_link()
+                || progress_at.elapsed() >= RECALL_IDLE_TIMEOUT && !is_on_a_link()
                 || start.elapsed() >= RECALL_TIMEOUT
             {
                 break;

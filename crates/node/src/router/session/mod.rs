@@ -22,13 +22,13 @@ use switchyard_listener::{
 };
 use tokio::time::{Instant, timeout};
 
-use self::backpressure::{Backpressure, Focus, Next, Refused};
-use self::cache::{Buffer, RouteCache, Run};
-pub(crate) use self::context::Context;
+use self::backpressure::{Backpressure, BackpressureAction, RefusedBatch, TrafficTracker};
+use self::cache::{CoalesceBuffer, RouteCache, StanzaRun};
+pub(crate) use self::context::SessionContext;
 use self::epochs::Epochs;
-use self::source::Source;
-use super::batch::Batch;
-use super::dispatcher::Refusal;
+use self::source::IqSource;
+use super::batch::RouteBatch;
+use super::dispatcher::SendRefusal;
 use super::egress::Blocked;
 use super::pending::{QueueKey, QueueKind};
 use super::route::{Route, Wait};
@@ -45,18 +45,18 @@ const MAX_DELAY: Duration = Duration::from_millis(25);
 const MAX_TARGET_BYTES: usize = 48 * 1024;
 const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024;
 const MAX_NODE_BYTES: usize = 8 * 1024 * 1024;
-/// For [`Focus`], all domains behind uplinks are one receiver.
+/// For [`TrafficTracker`], all domains behind uplinks are one receiver.
 const UPLINK: usize = usize::MAX;
 
-pub(crate) struct Session {
-    context: Arc<Context>,
+pub(crate) struct RouterSession {
+    context: Arc<SessionContext>,
     _open: OpenConnection,
     sender: Arc<Sender>,
     cache: RouteCache,
-    focus: Focus,
+    traffic: TrafficTracker,
     /// False for a server, which has no open outbox.
     is_component: bool,
-    source: Option<Box<Source>>,
+    iq_source: Option<Box<IqSource>>,
     epochs: Epochs,
     backpressure: Backpressure,
     /// The number of the last batch, see [`Origin`].
@@ -69,21 +69,21 @@ pub(crate) struct Session {
     has_confirmed: bool,
     /// The cache entries with buffered stanzas, in order of first use.
     dirty: Vec<usize>,
-    /// Bytes counted in [`Context::buffered`].
+    /// Bytes counted in [`SessionContext::buffered`].
     buffered: usize,
 }
 
-impl Session {
-    pub(super) fn new(context: Arc<Context>, sender: Arc<Sender>) -> Self {
+impl RouterSession {
+    pub(super) fn new(context: Arc<SessionContext>, sender: Arc<Sender>) -> Self {
         Self {
             _open: context.dispatcher.pending.outboxes.open(),
             cache: RouteCache::new(Arc::clone(&context.cached)),
             is_component: sender.outbox.close_reason().is_none(),
-            source: None,
+            iq_source: None,
             epochs: Epochs::default(),
             context,
             sender,
-            focus: Focus::default(),
+            traffic: TrafficTracker::default(),
             backpressure: Backpressure::default(),
             sent: 0,
             read_at: Timestamp::now(),
@@ -170,7 +170,7 @@ impl Session {
             self.dirty.push(slot);
         }
         if buffers.len() <= target {
-            buffers.resize_with(target + 1, Buffer::default);
+            buffers.resize_with(target + 1, CoalesceBuffer::default);
         }
         let buffer = &mut buffers[target];
         buffer.bytes.extend_from_slice(bytes);
@@ -207,7 +207,7 @@ impl Session {
         slot: usize,
         target: usize,
         delivery: Delivery,
-    ) -> Result<(), (Delivery, Refusal)> {
+    ) -> Result<(), (Delivery, SendRefusal)> {
         let (dispatcher, entry) = (&self.context.dispatcher, &mut self.cache.entries[slot]);
         match &entry.route {
             Route::Send(targets) if entry.generation == dispatcher.generation() => {
@@ -219,19 +219,19 @@ impl Session {
                 dispatcher.bounce(&delivery, *why);
                 Ok(())
             }
-            _ => Err((delivery, Refusal::Stale)),
+            _ => Err((delivery, SendRefusal::Stale)),
         }
     }
 
     /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked before it queues.
-    async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: Refusal) {
+    async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: SendRefusal) {
         let (context, entry) = (Arc::clone(&self.context), &self.cache.entries[slot]);
         let (dispatcher, is_uplink) = (&context.dispatcher, entry.route.uplink().is_some());
-        let traffic = self.focus.traffic(
+        let traffic = self.traffic.traffic(
             if is_uplink { UPLINK } else { slot },
             dispatcher.pending.limits.sender / 2,
         );
-        let mut batch = Batch {
+        let mut batch = RouteBatch {
             delivery,
             envelope: entry.envelope.clone(),
         };
@@ -241,8 +241,8 @@ impl Session {
         let is_copy = batch.delivery.bytes.is_unique();
         copies.set(self.buffered.max(if is_copy { batch.len() } else { 0 }));
         let since = Instant::now();
-        while let Refusal::Blocked(Blocked::Full(sink)) = &refusal {
-            let refused = Refused {
+        while let SendRefusal::Blocked(Blocked::Full(sink)) = &refusal {
+            let refused = RefusedBatch {
                 sink,
                 batch: &batch,
                 since,
@@ -252,9 +252,9 @@ impl Session {
                 .backpressure
                 .wait_for_sink(&context, &self.sender, refused, traffic);
             match waiting.await {
-                Next::Retry => {}
-                Next::Queue => break,
-                Next::Bounce => {
+                BackpressureAction::Retry => {}
+                BackpressureAction::Queue => break,
+                BackpressureAction::Bounce => {
                     self.cache.entries[slot].is_stalled = true;
                     return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
                 }
@@ -279,11 +279,11 @@ impl Session {
             vec![batch]
         };
         let kind = match refusal {
-            Refusal::Slow(slow) => QueueKind::Instance(slow),
+            SendRefusal::Slow(slow) => QueueKind::Instance(slow),
             _ => QueueKind::Domain,
         };
         let route = &self.cache.entries[slot].route;
-        let is_stale = matches!((&refusal, route), (Refusal::Stale, Route::Send(_)));
+        let is_stale = matches!((&refusal, route), (SendRefusal::Stale, Route::Send(_)));
         for batch in batches {
             let unsent = if is_stale {
                 dispatcher.try_route(batch)
@@ -304,7 +304,7 @@ impl Session {
 }
 
 // The slow paths are boxed, so that an idle connection keeps no memory for them.
-impl RouteSession for Session {
+impl RouteSession for RouterSession {
     async fn route(&mut self, batch: StanzaBatch<'_>) {
         self.feed(batch).await;
         self.flush().await;
@@ -324,7 +324,7 @@ impl RouteSession for Session {
         let (stanzas, bytes) = kept
             .as_ref()
             .map_or((stanzas, bytes), |(stanzas, bytes)| (stanzas, bytes));
-        let send = || Source::send(&mut self.source, resolver, outbox, bytes, stanzas);
+        let send = || IqSource::send(&mut self.iq_source, resolver, outbox, bytes, stanzas);
         let tagged = self.is_component.then(send).flatten();
         let tagged = tagged.map(|bytes| (stanzas_in(&bytes), bytes));
         if let Some((kept, _)) = tagged.as_ref().filter(|it| it.0.len() < stanzas.len()) {
@@ -357,7 +357,7 @@ impl RouteSession for Session {
                 rest = &rest[1..];
                 continue;
             };
-            let run = Run::first(&self.cache, slot, known, to, bytes, rest);
+            let run = StanzaRun::first(&self.cache, slot, known, to, bytes, rest);
             known = run.next;
             let members;
             (members, rest) = rest.split_at(run.len);
@@ -367,7 +367,7 @@ impl RouteSession for Session {
             entry.envelope.needs_inspection |= run.needs_inspection;
             let is_uplink = entry.route.uplink().is_some();
             if let Route::Send(_) | Route::Queue(_) = entry.route {
-                self.focus
+                self.traffic
                     .note(if is_uplink { UPLINK } else { slot }, range.len(), now);
             }
             let is_burst =
@@ -375,7 +375,7 @@ impl RouteSession for Session {
             let Some(target) = run.target else {
                 self.flush().await;
                 let delivery = self.delivery(bytes.slice(range), run.len as u32);
-                Box::pin(self.retry_or_queue(slot, delivery, Refusal::Stale)).await;
+                Box::pin(self.retry_or_queue(slot, delivery, SendRefusal::Stale)).await;
                 continue;
             };
             match entry.route {
@@ -451,7 +451,7 @@ impl RouteSession for Session {
             .epochs
             .recall(&self.context.dispatcher, &self.sender)
             .await;
-        if let Some(source) = &self.source {
+        if let Some(source) = &self.iq_source {
             let instance = source.instance.state.lock();
             for delivery in &mut recalled {
                 if let Some(bytes) = instance.untag(&delivery.bytes) {
@@ -472,9 +472,9 @@ impl RouteSession for Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for RouterSession {
     fn drop(&mut self) {
-        if let Some(source) = &self.source {
+        if let Some(source) = &self.iq_source {
             self.context
                 .dispatcher
                 .report_open_requests(&source.instance);

@@ -11,14 +11,14 @@ use crate::instances::{LocalInstance, Requester, RouteGeneration, Tag};
 use crate::router::resolver::Resolver;
 
 /// The connection's instance, with the decision for the last source domain.
-pub(super) struct Source {
+pub(super) struct IqSource {
     pub(super) instance: Arc<LocalInstance>,
     spelling: Box<[u8]>,
     generation: Option<RouteGeneration>,
     requester: Requester,
 }
 
-impl Source {
+impl IqSource {
     /// Passes the iqs of the connection of `outbox` to its instance. Returns all `stanzas` rewritten, if it changes or
     /// drops any. `source` is empty until the first iq.
     pub(super) fn send(
@@ -66,7 +66,7 @@ impl Source {
             let is_own = |it: &Arc<LocalInstance>| Arc::ptr_eq(it, &self.instance);
             let own = targets
                 .components()
-                .find(|it| it.holder.as_ref().is_some_and(is_own))?;
+                .find(|it| it.local.as_ref().is_some_and(is_own))?;
             let is_shared =
                 targets.all.len() > 1 && resolver.domains.cluster.topology.supports_replicas();
             Some(match is_shared {
