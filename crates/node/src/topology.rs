@@ -1,4 +1,4 @@
-//! The cluster as the resolver sees it.
+//! The cluster as the router sees it: the component table, the peer links and federation.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use crate::federation::Federation;
 use crate::peer::{Link, LinkEvents, Peer, Peers};
 
-/// The component table and the connections that lead out of this node. The model test simulates them.
+/// The component table and the connections that lead out of this node. The model test simulates
+/// them.
 pub(crate) trait Topology: Send + Sync {
     fn own_node(&self) -> NodeId;
 
@@ -32,7 +33,8 @@ pub(crate) trait Topology: Send + Sync {
     /// Increases with each change of the table.
     fn generation(&self) -> u64;
 
-    /// The position in the log that the table reflects. Unlike the generation, it means the same on every node.
+    /// The position in the log that the table reflects. Unlike the generation, it means the same on
+    /// every node.
     fn revision(&self) -> u64;
 
     /// How many live nodes have a lower id than this one.
@@ -44,7 +46,7 @@ pub(crate) trait Topology: Send + Sync {
     /// The rows for a domain or an uplink name. Never empty.
     fn lookup(&self, name: &str) -> Option<Arc<[Registration]>>;
 
-    /// The same with the seats, including those of awaited instances.
+    /// The rows together with the instance records, including those of awaited instances.
     fn listing(&self, name: &str) -> Listing;
 
     /// The names under which a component can serve `domain` (contract R4).
@@ -144,7 +146,8 @@ impl Topology for LiveTopology {
         Box::pin(async { self.registry.confirm().await.is_ok() })
     }
 
-    /// The table can name a node just before its link exists, so this creates the link if needed (contract R7).
+    /// The table can name a node just before its link exists, so this creates the link if needed
+    /// (contract R7).
     fn link(&self, row: &Registration) -> Option<Arc<Link>> {
         let peers = self.peers.get()?;
         peers.link(row.node, row.incarnation).or_else(|| {

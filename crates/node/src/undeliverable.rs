@@ -1,60 +1,62 @@
+//! The reasons for a bounce, with the error condition and text of each.
+
 use strum::{Display, IntoStaticStr, VariantArray};
 use switchyard_listener::{Delivery, StanzaCondition};
 
 use crate::federation::FailureKind;
 use crate::peer::ReturnReason;
 
-/// Why a stanza cannot be delivered (contract D3). Metrics name it as it is displayed.
+/// Why a stanza cannot be delivered (contract D3). The `Display` form is a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Undeliverable {
-    /// The component was connected lately, and has not come back in time (contract P1, P2).
+    /// The component disconnected recently, and did not return within its `hold` (contract P1, P2).
     Away,
     /// The component's connection ended while the stanza was queued for it.
     ComponentLost,
-    /// The component's listener does not let the sender in.
+    /// The access rule of the component's listener denies the sender.
     Denied,
     /// A drained instance did not respond to the iq request (contract B5).
     Drained,
     /// The component's listener is `strict` (contract G2).
     Filtered,
-    /// The component took nothing for longer than the patience of its senders.
+    /// The component read nothing within the backpressure timeout, or its queue is full.
     Overloaded,
     /// The node of the component left or died.
     PeerGone,
     /// The node of the component cannot be reached.
     PeerUnreachable,
-    /// The registry has no quorum, so nobody can tell who holds the domain.
+    /// The registry has no quorum, so the domain's route is unknown.
     RegistryUnavailable,
-    /// As many servers of elsewhere are being dialled as may be.
+    /// The limit on outbound s2s connection attempts is reached.
     RemoteBusy,
-    /// This domain and that of another server may not talk with each other (contract F2).
+    /// Federation between the local and the remote domain is not allowed (contract F2).
     RemoteDenied,
-    /// DNS says nothing about a remote domain.
+    /// The DNS lookup of the remote domain failed.
     RemoteDns,
-    /// The server of a remote domain does not believe this one, or does not want it.
+    /// The remote server did not authenticate the local domain, or rejected it.
     RemoteRefused,
-    /// The server of a remote domain took too long, or takes nothing.
+    /// The remote server timed out, or does not read.
     RemoteTimeout,
-    /// There is no TLS with the server of a remote domain.
+    /// TLS with the remote server failed or is unavailable.
     RemoteTls,
-    /// The server of a remote domain takes no stanza of that length.
+    /// The stanza exceeds the remote server's size limit.
     RemoteTooLong,
-    /// The stream to the server of a remote domain broke before that had confirmed the stanza.
+    /// The s2s stream broke before the remote server confirmed the stanza.
     RemoteUnconfirmed,
-    /// A remote domain does not exist, or takes no messages from others.
+    /// The remote domain does not exist, or does not federate.
     RemoteUnknown,
-    /// The server of a remote domain does not answer.
+    /// The remote server cannot be reached.
     RemoteUnreachable,
     /// The connection of a component or uplink ended before its TCP acknowledged the stanza.
     Unacknowledged,
     /// The sender has resumed, and its previous node had not acknowledged the stanza.
     Uncertain,
-    /// Nobody in the cluster holds the domain.
+    /// No component in the cluster has the domain.
     UnknownDomain,
-    /// The sender of an iq request would end the stream of slixmpp (contract G2).
+    /// The sender address of an iq request would make slixmpp close its stream (contract G2).
     UnparsableSender,
-    /// No node is connected to the server whose component the sender is.
+    /// No node has a connection for the sender's uplink.
     UplinkDown,
 }
 
@@ -207,7 +209,7 @@ mod tests {
         labels.join(" ")
     }
 
-    /// Alerts look for them.
+    /// Alerting rules match these labels.
     #[test]
     fn metrics_keep_the_names_of_reasons() {
         let undeliverable = "away component_lost denied drained filtered overloaded peer_gone peer_unreachable \

@@ -38,7 +38,7 @@ pub(super) fn orphans(delivery: &Delivery, instance: &LocalInstance) -> Vec<Port
     select(delivery, |it| state.is_stray(&delivery.bytes, it))
 }
 
-/// Neighbours become one.
+/// Merges adjacent spans into parts.
 fn parts(stanzas: impl Iterator<Item = Span>) -> Vec<Portion> {
     let mut parts: Vec<Portion> = Vec::new();
     for stanza in stanzas {
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    /// Everybody but bob.
+    /// Allows everybody except bob.
     fn rule() -> AccessRule {
         let bob = vec![(JidPart::User, PartTest::is(JidPart::User, "bob").unwrap())];
         let bob = AccessPattern::new(AccessScope::All, bob);

@@ -1,6 +1,4 @@
 //! Chooses among the instances of a domain (contract R2, B1, B2). No I/O.
-//!
-//! Finds the user behind an iq that a server has delegated (XEP-0355).
 
 use memchr::{memchr2, memmem};
 use switchyard_listener::{Domain, Stanza, Tree, jid};
@@ -31,9 +29,10 @@ pub(crate) struct Selector {
     pub(crate) policy: Policy,
     /// The instances that take new traffic.
     active: Vec<ActiveInstance>,
-    /// With the index of their instance.
+    /// Each tag with the index of its instance.
     tags: Vec<(Tag, usize)>,
-    /// Receives untagged responses. Only a sole instance sends untagged requests, and all others joined after it.
+    /// Receives untagged responses. Only a sole instance sends untagged requests, and all others
+    /// joined after it.
     oldest: Option<usize>,
 }
 
@@ -45,8 +44,8 @@ struct ActiveInstance {
 }
 
 impl Selector {
-    /// `preferred` is this node, if the routing chain prefers its instances. `uses_tags` is false beside older releases.
-    /// `None` if no candidate may take traffic.
+    /// `preferred` is this node, if the routing chain prefers its instances. `uses_tags` is false
+    /// beside older releases. `None` if no candidate may take traffic.
     pub(crate) fn new(
         domain: &Domain,
         candidates: &[BalanceCandidate],
@@ -70,7 +69,8 @@ impl Selector {
             prefer(&|it| !it.placement.is_draining);
             prefer(&|it| Some(it.node) == preferred);
         }
-        // Under `standby`, an unreachable node may feed its instance until the table drops that instance.
+        // Under `standby`, an unreachable node may feed its instance until the table drops that
+        // instance.
         if policy != Policy::Standby {
             prefer(&|it| it.is_reachable || it.is_held);
         }
@@ -89,7 +89,8 @@ impl Selector {
             .enumerate()
             .min_by_key(|(_, it)| order(it));
         let ids = candidates.iter().map(|it| it.instance).zip(0..);
-        // An heir tags its requests with its own id until it inherits. Another instance can have that id afterwards.
+        // A pending successor tags its requests with its own id until it takes over. Another
+        // instance can have that id afterwards.
         let own_ids = candidates.iter().map(|it| InstanceId((it.node, it.id)));
         let former_ids = own_ids
             .zip(0_usize..)
@@ -131,7 +132,8 @@ impl Selector {
         self.active.len() > 1 && self.policy != Policy::Recipient
     }
 
-    /// The instance that receives `stanza`. `None` for a response to an instance that is not a candidate.
+    /// The instance that receives `stanza`. `None` for a response to an instance that is not a
+    /// candidate.
     #[inline]
     pub(crate) fn choose(&self, domain: &Domain, bytes: &[u8], stanza: &Stanza) -> Option<usize> {
         if is_response(bytes, stanza) {
@@ -160,7 +162,8 @@ impl Selector {
         })
     }
 
-    /// Rendezvous hashing on one of two addresses as written. When an instance joins or leaves, only its share moves.
+    /// Rendezvous hashing on one of two addresses as written. When an instance joins or leaves,
+    /// only its share moves.
     pub(crate) fn for_pair(&self, domain: &Domain, from: &[u8], to: &[u8]) -> usize {
         let address = if self.policy == Policy::Recipient {
             to
@@ -192,10 +195,11 @@ fn order(candidate: &BalanceCandidate) -> u64 {
     candidate.rank.map_or(u64::MAX, |it| it.order)
 }
 
-/// Of all versions.
+/// Matches every version of XEP-0355.
 const DELEGATION_NS_PREFIX: &str = "urn:xmpp:delegation:";
 
-/// The bare JID that sent the iq which `stanza` forwards, if a server sends `stanza`.
+/// The user behind a delegated iq (XEP-0355): the bare JID that sent the iq which `stanza`
+/// forwards. `None` unless a server sends `stanza`.
 #[inline]
 fn delegating_user(bytes: &[u8], stanza: &Stanza) -> Option<String> {
     let xml = stanza.span.of(bytes);
@@ -336,7 +340,8 @@ mod tests {
         }
     }
 
-    /// Releases must agree on these values, or traffic moves and responses are lost during an upgrade.
+    /// Releases must agree on these values, or traffic moves and responses are lost during an
+    /// upgrade.
     #[test]
     fn contract_b1_b2_golden_choices_and_tags() {
         for (policy, expected) in [

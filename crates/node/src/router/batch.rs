@@ -1,3 +1,5 @@
+//! The unit of routing: a delivery with the envelope that decides its route.
+
 use std::collections::BTreeMap;
 
 use switchyard_listener::jid::{self, domain_of};
@@ -45,7 +47,8 @@ impl RouteBatch {
         self.delivery.bytes.len()
     }
 
-    /// Rebuilds batches from a delivery that has no envelope. Stanzas without a valid destination are errors.
+    /// Rebuilds batches from a delivery that has no envelope. Stanzas without a valid destination
+    /// are errors.
     pub(crate) fn recover(
         delivery: Delivery,
         ticket: u64,

@@ -1,6 +1,5 @@
-//! Joins the resolver, the egress and the pending queues, and gives every failed stanza its outcome (contract D1).
-//!
-//! Tells the remaining instances which requests a departed one has left open (contract B2).
+//! Joins the resolver, the egress and the pending queues, and gives every failed stanza its outcome
+//! (contract D1).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,6 +27,7 @@ use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{Event, Step};
 use crate::undeliverable::{Rejections, Undeliverable};
 
+/// The routing state that all sessions and queue workers of a node share.
 pub(crate) struct Dispatcher {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) resolver: Resolver,
@@ -57,7 +57,8 @@ type Replies = (Option<Arc<Outbox>>, Delivery);
 /// Why [`Dispatcher::send`] did not send a batch.
 pub(super) enum SendRefusal {
     Blocked(Blocked),
-    /// One of several instances is full, has a backlog or is awaited. The batch belongs in that instance's queue (contract D4).
+    /// One of several instances is full, has a backlog or is awaited. The batch belongs in that
+    /// instance's queue (contract D4).
     Slow(SlowInstance),
     /// The queues changed after the route was resolved.
     Stale,
@@ -139,7 +140,8 @@ impl Dispatcher {
         self.bouncing(|rejected| self.offer_to(targets, target, envelope, delivery, rejected))
     }
 
-    /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
+    /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued
+    /// instead.
     pub(super) fn try_route(self: &Arc<Self>, batch: RouteBatch) -> Option<RouteBatch> {
         self.bouncing(|rejected| self.offer_batch(batch, rejected))
     }
@@ -328,7 +330,8 @@ impl Dispatcher {
         });
     }
 
-    /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance that refused it.
+    /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance
+    /// that refused it.
     pub(super) fn take_back(&self, batch: RouteBatch, ended: Option<ConnectionRef>) {
         if self.egress.is_announcement(&batch.delivery) {
             return;
@@ -381,7 +384,8 @@ impl Dispatcher {
             .add(delivery.count.saturating_sub(bounces.count).into());
         let is_unserved = |to: &Domain| !self.resolver.domains.is_federated(to);
         match sender.filter(|it| it.is_outside && to.as_ref().is_some_and(is_unserved)) {
-            // No stream from that domain can be authenticated, so the bounce uses the domain that the server dialled.
+            // No stream from that domain can be authenticated, so the bounce uses the domain that
+            // the server dialled.
             Some(server) => {
                 let dialled = self
                     .cluster
@@ -410,7 +414,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends the router's own replies to `connection` if it is open, and otherwise by their addresses.
+    /// Sends the router's own replies to `connection` if it is open, and otherwise by their
+    /// addresses.
     pub(crate) fn reply(self: &Arc<Self>, connection: Option<&Outbox>, replies: Delivery) {
         let refused = match connection {
             Some(outbox) => self.reply_directly(outbox, replies),
@@ -443,7 +448,8 @@ impl Dispatcher {
         }
     }
 
-    /// Queues `replies` for the connection of `outbox`. Returns them, with their tags, if it has ended.
+    /// Queues `replies` for the connection of `outbox`. Returns them, with their tags, if it has
+    /// ended.
     fn reply_directly(&self, outbox: &Outbox, mut replies: Delivery) -> Option<Delivery> {
         if outbox.close_reason().is_some() {
             return self.egress.reply_to(outbox, replies).err();
@@ -471,7 +477,8 @@ impl Dispatcher {
         Some(refused)
     }
 
-    /// The connection of `instance` has ended. A silent one reports nothing, because its component may have replaced it.
+    /// Tells the remaining instances which requests `instance` left open when its connection ended
+    /// (contract B2). A silent one reports nothing, because its component may have replaced it.
     pub(super) fn report_open_requests(&self, instance: &LocalInstance) {
         if instance.outbox.is_silent() {
             return;
@@ -490,7 +497,8 @@ impl Dispatcher {
                         let report = self.egress.announcement(ids.to_xml().into(), 1);
                         let batch =
                             Parcel::new(to.clone(), domain.clone(), targets.set_hash, report);
-                        // Without the report, only a request that repeats an open id can get the wrong response.
+                        // Without the report, only a request that repeats an open id can get the
+                        // wrong response.
                         let _unsent = link.try_send(batch);
                     }
                     (None, _) => {}

@@ -1,6 +1,5 @@
-//! Hands a batch to its target without waiting. Rejected stanzas go back to the caller, which bounces them.
-//!
-//! Servers end a stream when a domain is spelled differently from the one they authenticated (contract U3, F9).
+//! Hands a batch to its target without waiting. Rejected stanzas go back to the caller, which
+//! bounces them.
 
 use std::sync::Arc;
 
@@ -29,7 +28,8 @@ use crate::uplink::Uplink;
 pub(crate) struct Egress {
     pub(crate) metrics: RouterMetrics,
     pub(crate) tracer: Arc<Tracer>,
-    /// The sender of replayed announcements. They belong to one instance, so they are never rerouted or bounced.
+    /// The sender of replayed announcements. They belong to one instance, so they are never
+    /// rerouted or bounced.
     replayer: Arc<Sender>,
     filter_log: LogLimit,
 }
@@ -56,7 +56,8 @@ impl Egress {
         }
     }
 
-    /// Sends `delivery` to `target`, one of `targets`. A new s2s stream reports later failures to `returns`.
+    /// Sends `delivery` to `target`, one of `targets`. A new s2s stream reports later failures to
+    /// `returns`.
     pub(super) fn try_send(
         &self,
         (targets, target): (&Targets, &RouteTarget),
@@ -95,7 +96,8 @@ impl Egress {
         component: &ComponentTarget,
     ) -> Result<(), Blocked> {
         targets.announcements.iter().try_for_each(|announcements| {
-            // Under `local`, each node has its own active instances, and the uplink can move to any node.
+            // Under `local`, each node has its own active instances, and the uplink can move to any
+            // node.
             let (domain, serves_all) = (
                 &announcements.domain,
                 targets.selector.policy == Policy::Local,
@@ -129,8 +131,8 @@ impl Egress {
         })
     }
 
-    /// Queues `stanzas` for an instance of this node, behind its announcements. The outbox takes them even if it is
-    /// full, because nothing may overtake them. The caller bounds their size.
+    /// Queues `stanzas` for an instance of this node, behind its announcements. The outbox takes
+    /// them even if it is full, because nothing may overtake them. The caller bounds their size.
     pub(super) fn announce_now(
         &self,
         targets: &Targets,
@@ -188,9 +190,8 @@ impl Egress {
             return Err((delivery, Blocked::Gone));
         };
         if envelope.needs_inspection {
-            let parts = super::admission::select(&delivery, |it| {
-                filter::breaks_slixmpp(&delivery.bytes, it)
-            });
+            let parts =
+                admission::select(&delivery, |it| filter::breaks_slixmpp(&delivery.bytes, it));
             reject(
                 &mut delivery,
                 &parts,
@@ -206,7 +207,7 @@ impl Egress {
         let Some(instance) = &component.local else {
             return push(delivery);
         };
-        let orphans = super::admission::orphans(&delivery, instance);
+        let orphans = admission::orphans(&delivery, instance);
         if !orphans.is_empty() {
             let why = "the instance that sent the request has disconnected";
             self.discard(&delivery.take_out(&orphans), why);
@@ -363,8 +364,8 @@ impl Egress {
         }
     }
 
-    /// Queues a delivery from another node. That node bounces the stanzas which the listener's rules reject, and
-    /// drops the stray responses.
+    /// Queues a delivery from another node. That node bounces the stanzas which the listener's
+    /// rules reject, and drops the orphaned responses.
     pub(super) fn accept_from_peer(
         &self,
         instance: &LocalInstance,
@@ -447,7 +448,7 @@ impl Egress {
         if !outbox.is_strict() {
             return Vec::new();
         }
-        super::admission::select(delivery, |stanza| {
+        admission::select(delivery, |stanza| {
             let Err(fault) = filter::check_strict(&delivery.bytes, stanza) else {
                 return false;
             };
@@ -479,23 +480,23 @@ fn reject(
 fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
     outbox
         .access()
-        .map_or_else(Vec::new, |rule| super::admission::denied(delivery, &rule))
+        .map_or_else(Vec::new, |rule| admission::denied(delivery, &rule))
 }
 
 fn denied_or_orphaned(instance: &LocalInstance, delivery: &Delivery) -> Vec<Portion> {
     let denied = denied(&instance.outbox, delivery);
-    let orphans = super::admission::orphans(delivery, instance);
+    let orphans = admission::orphans(delivery, instance);
     if denied.is_empty() || orphans.is_empty() {
         return [denied, orphans].concat();
     }
     let covers = |it: &Portion, at| (it.offset..it.offset + it.size.bytes).contains(&at);
-    super::admission::select(delivery, |stanza| {
+    admission::select(delivery, |stanza| {
         let mut parts = denied.iter().chain(&orphans);
         parts.any(|it| covers(it, stanza.span.start as usize))
     })
 }
 
-/// What a trace says of stanzas that `outbox` has taken.
+/// The trace event for stanzas that `outbox` has accepted.
 fn queued_event(outbox: &Outbox) -> Event {
     const MIN_REPORTED_BYTES: u64 = 64 * 1024;
     let detail = match (outbox.meter().endpoint(), outbox.queued_bytes() as u64) {
@@ -506,7 +507,8 @@ fn queued_event(outbox: &Outbox) -> Event {
     Event::new(Step::Queued, detail)
 }
 
-/// `stanzas` with the domains of their s2s stream. Servers ignore ASCII case there.
+/// Spells the domains in `stanzas` as their s2s stream does. Servers end a stream when a domain
+/// differs from the authenticated one in more than ASCII case (contract U3, F9).
 fn respell_for_stream(stanzas: &Bytes, from: &Domain, to: &Domain) -> Bytes {
     let differs = |address: &[u8], domain: &Domain| {
         !domain_of(address).eq_ignore_ascii_case(domain.as_str().as_bytes())
@@ -521,8 +523,8 @@ fn respell_for_stream(stanzas: &Bytes, from: &Domain, to: &Domain) -> Bytes {
     )
 }
 
-/// What the router did with the stanzas of this node's components. Every stanza ends up in exactly
-/// one of these (contract D1), or in a peer's, once a link has taken it.
+/// What the router did with the stanzas of this node's components. Each stanza has exactly one
+/// outcome (contract D1), which the peer counts once a link has accepted it.
 #[derive(Debug, Default)]
 pub(crate) struct RouterMetrics {
     /// Handed to a component on this node.
@@ -533,27 +535,26 @@ pub(crate) struct RouterMetrics {
     pub(crate) to_remote: Count,
     /// Handed to a component on this node by another node.
     pub(crate) from_peer: Count,
-    /// Answered or taken by the router's own entity.
+    /// Handled by the router's own entity.
     pub(crate) to_entity: Count,
     bounced: [Count; Undeliverable::VARIANTS.len()],
-    /// Not delivered and, being errors or iq results, not to be answered, or with nobody left to
-    /// answer to.
+    /// Neither delivered nor bounced: errors, iq results, and stanzas whose sender has gone.
     pub(crate) dropped: Count,
     /// Withheld from components of this node by `strict` listeners.
     pub(crate) filtered: Count,
-    /// Misses that were confirmed with the registry before an answer (contract R7).
+    /// Quorum reads that confirmed a table miss before a bounce or a remote route (contract R7).
     pub(crate) confirmations: Count,
 }
 
 impl RouterMetrics {
-    /// Counts stanzas that were answered with an error.
+    /// Counts bounced stanzas.
     pub(crate) fn bounced(&self, why: Undeliverable, stanzas: u64) {
         if let Some(count) = self.bounced.get(why as usize) {
             count.add(stanzas);
         }
     }
 
-    /// How many stanzas were answered with an error, by reason.
+    /// The number of bounced stanzas, by reason.
     pub(crate) fn bounces(&self) -> impl Iterator<Item = (Undeliverable, u64)> {
         Undeliverable::VARIANTS
             .iter()

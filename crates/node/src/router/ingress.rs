@@ -1,6 +1,5 @@
-//! Stanzas that links deliver or return.
-//!
-//! Routing for inbound s2s streams (contract F).
+//! Where stanzas enter the router: from components, inbound s2s streams (contract F) and peer
+//! links, and when a connection or a link returns them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -66,7 +65,8 @@ impl ServerRouter for Switch {
         if self.domains().is_federated(domain) {
             return true;
         }
-        // Without quorum nobody can tell: its stanzas will be answered so.
+        // Without quorum the domain may be ours. Accept it, and let its stanzas bounce with that
+        // reason.
         !self.dispatcher.confirm().await || self.domains().is_federated(domain)
     }
 
@@ -133,7 +133,8 @@ impl LocalDelivery for Switch {
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {
-        // After the process was suspended, the lease is correct before the published incarnation is.
+        // After the process was suspended, the lease is correct before the published incarnation
+        // is.
         self.registry().lease_runs() && *self.incarnation.borrow() == Some(incarnation)
     }
 
@@ -147,7 +148,7 @@ impl LocalDelivery for Switch {
     }
 }
 
-/// Takes `delivery` from another node if it is such a report.
+/// Consumes `delivery` if it is a report from [`Dispatcher::report_open_requests`] on another node.
 fn accept_open_ids(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
     let Some(ids) = OpenIds::from_xml(&delivery.bytes) else {
         return false;
@@ -159,7 +160,8 @@ fn accept_open_ids(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
     true
 }
 
-/// A node of cluster version 1 cannot read a partial reject, so this node takes over such a delivery and its bounces.
+/// A node of cluster version 1 cannot read a partial reject, so this node takes over such a
+/// delivery and its bounces.
 fn accept_from_version_1(
     dispatcher: &Arc<Dispatcher>,
     instance: &LocalInstance,
@@ -207,7 +209,8 @@ impl Returns for Switch {
 }
 
 impl Returns for Arc<Dispatcher> {
-    /// Reroutes batches that provably were not delivered and that nothing has overtaken. Bounces the others.
+    /// Reroutes batches that provably were not delivered and that nothing has overtaken. Bounces
+    /// the others.
     fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
         let may_retry = matches!(
             reason,

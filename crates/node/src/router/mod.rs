@@ -1,12 +1,17 @@
-//! Routes stanzas between components, other nodes, uplinks and remote servers.
+//! The path of a stanza between components, other nodes, uplinks and remote servers.
 //!
-//! - `session` groups a connection's stanzas into batches and applies backpressure.
-//! - `resolver` decides the route of a batch, and `balance` chooses among instances.
-//! - `egress` filters a batch and hands it to an outbox or a link.
-//! - `pending` holds batches that cannot be sent yet, and a `worker` drains each queue.
-//! - `dispatcher` joins these parts and bounces what they reject.
-//! - `rooms` records room joins, and `rejoin` replays them to new instances.
-//! - `switch`, `registrar`, `links` and `servers` connect the router to the rest of the node.
+//! Owns the route decision, backpressure, the pending queues and bounces. Calls `instances`,
+//! `rooms`, `uplink`, `peer`, `federation`, `entity` and `telemetry`, and sees the cluster through
+//! `topology`. Start at [`Switch`] in `switch.rs`, then follow a stanza:
+//!
+//! 1. `ingress` implements the traits through which listeners and links hand over stanzas.
+//! 2. `session` groups a connection's stanzas into batches and applies backpressure.
+//! 3. `resolver` decides the `route` of a `batch`, and `balance` chooses among instances.
+//! 4. `egress` removes what `admission` rejects, and hands the rest to an outbox or a link.
+//! 5. `pending` holds batches that cannot be sent yet, and a `worker` drains each queue.
+//!
+//! `dispatcher` joins the last three steps, and returns rejected stanzas with errors from `bounce`.
+//! `subsystems` implements the traits through which `instances`, `rooms` and `uplink` call back.
 
 mod admission;
 mod balance;

@@ -38,14 +38,16 @@ pub(crate) enum Wait {
     Absent(Instant),
 }
 
-/// The connections that can take a batch. Only a component with several instances has more than one.
+/// The connections that can take a batch. Only a component with several instances has more than
+/// one.
 pub(crate) struct Targets {
     pub(crate) all: Vec<RouteTarget>,
     pub(crate) selector: Selector,
     pub(crate) set_hash: Lineup,
     /// How long batches wait for a target that cannot be reached.
     pub(crate) hold: Duration,
-    /// What uplink servers announced to the domain. Each instance receives it before any other stanza (contract U5).
+    /// What uplink servers announced to the domain. Each instance receives it before any other
+    /// stanza (contract U5).
     pub(crate) announcements: Vec<Arc<Announcements>>,
 }
 
@@ -66,9 +68,9 @@ pub(crate) struct ComponentTarget {
     /// Its present connection, or its last one if it is awaited.
     pub(crate) connection: ConnectionRef,
     pub(crate) stream: StreamKey,
-    /// Present while it has no connection and is expected back.
+    /// Set while it has no connection and is expected back.
     pub(crate) held: Option<HoldReason>,
-    /// Present if it is on this node.
+    /// Set if it is on this node.
     pub(crate) local: Option<Arc<LocalInstance>>,
     /// It takes new traffic. The others only receive responses to their own requests.
     pub(crate) is_active: bool,

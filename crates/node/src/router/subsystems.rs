@@ -1,4 +1,4 @@
-//! What the router does for `instances`, `rooms` and `uplink`: one trait for each.
+//! Implements the traits through which `instances`, `rooms` and `uplink` call the router.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! Tells the registry API which instance serves a pair of JIDs.
+//! The router's handle: construction, shutdown, and queries from the API and metrics.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -37,10 +37,10 @@ pub(crate) struct Switch {
 }
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// When a node ends, what waits is answered, and the answers are sent on, until that has not gone on for so long.
+/// An exiting node stops waiting for its queues to bounce after this long without progress.
 const BOUNCE_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How a switch routes.
+/// The router's settings and shared resources.
 pub(crate) struct SwitchConfig {
     /// `general.hosts`.
     pub(crate) hosts: Arc<[Domain]>,
@@ -48,20 +48,20 @@ pub(crate) struct SwitchConfig {
     pub(crate) chain: Chain,
     /// How long a sender waits for a slow destination.
     pub(crate) backpressure_timeout: Duration,
-    /// How much may wait for components that cannot take it now.
+    /// The limits of the pending queues.
     pub(crate) waiting: WaitingLimits,
     /// The node's outbox budget.
     pub(crate) outboxes: Arc<OutboxAccount>,
-    /// Servers of elsewhere.
+    /// The s2s streams to remote servers.
     pub(crate) federation: Arc<Federation>,
     /// `general.route_subdomains`.
     pub(crate) route_subdomains: bool,
-    /// Where operators see the connections.
+    /// The statistics of each connection.
     pub(crate) meters: Arc<Meters>,
 }
 
 impl Switch {
-    /// A switch without links: [`Self::set_peers`] follows before any component is let in.
+    /// Creates a switch without links. Call [`Self::set_peers`] before accepting components.
     pub(crate) fn new(config: SwitchConfig, registry: Registry, entity: Entity) -> Self {
         let (incarnation, routes) = (registry.incarnation(), Arc::clone(registry.routes()));
         let topology = Arc::new(LiveTopology {
@@ -130,7 +130,7 @@ impl Switch {
         let _ = self.topology.peers.set(peers);
     }
 
-    /// The router's own entity tells what `disco` says from here on.
+    /// Replaces the service discovery settings of the router's own entity.
     pub(crate) fn set_disco(&self, disco: Disco) {
         self.sessions.entity.set_disco(disco);
     }
@@ -141,8 +141,8 @@ impl Switch {
         self.locals().changed();
     }
 
-    /// The node is about to stop: senders wait for slow destinations no longer. If it is the last, nothing waits for
-    /// a component to come back either.
+    /// Prepares for a stop or drain: senders no longer wait for slow destinations. On the last
+    /// node, stanzas for absent components bounce too.
     pub(crate) fn stop(&self) {
         self.dispatcher.is_stopping.store(true, Ordering::Relaxed);
         if self.topology.is_last_node() {
@@ -150,7 +150,7 @@ impl Switch {
         }
     }
 
-    /// Takes [`Self::stop`] back.
+    /// Reverses [`Self::stop`].
     pub(crate) fn resume(&self) {
         self.dispatcher.is_closing.store(false, Ordering::Relaxed);
         self.dispatcher.is_stopping.store(false, Ordering::Relaxed);
@@ -161,14 +161,14 @@ impl Switch {
         self.topology.is_last_node()
     }
 
-    /// Waits until nothing waits any more for a component of the cluster, and at the deadline answers what does.
+    /// Waits until the pending queues are empty. At `deadline`, bounces what is left.
     pub(crate) async fn drain_queues(&self, deadline: Instant) {
         let is_empty = || self.dispatcher.pending.total().domains == 0;
         while !is_empty() && Instant::now() < deadline {
             sleep(DRAIN_POLL_INTERVAL).await;
         }
         self.close_queues();
-        // However much it is, and however busy the machine: whoever has sent it is told.
+        // Wait while there is progress, so that every sender gets its bounce even under load.
         let (mut least, mut since) = (u64::MAX, Instant::now());
         while !is_empty() && since.elapsed() < BOUNCE_IDLE_TIMEOUT {
             let left = self.dispatcher.pending.total().stanzas;
@@ -179,22 +179,21 @@ impl Switch {
         }
     }
 
-    /// What waits for components that cannot take it now.
+    /// The totals of the pending queues.
     pub(crate) fn waiting(&self) -> QueueTotals {
         self.dispatcher.pending.total()
     }
 
-    /// The same for each domain.
+    /// The pending queues by domain, the largest first.
     pub(crate) fn queues(&self) -> Vec<Waiting> {
         self.dispatcher.pending.queues()
     }
 
-    /// What became of the stanzas so far.
     pub(crate) fn metrics(&self) -> &RouterMetrics {
         &self.dispatcher.egress.metrics
     }
 
-    /// The same for each connection.
+    /// The statistics of each connection.
     pub(crate) fn meters(&self) -> &Arc<Meters> {
         &self.dispatcher.meters
     }
@@ -209,11 +208,11 @@ impl Switch {
         self.locals().len()
     }
 
-    /// The domain of ours that may write to others as `wanted` says; any, if it says none.
+    /// The local domain to send from over s2s: `wanted`, or else any that may federate.
     ///
     /// # Errors
     ///
-    /// Why there is none, in words.
+    /// A message for the operator if there is none.
     pub(crate) fn writer(&self, wanted: Option<Domain>) -> Result<Domain, String> {
         if let Some(wanted) = wanted {
             return match self.domains().is_federated(&wanted) {
@@ -234,6 +233,7 @@ impl Switch {
     }
 }
 
+/// Tells the registry API which instance serves a pair of JIDs.
 impl Balancer for Switch {
     fn domain_of(&self, jid: &str) -> Result<String, String> {
         Ok(parse(jid)?.1.to_string())
@@ -257,7 +257,7 @@ impl Balancer for Switch {
     }
 }
 
-/// A JID as it is written in an attribute, and its domain.
+/// Returns `address` escaped as in an attribute, and its domain.
 fn parse(address: &str) -> Result<(BytesMut, Domain), String> {
     let mut raw = BytesMut::new();
     xml::escape(address, &mut raw);

@@ -1,8 +1,5 @@
-//! Drains one pending queue: sends its batches in order, or bounces them when their `hold` expires (contract P2).
-//!
-//! The events that a blocked queue waits for.
-//!
-//! The state machine that decides how long a queue waits. Time is an input.
+//! Drains one pending queue: sends its batches in order, or bounces them when their `hold` expires
+//! (contract P2).
 
 use std::future::pending;
 use std::sync::atomic::Ordering;
@@ -95,7 +92,8 @@ impl Worker {
                 (blockers, debounce) = (Blockers::new(resolver), MIN_DEBOUNCE);
                 continue;
             };
-            // Senders to a component share its route. Senders to a remote domain may each have their own.
+            // Senders to a component share its route. Senders to a remote domain may each have
+            // their own.
             let blocks_all = envelope.from.is_none()
                 && !delivery.is_reply()
                 && !matches!(next, WorkerAction::Wait(Blocker::UnreadBounces(_)));
@@ -202,7 +200,8 @@ impl Worker {
         sent
     }
 
-    /// Drops responses to an unknown instance, unless that instance may be too new for this node's table.
+    /// Drops responses to an unknown instance, unless that instance may be too new for this node's
+    /// table.
     fn drop_orphans(
         &self,
         envelope: &Envelope,
@@ -213,7 +212,8 @@ impl Worker {
             if self.key.kind == QueueKind::Orphans {
                 return Err((responses, WorkerAction::Confirm));
             }
-            // Anybody can send such a response, so the domain's traffic must not wait for the quorum read.
+            // Anybody can send such a response, so the domain's traffic must not wait for the
+            // quorum read.
             self.dispatcher.pending.park(RouteBatch {
                 delivery: responses,
                 envelope: envelope.clone(),
@@ -342,7 +342,8 @@ impl Worker {
         }
     }
 
-    /// Waits for `blocker`. A node that is about to exit bounces with `why` instead, but keeps trying replies.
+    /// Waits for `blocker`. A node that is about to exit bounces with `why` instead, but keeps
+    /// trying replies.
     fn wait(&self, delivery: Delivery, blocker: Blocker, why: Undeliverable) -> StepResult {
         if self.is_closing() && !delivery.is_reply() {
             return self.bounce(delivery, why);
@@ -353,7 +354,8 @@ impl Worker {
         Err((delivery, WorkerAction::Wait(blocker)))
     }
 
-    /// Bounces are longer than their stanzas, so they are built only as fast as the sender reads them (contract G3).
+    /// Bounces are longer than their stanzas, so they are built only as fast as the sender reads
+    /// them (contract G3).
     fn bounce(&self, delivery: Delivery, why: Undeliverable) -> StepResult {
         let outbox = delivery.origin.as_ref().map(|it| &it.sender.outbox);
         if let Some(outbox) = outbox
@@ -371,7 +373,8 @@ impl Worker {
     }
 }
 
-/// A link stops waiting for a silent peer after its grace period, and raises no event when that ends.
+/// A link stops waiting for a silent peer after its grace period, and raises no event when that
+/// ends.
 const GRACE_CHECK: Duration = Duration::from_millis(250);
 
 /// Why one sender's next batch cannot leave the queue.
@@ -410,7 +413,8 @@ impl Blockers {
         }
     }
 
-    /// Waits until another pass can make progress. Events that every queue of the node sees count only after `debounce`.
+    /// Waits until another pass can make progress. Events that every queue of the node sees count
+    /// only after `debounce`.
     async fn wait(&self, resolver: &Resolver, wake: &Notify, debounce: Duration) {
         let mut cleared: FuturesUnordered<_> = self.all.iter().map(Blocker::cleared).collect();
         let acknowledged = async {
@@ -455,6 +459,7 @@ impl Blocker {
     }
 }
 
+/// The state machine that decides how long a queue waits. Time is an input.
 #[derive(Default)]
 struct Timers {
     /// Since when the destination has been absent or unreachable.

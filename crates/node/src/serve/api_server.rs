@@ -1,3 +1,5 @@
+//! The gRPC server on `api.listen`, with its health and reflection services.
+
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
@@ -21,19 +23,19 @@ use crate::admin::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
 use crate::api_access::{CALLS_OF_CONNECTION, Gate, guard};
 use crate::tls::{LiveServer, MostConnections, incoming, let_in, welcome};
 
-/// A client that says nothing for so long is asked whether it lives...
+/// An idle client gets an HTTP/2 ping after this long. A `Watch` may be idle indefinitely.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// ...and disconnected if it does not answer within this: a `Watch` may be silent for ever.
+/// A client that does not respond to the ping within this time is disconnected.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Streams that HTTP/2 lets a connection have: more than calls, so that one too many is refused in
-/// words. A client that is told of a limit waits in silence.
+/// The HTTP/2 stream limit per connection. It exceeds the call limit, so that an excess call fails
+/// with an error. At the HTTP/2 limit a client would wait silently.
 const MAX_STREAMS: u32 = 2 * CALLS_OF_CONNECTION as u32;
-/// What a client may send ahead, in bytes: questions are short. The least that HTTP/2 begins with.
+/// The flow-control window in bytes. Requests are short, so HTTP/2's initial size is enough.
 const WINDOW: u32 = 65_535;
 
-/// Serves `services`, health and reflection to operators and programs (contract A1) until `stop`, in TLS if
-/// there is any, to those whom `gate` lets pass.
+/// Serves `services`, health and reflection (contract A1) until `stop`, over TLS if configured.
+/// `gate` authorises each call.
 ///
 /// # Errors
 ///
@@ -47,7 +49,7 @@ pub(super) async fn serve(
     state: ServiceState,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    // Bound by another runtime, which may end earlier.
+    // Moves the socket to this runtime. The one that bound it may end earlier.
     let listener = TcpListener::from_std(listener.into_std()?)?;
     let (health, health_service) = HealthFollower::new(state).await;
     let reflection = || {
@@ -56,10 +58,10 @@ pub(super) async fn serve(
             .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    // A watch or a reflection stream may stay open for ever: the server does not wait for it.
+    // A watch or a reflection stream may stay open indefinitely, so shutdown does not wait for it.
     let reflection_error = "cannot describe the API";
     let reflection_v1 = reflection().build_v1().context(reflection_error)?;
-    // grpcurl and others still ask for the older version.
+    // grpcurl and other clients still use the older version.
     let reflection_v1alpha = reflection().build_v1alpha().context(reflection_error)?;
     services
         .add_service(health_service.max_decoding_message_size(LONGEST_QUESTION))
@@ -80,7 +82,7 @@ pub(super) async fn serve(
     }
 }
 
-/// What gRPC's health protocol tells of the node as a whole.
+/// The service name for the whole node in gRPC's health protocol.
 const WHOLE_NODE: &str = "";
 
 /// Keeps the health service in step with `/readyz`.
@@ -90,7 +92,7 @@ struct HealthFollower {
 }
 
 impl HealthFollower {
-    /// A health service that says that nothing is served until [`Self::run`] knows better.
+    /// Creates a health service that reports `NOT_SERVING` until [`Self::run`] updates it.
     async fn new(state: ServiceState) -> (Self, HealthServer<impl Health>) {
         let (reporter, service) = health_reporter();
         let follower = Self { reporter, state };
@@ -98,13 +100,13 @@ impl HealthFollower {
         (follower, service)
     }
 
-    /// Never ends: the last that it says is that the node stops.
+    /// Publishes each change of readiness. Never returns.
     async fn run(self) -> Infallible {
         let mut changes = pin!(self.state.changes());
         let mut last = false;
         loop {
             let ready = self.state.readiness().is_ready();
-            // Who watches is told of changes only.
+            // Watchers are notified only of changes.
             if ready != last {
                 self.set_status(ready).await;
                 last = ready;

@@ -1,4 +1,4 @@
-//! Open files: how many the process may have, and how many of them connections may take.
+//! Divides the process's limit of open files among the kinds of connections.
 
 use std::sync::Arc;
 
@@ -10,31 +10,30 @@ use tokio::sync::Semaphore;
 use crate::config::Config;
 use crate::tls::MostConnections;
 
-/// What is kept for everything else, at most: the data directory, links, and the other ports.
+/// The most descriptors reserved for the data directory, links, and the peer, API and HTTP ports.
 const MAX_RESERVE: u64 = 4096;
-/// A smaller part of the limit is kept where the limit is low: one in so many.
+/// Under a low limit, the reserve is the limit divided by this.
 const RESERVE_DIVISOR: u64 = 4;
 
-/// Of what components may have, servers of elsewhere get one part in so many, in either direction.
+/// Inbound and outbound s2s each get the components' share divided by this.
 const SERVERS_DIVISOR: u64 = 8;
 
-/// Of what is left, one part in so many is kept for connections to the ports of components that are
-/// not authenticated...
+/// Unauthenticated connections to listeners get what the reserve leaves, divided by this.
 const UNAUTHENTICATED_DIVISOR: u64 = 8;
-/// ...at most so many. They may use what components do not need...
+/// The cap on that share. Beyond it, they borrow descriptors that components do not use.
 const MAX_RESERVED_UNAUTHENTICATED: u64 = 1024;
-/// ...up to so many in all.
+/// The cap on unauthenticated connections, including borrowed descriptors.
 const MAX_UNAUTHENTICATED: usize = 4096;
 
-/// How many connections there may be at once.
+/// The limits on concurrent connections.
 #[derive(Debug, Clone)]
 pub(super) struct DescriptorBudget {
-    /// Of components, on all listeners together.
+    /// Components, on all listeners together.
     pub(super) components: Arc<Semaphore>,
-    /// Of servers that have connected, and of those that were dialled: see [`ServerReserve`].
+    /// Authenticated inbound s2s streams. `dialled` limits outbound ones. See [`ServerReserve`].
     pub(super) servers: Arc<Crowd>,
     pub(super) dialled: usize,
-    /// On the same ports, not authenticated.
+    /// Unauthenticated connections on component and s2s listeners.
     pub(super) unauthenticated: Arc<Crowd>,
     /// On `cluster.listen`.
     pub(super) peers: MostConnections,
@@ -51,8 +50,8 @@ struct OptionalPorts {
     has_http: bool,
 }
 
-/// Takes the descriptors for s2s from the components' share, once s2s is configured. They stay reserved, because
-/// streams can outlive their configuration.
+/// Takes the descriptors for s2s from the components' share, once s2s is configured. They stay
+/// reserved, because streams can outlive their configuration.
 #[derive(Debug)]
 pub(super) struct ServerReserve {
     components: Arc<Semaphore>,
@@ -60,12 +59,12 @@ pub(super) struct ServerReserve {
     /// The present limit for components.
     connections: usize,
     per_direction: usize,
-    /// Whether inbound and outbound streams have theirs.
+    /// Whether the descriptors for inbound and for outbound streams are reserved.
     is_reserved: [bool; 2],
 }
 
 impl DescriptorBudget {
-    /// Raises the limit of open files as far as the process may, and shares it out.
+    /// Raises the limit of open files to the hard limit, and divides it.
     pub(super) fn new(config: &Config) -> anyhow::Result<(Self, ServerReserve)> {
         let limit = raise();
         let ports = OptionalPorts {
@@ -132,7 +131,8 @@ impl ServerReserve {
         }
     }
 
-    /// Reserves what a reload to `config` needs. Fails, and changes nothing, if components are using it.
+    /// Reserves what a reload to `config` needs. Fails, and changes nothing, if components are
+    /// using it.
     pub(super) fn reload(&mut self, config: &Config) -> anyhow::Result<()> {
         if self.take(directions(config))? {
             self.report(config);
@@ -140,7 +140,7 @@ impl ServerReserve {
         Ok(())
     }
 
-    /// True if the limit for components has changed.
+    /// Reserves descriptors for the `wanted` directions. True if the limit for components changed.
     fn take(&mut self, wanted: [bool; 2]) -> anyhow::Result<bool> {
         let added = (0..2).filter(|it| wanted[*it] && !self.is_reserved[*it]);
         let needed = added.count() * self.per_direction;
@@ -192,7 +192,8 @@ fn count(connections: u64) -> usize {
         .min(Semaphore::MAX_PERMITS)
 }
 
-/// The hard limit, which is the soft one from here on; `None`: no limit.
+/// Raises the soft limit of open files to the hard limit. Returns the limit in force, or `None` if
+/// there is none.
 pub(crate) fn raise() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

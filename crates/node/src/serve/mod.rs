@@ -1,4 +1,8 @@
-//! Runs a node: puts the parts together, and takes them apart in the right order.
+//! Starts, reloads and stops a node.
+//!
+//! Owns the ports, the server tasks, signals, readiness, and the order of start and shutdown. It
+//! connects the subsystems, so it may call all of them except `cli`. Start at [`run`], then
+//! `RunningNode` in `node.rs`.
 
 mod api_server;
 mod descriptors;
@@ -28,24 +32,23 @@ pub(crate) use self::signals::Signals;
 use crate::config::Config;
 use crate::logging::Logging;
 
-/// What a node is started with.
+/// The arguments of [`run`].
 pub(crate) struct Start {
-    /// Its configuration.
     pub(crate) config: Config,
-    /// The file that holds it, which is read again on SIGHUP.
+    /// The configuration file, which is read again on SIGHUP.
     pub(crate) file: PathBuf,
     /// Follows `general.loglevel` and `[log]`.
     pub(crate) logging: Logging,
-    /// Taken over before.
+    /// The signal handlers, which the caller has installed.
     pub(crate) signals: Signals,
 }
 
-/// Runs a node until it is told to stop, or cannot go on.
+/// Runs a node until a stop signal or a fatal error.
 ///
 /// # Errors
 ///
-/// When a port or the data directory cannot be had, the cluster refuses the node, or its storage
-/// fails. Nothing has been written if a port was taken.
+/// When a port or the data directory is unavailable, the cluster refuses the node, or its storage
+/// fails. Nothing has been written if a port was in use.
 pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
     let Start {
         config,
@@ -83,13 +86,13 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
     outcome
 }
 
-/// What the registry must know of a node that does not run.
+/// The registry's settings for commands that work on a stopped node.
 pub(crate) fn registry_settings(config: &Config) -> switchyard_registry::Config {
     let dialer = PortSecurity::new(config).dialer();
     settings::registry(config, dialer, NodeSecret::default())
 }
 
-/// What this life of the node makes its dialback keys with.
+/// A random secret from which this incarnation derives its dialback keys.
 fn fresh_secret() -> anyhow::Result<NodeSecret> {
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).context("cannot get random numbers from the operating system")?;

@@ -1,3 +1,5 @@
+//! Builds a node from its subsystems, runs its tasks, and shuts it down in order.
+
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -38,18 +40,19 @@ use crate::router::Switch;
 use crate::telemetry::metrics::Metrics;
 use crate::uplink::Connections;
 
-/// How long the components of a stopping node may take to be flushed and closed (contract S12).
-/// It covers the wait for a last ping reply, and then that of a sender which a slow destination blocks.
+/// How long the components of a stopping node may take to be flushed and closed (contract S12). It
+/// covers the wait for a last ping reply, and then that of a sender which a slow destination
+/// blocks.
 const COMPONENT_DRAIN: Duration = Duration::from_secs(25);
-/// How long a stopping node sends on what waits for components that are away: as long as they are waited for,
-/// and a little more.
+/// How long a stopping node keeps queued stanzas for components that are away: slightly longer than
+/// the default `hold`.
 const WAITING_DRAIN: Duration = Duration::from_secs(6);
-/// How long the links of a stopping node may take to hand over what they hold.
+/// How long the links of a stopping node may take to flush.
 const LINK_DRAIN: Duration = Duration::from_secs(3);
 /// How long a stopping node keeps its components while its uplinks move. Part of `COMPONENT_DRAIN`.
 const UPLINK_HEAD_START: Duration = Duration::from_secs(3);
 
-/// A running node.
+/// The subsystems and tasks of a started node.
 pub(super) struct RunningNode {
     registry: Registry,
     switch: Switch,
@@ -64,23 +67,23 @@ pub(super) struct RunningNode {
     state: ServiceState,
 }
 
-/// The end of a node that its cluster does not have any longer. Every later start would end the same way.
+/// The node stopped because it was removed from its cluster. A restart would fail the same way.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) struct Removed(anyhow::Error);
 
-/// What runs, and how it is told to stop.
+/// The node's long-running tasks, and the token that stops its servers.
 #[derive(Default)]
 struct ServerTasks {
-    /// Ends with the first that fails.
+    /// The node stops when any of these ends.
     servers: JoinSet<anyhow::Result<()>>,
     stop_servers: CancellationToken,
 }
 
 impl RunningNode {
-    /// Puts the parts together and starts to serve on every port. Components are accepted at once,
-    /// and refused in words until the node has joined. Gives what replaces `config`, which is
-    /// that in `file`, while the node runs.
+    /// Builds the subsystems and serves every port. Components are accepted at once, and refused
+    /// with a stream error until the node has joined. Also returns the reloader for `config`, which
+    /// was read from `file`.
     pub(super) fn start(
         config: Config,
         file: &Path,
@@ -275,7 +278,8 @@ impl RunningNode {
         }
     }
 
-    /// Starts what the page needs. Its answers are made apart from the HTTP server, so that no probe waits for them.
+    /// Starts the tasks of the status page, and adds its routes. Reports are built on their own
+    /// thread, so that they cannot delay a health check.
     fn add_page(
         &mut self,
         server: HttpServer,
@@ -289,7 +293,7 @@ impl RunningNode {
             servers.spawn(async { match recorder.run().await {} });
             servers.spawn(run_on_own_thread("page", || async {
                 reporter.run().await;
-                // The HTTP server has ended, and says why.
+                // The HTTP server has ended, and its task reports the error.
                 std::future::pending().await
             }));
         }
@@ -318,12 +322,12 @@ impl RunningNode {
         }
     }
 
-    /// Whether components may be sent here.
+    /// The node's readiness.
     pub(super) fn state(&self) -> ServiceState {
         self.state.clone()
     }
 
-    /// Joins the cluster, then serves until something that the node cannot do without fails.
+    /// Joins the cluster, then serves until a fatal error.
     pub(super) async fn run(&mut self) -> anyhow::Result<()> {
         let drained = follow_drain(
             self.registry.clone(),
@@ -339,7 +343,7 @@ impl RunningNode {
             }
         };
         let outcome = tokio::select! {
-            // First: what has failed makes joining fail as well, in vaguer words.
+            // A registry failure also makes joining fail, with a vaguer error, so it comes first.
             biased;
             reason = registry.failed() => Err(anyhow!("the node cannot continue: {reason}")),
             refused = refused => Err(refused.into()),
@@ -354,8 +358,8 @@ impl RunningNode {
         })
     }
 
-    /// Takes the node out of service: components first, so that no stanza is lost, the cluster
-    /// last. Each step is bounded.
+    /// Shuts the node down. Components close first, so that no stanza is lost, and the node leaves
+    /// the cluster last. Each step has a deadline.
     pub(super) async fn drain(mut self) {
         self.state.stop();
         self.registry.transfer_leadership().await;
@@ -363,8 +367,8 @@ impl RunningNode {
         let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
         let closed = timeout(COMPONENT_DRAIN, closed);
         let written = async { self.federation.settle(Instant::now() + LINK_DRAIN).await };
-        // What other servers do not take is answered: to components that have gone elsewhere, or, where there is no other
-        // node, to those that are still here.
+        // Stanzas that remote servers do not accept are bounced. Their senders have moved to other
+        // nodes by then, but the last node must bounce while they are still connected.
         let closed = match self.switch.is_last_node() {
             true => tokio::join!(closed, written).0,
             false => {
@@ -394,7 +398,8 @@ impl RunningNode {
     }
 }
 
-/// Closes the ports when an operator drains the node, which stays a member, and opens them when he undrains it. Never ends.
+/// Closes the listeners when an operator drains the node, and reopens them on undrain. The node
+/// stays a member. Never returns.
 async fn follow_drain(
     registry: Registry,
     switch: Switch,
@@ -419,8 +424,9 @@ async fn follow_drain(
     }
 }
 
-/// Closes components and uplinks. Uplinks move first, so that only one node queues the server's stanzas while a component
-/// reconnects. The last node closes components first, so that its uplinks carry their final stanzas.
+/// Closes components and uplinks. Uplinks move first, so that only one node queues the server's
+/// stanzas while a component reconnects. The last node closes components first, so that its uplinks
+/// carry their final stanzas.
 async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks: &Connections) {
     if switch.is_last_node() {
         components.stop().await;
@@ -430,13 +436,13 @@ async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks:
     tokio::join!(components.stop(), uplinks.stop());
 }
 
-/// What the API is asked for is prepared as the names of components are.
+/// Prepares a domain from an API request in the same way as a component's name.
 fn prepare(domain: &str) -> Result<DomainKey, String> {
     let prepared = Domain::prepare(domain).map_err(|error| error.to_string())?;
     Ok(DomainKey::prepared(prepared))
 }
 
-/// Keeps links to the nodes that the registry knows, until the registry ends.
+/// Opens and closes links as nodes join and leave, until the registry ends.
 async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
     let mut nodes = registry.routes().subscribe_nodes();
     let mut incarnation = registry.incarnation();
@@ -464,7 +470,7 @@ async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
     }
 }
 
-/// A node that is in a life knows its cluster's id.
+/// The incarnation with the cluster id, which a node knows once it has joined.
 fn local_incarnation(registry: &Registry, incarnation: Option<Incarnation>) -> Option<Life> {
     let (cluster, incarnation) = registry.cluster_id().zip(incarnation)?;
     Some(Life {
@@ -473,13 +479,12 @@ fn local_incarnation(registry: &Registry, incarnation: Option<Incarnation>) -> O
     })
 }
 
-/// Runs `server` on a thread of its own, with a runtime of its own: however much its clients ask for,
-/// it takes one processor at most, and the threads that route stanzas never wait for an answer to be
-/// made (contract G3). It ends when the future is dropped.
+/// Runs `server` on its own thread and runtime. Its clients can then use at most one core, and
+/// cannot delay the threads that route stanzas (contract G3). Dropping the future stops it.
 ///
 /// # Errors
 ///
-/// Those of `server`, and when the system gives no thread.
+/// When `server` fails, or the thread cannot be started.
 async fn run_on_own_thread<F>(
     name: &str,
     server: impl FnOnce() -> F + Send + 'static,
@@ -497,10 +502,10 @@ where
                 () = ended.closed() => None,
             }
         });
-        // Its tasks end with it. None of them blocks.
+        // Cancels the runtime's tasks. None of them blocks.
         drop(runtime);
         if let Some(outcome) = outcome {
-            // Nobody may be there to hear it any more.
+            // The caller may have dropped the future.
             let _ = ended.send(outcome);
         }
     };

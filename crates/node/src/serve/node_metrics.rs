@@ -1,4 +1,4 @@
-//! What a node tells Prometheus about itself (contract A4).
+//! The Prometheus metrics of a node's subsystems (contract A4).
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ use crate::telemetry::metrics::{Metrics, Scrape, add_raft, scrape_listeners};
 use crate::tls::expiry::{CertificateFile, CertificateFiles};
 use crate::uplink::Connections;
 
-/// So many domains have a value of their own.
+/// Per-domain gauges list only this many of the largest queues.
 const MAX_LABELLED_DOMAINS: usize = 20;
 
 pub(super) fn add_registry(metrics: &mut Metrics, registry: &Registry) {

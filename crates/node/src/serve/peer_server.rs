@@ -1,4 +1,4 @@
-//! How much a stranger may say to the port of peers before the registry has looked at who he is.
+//! The gRPC server on `cluster.listen`, and its limits for callers that are not members.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tonic::transport::Server;
 use crate::peer::{self, Timings};
 use crate::tls::{LiveServer, MostConnections, Stranger, incoming, welcome};
 
-/// Serves peers (Raft, leases, links) until `stop`, in TLS if there is any.
+/// Serves peers (Raft, leases, links) until `stop`, over TLS if configured.
 ///
 /// # Errors
 ///
@@ -39,15 +39,16 @@ pub(super) async fn serve(
         .context("the server for peers failed")
 }
 
-/// Octets of the longest request of a stranger: to say hello, or to ask to be taken in.
+/// The largest request of a non-member, which only needs to send a hello or a join request.
 const MAX_NON_MEMBER_BYTES: usize = 16 * 1024;
-/// How long he may take to say it. Whoever means it says it at once.
+/// How long a non-member may take to send its request body.
 const NON_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The services whose messages may be of any size: memory is set aside for one as soon as it is
-/// announced, five octets in all.
+/// The services whose messages have no size limit. Only members may call them, because a five-byte
+/// gRPC header makes the server allocate the announced length.
 const UNBOUNDED_SERVICES: [&str; 2] = ["/switchyard.peer.v1.Raft/", "/switchyard.peer.v1.Link/"];
 
-/// `services`, which decide for themselves whom they hear, in front of which `gate` keeps strangers short.
+/// Limits the size and duration of requests from callers that `gate` does not know. The services
+/// still authorise each call themselves.
 fn guard(services: Routes, gate: PeerGate) -> Routes {
     let router = services.into_axum_router();
     router

@@ -1,3 +1,5 @@
+//! Binds a node's ports, and runs its component and s2s listeners.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -15,10 +17,10 @@ use crate::config::Config;
 use crate::instances::Instances;
 use crate::router::Switch;
 
-/// Connections that the system holds for the ports of peers, API and HTTP.
+/// The listen backlog of the peer, API and HTTP ports.
 const BACKLOG: u32 = 1024;
 
-/// Every port of a node, bound: nothing is written to disk before all of them are.
+/// All ports of a node. They are bound before anything is written to disk.
 #[derive(Debug)]
 pub(super) struct BoundPorts {
     /// `cluster.listen`; `None` in a cluster of one.
@@ -36,7 +38,7 @@ impl BoundPorts {
     ///
     /// # Errors
     ///
-    /// Names the port that cannot be had, its key, and why.
+    /// When a port cannot be bound. The error names its address and configuration key.
     pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
         let peers = config
             .cluster
@@ -59,7 +61,7 @@ impl BoundPorts {
         })
     }
 
-    /// Says where the node listens.
+    /// Logs the address of each port.
     pub(super) fn log(&self) {
         let log_port = |purpose, address: Option<SocketAddr>| {
             if let Some(address) = address {
@@ -83,7 +85,7 @@ impl BoundPorts {
     }
 }
 
-/// Who connects there.
+/// The kind of client that `listener` accepts, for the log.
 pub(super) fn purpose(listener: &Listener) -> &'static str {
     match listener.handle().config().load().servers {
         Some(_) => "servers",
@@ -104,32 +106,32 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    // Otherwise a restarted node would wait for the connections of its last life to time out.
+    // Otherwise a restarted node would wait for its old connections to leave `TIME_WAIT`.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// The listeners for components, and for other servers, that a node has: they come and go with its configuration.
+/// The running component and s2s listeners. A reload adds and removes them.
 pub(super) struct ComponentPorts {
     instances: Arc<Instances>,
     switch: Arc<Switch>,
     serving: TaskTracker,
     stop: Mutex<CancellationToken>,
-    /// The components that all of them may have, a permit each.
+    /// One permit for each component connection, shared by all listeners.
     components: Arc<Semaphore>,
-    /// Servers of elsewhere that have shown who they are.
+    /// Limits authenticated inbound s2s streams.
     servers: Arc<Crowd>,
-    /// The connections to any of them that are not authenticated.
+    /// Limits unauthenticated connections on all listeners together.
     unauthenticated: Arc<Crowd>,
     /// The node's outbox budget.
     outboxes: Arc<OutboxAccount>,
-    /// Those that accept connections, unless the node is drained.
+    /// The configured listeners. They accept connections unless the node is drained.
     open: Mutex<Vec<ListenerHandle>>,
 }
 
 impl ComponentPorts {
-    /// None yet; together they may have as many connections as `budget` says.
+    /// Creates an empty set, whose listeners share the limits of `budget`.
     pub(super) fn new(
         instances: Arc<Instances>,
         switch: Switch,
@@ -166,18 +168,16 @@ impl ComponentPorts {
             .spawn(listener.serve(Arc::clone(&self.instances), switch, stop));
     }
 
-    /// The node's outbox budget.
     pub(super) fn outboxes(&self) -> &Arc<OutboxAccount> {
         &self.outboxes
     }
 
-    /// Those that are served.
     pub(super) fn handles(&self) -> Vec<ListenerHandle> {
         self.open.lock().clone()
     }
 
-    /// Ends the listener that was bound to `address`, and waits until the address is free. Its
-    /// connections end in their own time.
+    /// Stops the listener on `address`, and waits until the address is free. Does not wait for its
+    /// connections to close.
     pub(super) async fn remove(&self, address: SocketAddr) {
         let removed: Vec<_> = {
             let mut open = self.open.lock();
@@ -189,14 +189,15 @@ impl ComponentPorts {
         }
     }
 
-    /// Ends all of them; returns when every connection has ended.
+    /// Stops all listeners, and waits until every connection has closed.
     pub(super) async fn stop(&self) {
         self.stop.lock().cancel();
         self.serving.close();
         self.serving.wait().await;
     }
 
-    /// Opens all of them again after [`Self::stop`], as they are configured by now; or none.
+    /// Reopens the listeners after [`Self::stop`], with their current configuration. If one cannot
+    /// be bound, none is opened.
     pub(super) fn resume(&self) -> Result<(), BindError> {
         let handles = self.handles();
         let bound = handles.iter().map(Listener::bind_again);

@@ -1,3 +1,5 @@
+//! Whether the node is ready for components, and the notifications that tell systemd.
+
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::http::{Condition, Readiness};
 
-/// Whether components may be sent to this node (contract A4), in one place for everybody who tells.
+/// The node's readiness (contract A4): the one source for `/readyz`, gRPC health, metrics and
+/// systemd.
 #[derive(Clone)]
 pub(super) struct ServiceState {
     registry: Registry,
@@ -27,12 +30,11 @@ impl ServiceState {
         }
     }
 
-    /// The node is not ready from here on.
+    /// Marks the node as stopping. It never becomes ready again.
     pub(super) fn stop(&self) {
         self.stopping.cancel();
     }
 
-    /// As of now.
     pub(super) fn readiness(&self) -> Readiness {
         let joined = self.registry.incarnation().borrow().is_some();
         let has_quorum = !*self.registry.quorum_lost().borrow();
@@ -50,7 +52,7 @@ impl ServiceState {
         ])
     }
 
-    /// An item each time that [`Self::readiness`] may have changed.
+    /// Yields an item whenever [`Self::readiness`] may have changed.
     pub(super) fn changes(&self) -> impl Stream<Item = ()> + use<> {
         let incarnation = WatchStream::from_changes(self.registry.incarnation()).map(drop);
         let quorum = WatchStream::from_changes(self.registry.quorum_lost()).map(drop);
@@ -61,11 +63,11 @@ impl ServiceState {
     }
 }
 
-/// How long `systemctl start` waits for the node to be ready. The first node of three cannot be before the others
-/// run, and must hold up neither its machine's boot nor the operator who is about to start them.
+/// How long `systemctl start` waits for readiness. The first node of three cannot be ready before
+/// another runs, and must block neither the boot nor the operator who starts the others.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Tells systemd what the node does (`Type=notify`). Without `NOTIFY_SOCKET` nobody is told anything.
+/// Reports the node's state to systemd (`Type=notify`). Does nothing without `NOTIFY_SOCKET`.
 pub(super) struct ServiceManager {
     state: ServiceState,
     has_started: AtomicBool,
@@ -81,7 +83,7 @@ impl ServiceManager {
         }
     }
 
-    /// Says when the start is over, and keeps the status in step with `/readyz`.
+    /// Reports the end of startup, and keeps the status in step with `/readyz`.
     pub(super) async fn run(&self) -> Infallible {
         let mut changes = pin!(self.state.changes());
         let deadline = Instant::now() + START_TIMEOUT;
@@ -99,9 +101,9 @@ impl ServiceManager {
         }
     }
 
-    /// Says when `reload` begins and ends, which gives false if it has kept the old configuration.
+    /// Reports the start and end of `reload`, which returns false if it kept the old configuration.
     pub(super) async fn reloading(&self, reload: impl Future<Output = bool>) {
-        // The word for the end of a reload would end the start as well.
+        // `READY=1` ends a reload, but during startup it would end that too.
         let has_started = self.has_started.load(Ordering::Relaxed);
         if has_started && let Ok(now) = NotifyState::monotonic_usec_now() {
             notify(&[NotifyState::Reloading, now]);
@@ -113,11 +115,11 @@ impl ServiceManager {
         }
     }
 
-    /// Says that the node ends. The reason stays in `systemctl status`.
+    /// Reports that the node is stopping. The reason stays in `systemctl status`.
     pub(super) fn stopping(outcome: &anyhow::Result<()>) {
         let status = match outcome {
             Ok(()) => "shutdown requested".to_owned(),
-            // A second line would be another message, and these may be the words of a peer.
+            // The error can contain text from a peer, and a newline would start another message.
             Err(error) => error.to_string().replace(char::is_control, " "),
         };
         notify(&[NotifyState::Stopping, NotifyState::Status(&status)]);

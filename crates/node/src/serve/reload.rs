@@ -1,5 +1,5 @@
-//! SIGHUP: the configuration file is read again, and what can change while a node runs does
-//! (contract A4). Changed TLS files are applied without a signal.
+//! Reloads the configuration on SIGHUP (contract A4), and applies changed TLS files without a
+//! signal.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ use crate::router::Switch;
 use crate::telemetry::metrics::Metrics;
 use crate::uplink::Connections;
 
-/// Replaces the configuration of a node that runs: all that can be replaced, or nothing.
+/// Reloads a running node's configuration. It applies all reloadable settings, or none on an error.
 pub(super) struct Reloader {
-    /// Where the configuration is read.
+    /// The configuration file.
     pub(super) file: PathBuf,
-    /// What the node runs with.
+    /// The configuration in force.
     pub(super) running: Config,
     pub(super) ports: Arc<ComponentPorts>,
     pub(super) descriptors: ServerReserve,
@@ -49,12 +49,11 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// What became of the reloads.
     pub(super) fn counters(&self) -> &Arc<ReloadCounters> {
         &self.counters
     }
 
-    /// Reads the file again. If anything is wrong, says what, and the node goes on as before: false then.
+    /// Reads the file again. On an error, logs it, keeps the old configuration and returns false.
     pub(super) async fn reload(&mut self) -> bool {
         let outcome = self.try_reload().await;
         match &outcome {
@@ -255,7 +254,7 @@ type OutcomeLabel = [(&'static str, &'static str); 1];
 const APPLIED: OutcomeLabel = [("outcome", "applied")];
 const REFUSED: OutcomeLabel = [("outcome", "refused")];
 
-/// What became of the configurations that the node was given.
+/// The metrics of reloads and certificate renewals.
 #[derive(Debug)]
 pub(super) struct ReloadCounters {
     reloads: Family<OutcomeLabel, Counter>,
@@ -273,7 +272,7 @@ impl Default for ReloadCounters {
             last_success: Gauge::default(),
             rejected_certificates: Gauge::default(),
         };
-        // A counter that begins at 1 has not grown, for Prometheus.
+        // Prometheus sees no increase in a series that first appears at 1.
         for outcome in [APPLIED, REFUSED] {
             counters.reloads.get_or_create(&outcome).inc_by(0);
         }
@@ -283,24 +282,23 @@ impl Default for ReloadCounters {
 }
 
 impl ReloadCounters {
-    /// Another configuration is in force from now on.
+    /// Records an applied reload.
     pub(super) fn note_success(&self) {
         self.note_read();
         self.reloads.get_or_create(&APPLIED).inc();
     }
 
-    /// The file is wrong.
+    /// Records a refused reload.
     pub(super) fn note_failure(&self) {
         self.is_successful.set(0);
         self.reloads.get_or_create(&REFUSED).inc();
     }
 
-    /// So many groups of changed TLS files cannot be used.
+    /// Sets the number of groups of changed TLS files that cannot be loaded.
     pub(super) fn set_rejected_certificates(&self, count: usize) {
         self.rejected_certificates.set(count as u64);
     }
 
-    /// Has `metrics` show them.
     pub(super) fn add_to(&self, metrics: &mut Metrics) {
         let help =
             "Sets of changed TLS files that cannot be loaded; their previous contents stay in use";

@@ -13,7 +13,8 @@ use crate::config::{self, Config, FileChange, Snapshot};
 const POLL: Duration = Duration::from_secs(5);
 /// The same for the system trust store, which has hundreds of files.
 const POLL_SYSTEM_ROOTS: Duration = Duration::from_secs(30);
-/// A change counts once the files have stayed the same for this long: a partly written bundle may be valid PEM.
+/// A change counts once the files have stayed the same for this long: a partly written bundle may
+/// be valid PEM.
 const SETTLE: Duration = Duration::from_secs(2);
 /// Rejected files are tried, and logged, again after this long.
 const RETRY: Duration = Duration::from_secs(600);
@@ -36,8 +37,8 @@ pub(super) struct CertificateRenewal {
 }
 
 impl CertificateWatcher {
-    /// Waits until the files differ from `snapshot` in a way that has not been tried. The result is empty when rejected
-    /// files have been restored. Cancel-safe.
+    /// Waits until the files differ from `snapshot` in a way that has not been tried. The result is
+    /// empty when rejected files have been restored. Cancel-safe.
     pub(super) async fn changed(&mut self, snapshot: &Arc<Snapshot>) -> Vec<FileChange> {
         loop {
             sleep(POLL).await;
@@ -90,7 +91,8 @@ impl CertificateRenewal {
     fn renewed(&self, file: &Path, changes: &[FileChange]) -> Result<Config, String> {
         let config =
             config::renew(file, &self.config, changes).map_err(|error| error.to_string())?;
-        // A missing `domain_certfile` is only a warning, and an s2s port without a certificate is left out.
+        // A missing `domain_certfile` is only a warning, and an s2s port without a certificate is
+        // left out.
         if config.ports().count() != self.config.ports().count() {
             let reason = "an added or missing certificate would open or close an s2s port: send SIGHUP to apply that";
             return Err(reason.to_owned());

@@ -1,3 +1,5 @@
+//! TLS for the peer and API ports, and API access control.
+
 use std::sync::Arc;
 
 use switchyard_registry::{Dialer, TcpDialer};
@@ -8,8 +10,8 @@ use crate::config::Config;
 use crate::tls::expiry::CertificateFiles;
 use crate::tls::{LiveServer, PeerTls, PortTls, TlsDialer};
 
-/// What protects the ports of peers and of the API (contract A2): certificates are replaced while
-/// the node runs. Connections that are open go on, unless the other side's is trusted no longer.
+/// The reloadable certificates and access rules of the peer and API ports (contract A2). An open
+/// connection survives a reload unless the other side's certificate is no longer trusted.
 #[derive(Clone)]
 pub(super) struct PortSecurity {
     peers: Option<LivePeerTls>,
@@ -25,7 +27,6 @@ struct LivePeerTls {
 }
 
 impl PortSecurity {
-    /// As `config` has it.
     pub(super) fn new(config: &Config) -> Self {
         let peers = peer_tls(config).map(|tls| LivePeerTls {
             tls: watch::Sender::new(tls.clone()),
@@ -40,7 +41,7 @@ impl PortSecurity {
         }
     }
 
-    /// How to connect to peers.
+    /// The dialer for connections to peers.
     pub(super) fn dialer(&self) -> Arc<dyn Dialer> {
         match &self.peers {
             Some(peers) => {
@@ -51,22 +52,22 @@ impl PortSecurity {
         }
     }
 
-    /// How `cluster.listen` speaks TLS, if it does.
+    /// The TLS configuration of `cluster.listen`, if any.
     pub(super) fn peer_server(&self) -> Option<LiveServer> {
         Some(self.peers.as_ref()?.port.subscribe())
     }
 
-    /// How `api.listen` speaks TLS, if it does.
+    /// The TLS configuration of `api.listen`, if any.
     pub(super) fn api_server(&self) -> Option<LiveServer> {
         Some(self.api.as_ref()?.subscribe())
     }
 
-    /// Who may ask what of the API.
+    /// The API's access control.
     pub(super) fn gate(&self) -> &Arc<Gate> {
         &self.gate
     }
 
-    /// Every certificate that the node uses, on whatever port, and when it expires.
+    /// The certificates of all ports, with their expiry times.
     pub(super) const fn certificates(&self) -> &CertificateFiles {
         &self.certificates
     }
@@ -74,7 +75,8 @@ impl PortSecurity {
     /// Takes certificates, keys and tokens from `config`.
     pub(super) fn reload(&self, config: &Config) {
         if let (Some(peers), Some(tls)) = (&self.peers, peer_tls(config)) {
-            // In this order: who is refused now must not be accepted by what was before.
+            // The order matters: the old configuration must not accept a peer that the port now
+            // rejects.
             peers.tls.send_replace(tls.clone());
             peers.port.send_replace(tls.port().clone());
         }

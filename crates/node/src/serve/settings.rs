@@ -1,4 +1,4 @@
-//! From the configuration file to what each part takes.
+//! Derives the settings of the registry, the router and the peer links from the configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,6 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of a cluster of one.
 const STANDALONE_NAME: &str = "standalone";
 
-/// What the registry must know.
 pub(super) fn registry(
     config: &Config,
     dialer: Arc<dyn Dialer>,
@@ -62,7 +61,6 @@ pub(super) fn registry(
     }
 }
 
-/// What the switch must know.
 pub(super) fn switch(
     config: &Config,
     federation: Arc<Federation>,
@@ -82,7 +80,6 @@ pub(super) fn switch(
     }
 }
 
-/// What the links must know.
 pub(super) fn peers(
     config: &Config,
     registry: &Registry,
@@ -98,7 +95,8 @@ pub(super) fn peers(
         gate: Some(registry.peer_gate()),
         ..PeersConfig::new(cluster, registry.node_id(), config.node.name.clone())
     };
-    // A longer backlog on a link would take the memory of outboxes, and delay healthy traffic behind it.
+    // A longer backlog on a link would take the memory of outboxes, and delay healthy traffic
+    // behind it.
     peers.window.bytes = peers.window.bytes.min(config.node.max_outbox_bytes / 8);
     peers
 }

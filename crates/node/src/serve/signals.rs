@@ -1,3 +1,5 @@
+//! The Unix signals that stop or reload a process.
+
 use std::convert::Infallible;
 
 use anyhow::Context;
@@ -6,7 +8,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::readiness::ServiceManager;
 use super::reload::Reloader;
 
-/// The signals that a node knows. What comes before anybody waits for it is not lost.
+/// The installed signal handlers. A signal that arrives before it is awaited is not lost.
 #[derive(Debug)]
 pub(crate) struct Signals {
     pub(super) stop: StopSignals,
@@ -25,8 +27,8 @@ pub(super) struct StopSignals {
 pub(super) struct ReloadSignal(Signal);
 
 impl Signals {
-    /// Takes the signals over, for as long as the process lives: SIGHUP at a moment when there is
-    /// nothing to reload must not end it, which is the system's default. Needs a tokio runtime.
+    /// Installs the handlers for the life of the process. By default SIGHUP would kill it, even
+    /// when there is nothing to reload. Needs a Tokio runtime.
     ///
     /// # Errors
     ///
@@ -46,7 +48,7 @@ impl Signals {
         self.stop.wait().await;
     }
 
-    /// Ready at the next of them, for a process that has nothing to reload.
+    /// Waits for SIGTERM, SIGINT or SIGHUP. For a process that has nothing to reload.
     pub(crate) async fn received(&mut self) {
         tokio::select! {
             _ = self.stop.wait() => {}
@@ -56,7 +58,7 @@ impl Signals {
 }
 
 impl StopSignals {
-    /// Waits for a signal that asks the process to stop, and names it.
+    /// Waits for a stop signal, and returns its name.
     pub(super) async fn wait(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -66,8 +68,8 @@ impl StopSignals {
 }
 
 impl ReloadSignal {
-    /// Has `reloader` reload at every signal; signals that come meanwhile count as one. Between signals it
-    /// picks up changed certificates.
+    /// Reloads on each SIGHUP. Signals that arrive during a reload count as one. Between signals,
+    /// applies changed certificates.
     pub(super) async fn drive(
         &mut self,
         reloader: &mut Reloader,

@@ -12,7 +12,8 @@ use super::{POLICIES, SHARED};
 
 const USERS: usize = 16;
 
-/// Sends a message for each user, runs the world for `time`, and gives the instance that each message has reached.
+/// Sends a message for each user, runs the world for `time`, and returns the instance that each
+/// message reached.
 async fn round(world: &mut World, time: Duration) -> Vec<Option<usize>> {
     let first = world.stanzas.len();
     world.send(1, 0, (0..USERS).map(|user| (user, SHARED)));

@@ -151,7 +151,8 @@ fn outranks(policy: Policy, stanza: &StanzaRecord, a: &SimInstance, b: &SimInsta
         && selector.for_pair(&domain, from.as_bytes(), to.as_bytes()) == 0
 }
 
-/// No stanza has gone to another instance while the one that the policy selects was connected or awaited.
+/// No stanza has gone to another instance while the one that the policy selects was connected or
+/// awaited.
 fn check_policy(world: &World) -> usize {
     let is_shared =
         |sim: &&SimInstance| world.receivers[sim.receiver].row.name.domain.as_str() == SHARED;
@@ -253,7 +254,8 @@ fn check(world: &World) {
 fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
     let seeds = std::env::var("ROUTER_SEEDS").map_or(60, |it| it.parse().unwrap());
     let (mut sent, mut delivered, mut compared) = (0, 0, 0);
-    // In seed 171 a link returns stanzas while newer ones are in the queue of the same slow instance.
+    // In seed 171 a link returns stanzas while newer ones are in the queue of the same slow
+    // instance.
     for seed in [171].into_iter().chain(0..seeds) {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -45,7 +45,7 @@ const OUTBOX: OutboxLimits = OutboxLimits {
 pub(super) struct World {
     /// For new connections.
     pub(super) policy: Policy,
-    /// Whether new instances get seats, as from cluster version 4 on.
+    /// Whether new instances get instance records, as from cluster version 4 on.
     pub(super) has_records: bool,
     pub(super) cluster: Arc<Cluster>,
     pub(super) dispatcher: Arc<Dispatcher>,
@@ -362,7 +362,8 @@ impl World {
         self.receivers.len() - 1
     }
 
-    /// The component closes a connection. Its unwritten stanzas come back at its next [`Self::read`].
+    /// The component closes a connection. Its unwritten stanzas come back at its next
+    /// [`Self::read`].
     pub(super) fn disconnect(&mut self, index: usize) {
         if self.close(index) {
             self.end(self.receivers[index].instance);

@@ -21,21 +21,21 @@ use super::route::Sink;
 use crate::config::WaitingLimits;
 use crate::peer::{ConnectionRef, Lineup};
 
-/// Each sender may queue this much for a domain even when its share is used up. The last quarter of the node's budget
-/// is kept for that (contract D4, G3).
+/// Each sender may queue this much for a domain even when its share is used up. The last quarter of
+/// the node's budget is kept for that (contract D4, G3).
 const RESERVE: usize = 64 * 1024;
-/// About what the worker and the tables of a queue take.
+/// The approximate memory of a queue's worker and tables.
 const QUEUE_OVERHEAD: usize = 6 * 1024;
-/// About what a stalled connection takes beyond a full outbox budget, besides one stanza. By then the queues may be
-/// full, so [`Ceiling::Low`] keeps this free in advance.
+/// The approximate memory of a stalled connection beyond a full outbox budget, besides one stanza.
+/// By then the queues may be full, so [`Ceiling::Low`] keeps this free in advance.
 const STALL_COST: usize = 8 * 1024;
 
-/// How much of the node's budget may be in use when a sender queues more for a full receiver. The rest stays free for
-/// domains that are away or moving.
+/// How much of the node's budget may be in use when a sender queues more for a full receiver. The
+/// rest stays free for domains that are away or moving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ceiling {
-    /// Three quarters, less what the open connections would take if all stalled with stanzas of this size. One
-    /// sixteenth always remains.
+    /// Three quarters, less what the open connections would take if all stalled with stanzas of
+    /// this size. One sixteenth always remains.
     Low(usize),
     /// Seven eighths.
     High,
@@ -45,11 +45,11 @@ pub(crate) enum Ceiling {
 /// Starts the worker of a new queue, which the `Notify` wakes. Called with the queues locked.
 type StartWorker = Box<dyn Fn(QueueKey, Arc<Notify>) + Send + Sync>;
 
-/// One queue for each domain that cannot take its stanzas now, and one for each slow instance among several. While a
-/// queue exists, newer stanzas join it (contract D2).
+/// One queue for each domain that cannot take its stanzas now, and one for each slow instance among
+/// several. While a queue exists, newer stanzas join it (contract D2).
 pub(crate) struct PendingQueues {
     pub(crate) limits: WaitingLimits,
-    /// What it holds beyond its own budget counts against a [`Ceiling`].
+    /// The outbox budget. Its excess counts against a [`Ceiling`].
     pub(crate) outboxes: Arc<OutboxAccount>,
     generation: AtomicU64,
     inner: Mutex<Inner>,
@@ -93,31 +93,26 @@ pub(crate) struct QueueState {
     pub(crate) must_merge: bool,
 }
 
-/// What waits.
+/// The totals of all pending queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct QueueTotals {
-    /// For how many domains.
+    /// The number of domains with a queue.
     pub(crate) domains: usize,
-    /// How many stanzas.
     pub(crate) stanzas: u64,
-    /// Their bytes.
     pub(crate) bytes: usize,
 }
 
-/// What waits for one domain.
+/// The statistics of one domain's pending queues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Waiting {
-    /// The domain.
     pub(crate) domain: Domain,
-    /// How many stanzas.
     pub(crate) stanzas: u64,
-    /// Their bytes.
     pub(crate) bytes: usize,
-    /// Since when there has been something.
+    /// When the oldest of the queues was created.
     pub(crate) since: Instant,
-    /// When the oldest of them came to this node.
+    /// When the oldest stanza arrived at this node.
     pub(crate) oldest: Option<Timestamp>,
-    /// The most bytes of them that one connection has sent, and its name.
+    /// The bytes and the name of the connection that has the most queued.
     pub(crate) largest_sender: Option<(usize, String)>,
 }
 
@@ -204,7 +199,8 @@ impl PendingQueues {
         queued + self.outboxes.excess().max(reserved) >= limit
     }
 
-    /// Above its ceiling, a sender keeps one batch in the queue of a receiver that is or may be full.
+    /// Above its ceiling, a sender keeps one batch in the queue of a receiver that is or may be
+    /// full.
     fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &RouteBatch) -> bool {
         let is_behind = |it: &Queue| {
             (it.blocked_on.is_some() || !it.is_examined) && it.lane(sender_of(batch)).is_some()
@@ -243,7 +239,8 @@ impl PendingQueues {
         None
     }
 
-    /// Inserts a returned batch ahead of newer ones. Batches in flight are bounded, so only replies can be refused.
+    /// Inserts a returned batch ahead of newer ones. Batches in flight are bounded, so only replies
+    /// can be refused.
     #[must_use]
     pub(crate) fn take_back(
         &self,
@@ -267,7 +264,8 @@ impl PendingQueues {
         None
     }
 
-    /// Moves a popped batch to the queue of a slow instance. Returns it if the generation is no longer `seen`.
+    /// Moves a popped batch to the queue of a slow instance. Returns it if the generation is no
+    /// longer `seen`.
     #[must_use]
     pub(crate) fn divert(
         &self,
@@ -283,12 +281,13 @@ impl PendingQueues {
             domain: batch.envelope.to.clone(),
             kind: QueueKind::Instance(slow),
         };
-        // It may be old. Merging would give newer stanzas its number, ahead of those that the instance can still return.
+        // It may be old. Merging would give newer stanzas its number, ahead of those that the
+        // instance can still return.
         self.put(&mut inner, &key, batch, SenderLane::insert);
         None
     }
 
-    /// Moves popped responses to the queue of strays.
+    /// Moves popped responses to the domain's [`QueueKind::Orphans`] queue.
     pub(crate) fn park(&self, batch: RouteBatch) {
         let key = QueueKey {
             domain: batch.envelope.to.clone(),
@@ -333,12 +332,12 @@ impl PendingQueues {
         Some(batch)
     }
 
-    /// A popped batch has left for good.
+    /// Wakes waiting senders after a popped batch was sent or bounced.
     pub(crate) fn note_room(&self) {
         self.room.notify_waiters();
     }
 
-    /// Returns a popped batch, or a part of it. Gives the number of senders in the queue.
+    /// Puts back a popped batch, or a part of it. Returns the number of senders in the queue.
     pub(crate) fn put_back(&self, key: &QueueKey, batch: RouteBatch) -> usize {
         let mut inner = self.inner.lock();
         let queue = self.put(&mut inner, key, batch, SenderLane::put_back);
@@ -413,7 +412,8 @@ impl PendingQueues {
         }
     }
 
-    /// If the sender of `batch` is short of room because of other queues: the age of its oldest batch in this one.
+    /// If the sender of `batch` is short of room because of other queues: the age of its oldest
+    /// batch in this one.
     pub(crate) fn age_if_displaced(
         &self,
         key: &QueueKey,
@@ -443,7 +443,7 @@ impl PendingQueues {
         Some(sink.progress())
     }
 
-    /// What waits for each domain at this moment, the largest queue first.
+    /// A snapshot for each domain, the largest queue first.
     pub(crate) fn queues(&self) -> Vec<Waiting> {
         let mut domains: HashMap<Domain, Waiting> = HashMap::new();
         for (key, queue) in &self.inner.lock().queues {
@@ -471,7 +471,6 @@ impl PendingQueues {
         queues
     }
 
-    /// What waits at this moment.
     pub(crate) fn total(&self) -> QueueTotals {
         let inner = self.inner.lock();
         let domains = inner.queues.keys().map(|it| &it.domain);
@@ -509,7 +508,8 @@ impl Inner {
         has_share && fits(queue_bytes, limits.domain) && fits(self.bytes, limits.node)
     }
 
-    /// Replies may use half of the budget, so that components which ask and leave cannot fill it (contract G3).
+    /// Replies may use half of the budget, so that components which send requests and disconnect
+    /// cannot fill it (contract G3).
     fn takes_reply(&self, reply: &RouteBatch, limits: WaitingLimits) -> bool {
         self.senders.get(&None).copied().unwrap_or_default() + reply.len() <= limits.node / 2
     }

@@ -1,3 +1,5 @@
+//! One pending queue, with an ordered lane for each sender.
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -10,28 +12,30 @@ use crate::peer::ConnectionRef;
 use crate::router::batch::RouteBatch;
 use crate::router::route::Sink;
 
-/// What waits for one domain. Its senders take turns, so that one who has much waiting holds up no other.
+/// The batches for one queue key. Senders are served round-robin, so that one with a large backlog
+/// does not block the others.
 pub(super) struct Queue {
     pub(super) since: Instant,
     lanes: HashMap<SenderKey, SenderLane>,
-    /// Those that have something, the next one first.
+    /// The senders with queued batches, the next one first.
     turns: VecDeque<SenderKey>,
     pub(super) bytes: usize,
     pub(super) stanzas: u64,
-    /// Those that have refused stanzas for good, though the component table may still have them.
+    /// Connections that returned stanzas because they have ended. The table may still list them.
     pub(super) ended: Vec<ConnectionRef>,
     /// When the last of them did.
     pub(super) ended_at: Option<Instant>,
     /// The full sink that the worker last waited for.
     pub(super) blocked_on: Option<Sink>,
-    /// The worker has had to put a batch back, so [`Self::blocked_on`] tells whether the receiver is full.
+    /// The worker has had to put a batch back, so [`Self::blocked_on`] tells whether the receiver
+    /// is full.
     pub(super) is_examined: bool,
     /// Wakes the worker.
     pub(super) wake: Arc<Notify>,
 }
 
-/// Which connection has sent something: the address of its outbox, which it keeps for as long as anything of it
-/// waits. None: replies, which are of no connection.
+/// Identifies a sending connection by the address of its outbox, which its queued batches keep
+/// alive. `None` for the router's own replies.
 pub(super) type SenderKey = Option<usize>;
 
 pub(super) fn sender_of(batch: &RouteBatch) -> SenderKey {
@@ -43,7 +47,6 @@ pub(super) fn key_of(sender: &Sender) -> SenderKey {
 }
 
 impl Queue {
-    /// An empty one, which begins now.
     pub(super) fn new() -> Self {
         Self {
             since: Instant::now(),
@@ -59,7 +62,7 @@ impl Queue {
         }
     }
 
-    /// Puts a batch into the lane of its sender by `put`.
+    /// Adds a batch to its sender's lane with `put`.
     pub(super) fn add(&mut self, batch: RouteBatch, put: fn(&mut SenderLane, RouteBatch)) {
         let sender = sender_of(&batch);
         self.bytes += batch.len();
@@ -72,7 +75,7 @@ impl Queue {
         put(lane, batch);
     }
 
-    /// Takes out what is next.
+    /// Pops a batch of the sender whose turn it is.
     pub(super) fn next(&mut self) -> Option<RouteBatch> {
         let sender = self.turns.pop_front()?;
         let lane = self.lanes.get_mut(&sender)?;
@@ -89,7 +92,7 @@ impl Queue {
         next
     }
 
-    /// Takes out everything of one sender.
+    /// Removes all batches of one sender.
     pub(super) fn take_lane(&mut self, sender: SenderKey) -> Vec<RouteBatch> {
         let Some(mut lane) = self.lanes.remove(&sender) else {
             return Vec::new();
@@ -109,7 +112,7 @@ impl Queue {
         self.turns.is_empty()
     }
 
-    /// When the oldest stanza in it came to this node.
+    /// When the oldest stanza arrived at this node.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         self.lanes
             .values()
@@ -117,13 +120,13 @@ impl Queue {
             .reduce(Timestamp::earlier)
     }
 
-    /// The most bytes that one connection has in it, and its name.
+    /// The bytes and the name of the connection that has the most queued.
     pub(super) fn largest_sender(&self) -> Option<(usize, String)> {
         let lane = self.lanes.values().max_by_key(|lane| lane.bytes)?;
         Some((lane.bytes, lane.sender()?.to_owned()))
     }
 
-    /// How many take turns.
+    /// The number of senders with queued batches.
     pub(super) fn senders(&self) -> usize {
         self.turns.len()
     }
@@ -133,22 +136,22 @@ impl Queue {
     }
 }
 
-/// Small runs are put together up to so many bytes, and go on as one.
+/// Consecutive small batches are merged into one of up to this size.
 const MAX_MERGED_BYTES: usize = 16 * 1024;
 
-/// What one connection has waiting for one domain, in the order in which it was sent.
+/// One connection's batches in a queue, in the order in which they were sent.
 #[derive(Debug, Default)]
 pub(super) struct SenderLane {
     batches: VecDeque<RouteBatch>,
-    /// The last run, as long as more can be appended. Its bytes are in `open`.
+    /// The last batch, while more can be merged into it. Its bytes are in `open`.
     last: Option<RouteBatch>,
     open: Vec<u8>,
-    /// Of all its runs, as its queue counts them.
-    bytes: usize,
+    /// The size of all batches. [`Queue`] maintains it.
+    pub(super) bytes: usize,
 }
 
-/// By which of its connection's runs a batch begins; replies, which are of no connection, have none.
-fn number(batch: &RouteBatch) -> u64 {
+/// The position of a batch among those of its connection. 0 for replies, which have no connection.
+fn number_of(batch: &RouteBatch) -> u64 {
     batch
         .delivery
         .origin
@@ -156,14 +159,15 @@ fn number(batch: &RouteBatch) -> u64 {
         .map_or(0, |origin| origin.number)
 }
 
-/// Copies the stanzas, because a slice keeps its whole read buffer alive and the budget counts only the slice.
+/// Copies the stanzas, because a slice keeps its whole read buffer alive and the budget counts only
+/// the slice.
 fn detach(mut batch: RouteBatch) -> RouteBatch {
     batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
     batch
 }
 
 impl SenderLane {
-    /// Appends what was sent after all the others.
+    /// Appends a new batch.
     pub(super) fn push(&mut self, mut batch: RouteBatch) {
         let length = batch.len();
         let fits = self.open.len() + length <= MAX_MERGED_BYTES;
@@ -193,33 +197,39 @@ impl SenderLane {
         self.last = Some(batch);
     }
 
-    /// Puts in what has come back, before everything that was sent after it.
+    /// Inserts a returned batch ahead of those that were sent after it.
     pub(super) fn insert(&mut self, batch: RouteBatch) {
         self.insert_sorted(detach(batch));
     }
 
     fn insert_sorted(&mut self, batch: RouteBatch) {
-        let number = number(&batch);
-        if self.last.as_ref().is_some_and(|last| number(last) < number) {
+        let number = number_of(&batch);
+        if self
+            .last
+            .as_ref()
+            .is_some_and(|last| number_of(last) < number)
+        {
             self.close();
         }
         let at = match number {
-            // In the order in which they come.
+            // Replies keep their order of arrival.
             0 => self.batches.len(),
-            _ => self.batches.partition_point(|other| number(other) < number),
+            _ => self
+                .batches
+                .partition_point(|other| number_of(other) < number),
         };
         self.batches.insert(at, batch);
     }
 
-    /// Puts back what [`Self::pop`] gave last.
+    /// Puts back the batch that [`Self::pop`] returned last.
     pub(super) fn put_back(&mut self, batch: RouteBatch) {
-        match number(&batch) {
+        match number_of(&batch) {
             0 => self.batches.push_front(batch),
             _ => self.insert_sorted(batch),
         }
     }
 
-    /// Takes out what was sent first.
+    /// Removes the oldest batch.
     fn pop(&mut self) -> Option<RouteBatch> {
         if self.batches.is_empty() {
             self.close();
@@ -227,12 +237,12 @@ impl SenderLane {
         self.batches.pop_front()
     }
 
-    /// When that came to this node which was sent first.
+    /// When the first batch arrived at this node.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         Some(self.batches.front().or(self.last.as_ref())?.delivery.since)
     }
 
-    /// What operators call its connection.
+    /// The connection's name, as shown to operators.
     fn sender(&self) -> Option<&str> {
         self.batches
             .front()

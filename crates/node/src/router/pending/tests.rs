@@ -1,4 +1,5 @@
-//! Order, bounds and accounts of what waits, whatever comes back (contract D1, D2, D4, G3).
+//! Order, bounds and accounting of the pending queues, also when batches return (contract D1, D2,
+//! D4, G3).
 
 use std::sync::Arc;
 
@@ -22,19 +23,19 @@ const LIMITS: WaitingLimits = WaitingLimits {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A connection sends a run of so many bytes to a domain.
+    /// A connection sends a batch of `bytes` to a domain.
     Send {
         from: usize,
         to: usize,
         bytes: usize,
     },
-    /// What is next for a domain is on its way, in so many parts if it has as many stanzas.
+    /// The domain's next batch is sent, split into up to `parts` deliveries.
     Pass { to: usize, parts: usize },
-    /// What is next for a domain is not taken.
+    /// The domain's next batch is refused and put back.
     Refuse { to: usize },
-    /// So many of those that are on their way arrive, in order.
+    /// The first `count` deliveries in flight arrive.
     Arrive { to: usize, count: usize },
-    /// The others come back, the last one first or the first one first.
+    /// All deliveries in flight return, in order or reversed.
     Return { to: usize, is_reversed: bool },
 }
 
@@ -51,14 +52,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Connections that send, and two domains.
+/// Three senders and two domains.
 struct World {
     queues: PendingQueues,
     senders: Vec<Arc<Sender>>,
     domains: [QueueKey; 2],
-    /// Of each domain.
+    /// By domain.
     in_flight: [Vec<Delivery>; 2],
-    /// Sender and number of each run that has arrived, by domain.
+    /// The sender and number of each stanza that has arrived, by domain.
     arrived: [Vec<(u32, u32)>; 2],
     sent: u64,
 }
@@ -140,7 +141,7 @@ fn new_sender() -> Arc<Sender> {
     Sender::new(Arc::new(outbox))
 }
 
-/// A run of one stanza, which begins with who sent it, its number and its length.
+/// A delivery of one stanza, which starts with its sender, its number and its length.
 fn new_delivery(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> Delivery {
     let head = [from, number as u32, bytes.max(12) as u32];
     let mut stanza: Vec<u8> = head.iter().flat_map(|part| part.to_be_bytes()).collect();
@@ -157,7 +158,7 @@ fn new_delivery(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> D
     }
 }
 
-/// The first stanzas of a run, each by itself, and the rest.
+/// Splits off single stanzas, to give up to `parts` deliveries.
 fn split(mut rest: Delivery, parts: usize) -> Vec<Delivery> {
     let mut all = Vec::new();
     while all.len() + 1 < parts && rest.count > 1 {
@@ -206,7 +207,7 @@ proptest! {
         let arrived = world.arrived.iter().map(Vec::len).sum::<usize>();
         prop_assert_eq!(arrived as u64, world.sent);
         prop_assert_eq!(world.queues.total(), super::QueueTotals::default());
-        // Everybody has the whole of his share again.
+        // Every sender has its full share again.
         for sender in &world.senders {
             let to = domain("last.example");
             for (number, bytes) in [(1, LIMITS.sender - 12), (2, 12)] {
@@ -221,7 +222,7 @@ proptest! {
 
 #[test]
 fn contract_d4_g3_greedy_senders_leave_room_for_others() {
-    // The fewer they are, the more is left for whoever has to wait for a component that restarts.
+    // Fewer greedy senders leave more room for stanzas to a component that restarts.
     for (greedy, modest) in [(5, 140), (8, 60)] {
         let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
         for sender in 0..greedy {
@@ -296,7 +297,7 @@ fn contract_g3_requesters_that_do_not_read_share_the_reply_budget() {
     let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let reply = || Delivery {
         origin: None,
-        ..run(&new_sender(), 0, 0, 1000)
+        ..new_delivery(&new_sender(), 0, 0, 1000)
     };
     let stalled: Vec<QueueKey> = (0..5)
         .map(|n| domain(&format!("deaf{n}.example")))
@@ -308,7 +309,7 @@ fn contract_g3_requesters_that_do_not_read_share_the_reply_budget() {
     for _ in 0..8 {
         assert!(push(&queues, &domain("reads.example"), reply()));
     }
-    // Whoever asks under ever new names, and goes, leaves half of the room to others.
+    // Requesters that keep changing their name and disconnect can take only half of the budget.
     for number in 0..LIMITS.node / 1000 {
         let _ = push(&queues, &domain(&format!("gone{number}.example")), reply());
     }

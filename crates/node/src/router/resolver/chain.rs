@@ -1,3 +1,5 @@
+//! The chain of routing modules, which finds the served host or the components for a domain.
+
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
@@ -17,7 +19,7 @@ pub(crate) enum ChainMatch {
     Instances(Arc<[Registration]>),
 }
 
-/// Those of `routes` that are not out. None: nobody is left.
+/// The `routes` that are not excluded, or `None` if none is left.
 pub(crate) fn without(
     routes: &Arc<[Registration]>,
     is_excluded: impl Fn(&Registration) -> bool,
@@ -30,9 +32,9 @@ pub(crate) fn without(
     Some(left).filter(|routes| !routes.is_empty())
 }
 
-/// What routing modules may ask. The node's live tables implement it; tests use maps.
+/// The lookups that routing modules use. The node's tables implement it, and tests use maps.
 pub(crate) trait Directory {
-    /// Is `domain` one of `general.hosts`?
+    /// Whether `domain` is in `general.hosts`.
     fn serves(&self, domain: &str) -> bool;
 
     /// The component on this node that is reached at `domain`.
@@ -42,20 +44,19 @@ pub(crate) trait Directory {
     fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>>;
 }
 
-/// The ordered routing modules of `general.routing_modules` (contract R1): the first that takes a
-/// stanza decides where it goes.
+/// The modules of `general.routing_modules`, in order (contract R1). The first that matches a
+/// domain decides where its stanzas go.
 #[derive(Debug, Clone)]
 pub(crate) struct Chain {
     modules: Vec<RoutingModule>,
 }
 
 impl Chain {
-    /// The chain of these modules, in this order.
     pub(crate) fn new(modules: Vec<RoutingModule>) -> Self {
         Self { modules }
     }
 
-    /// Where stanzas for `to` go; `None` if no module takes them.
+    /// Runs the modules for `to`. `None` if none matches.
     pub(crate) fn resolve(&self, to: &Domain, directory: &impl Directory) -> Option<ChainMatch> {
         let directory = self.reachable(directory);
         self.modules
@@ -63,9 +64,9 @@ impl Chain {
             .find_map(|module| run(*module, to, &directory))
     }
 
-    /// The components that the modules of this chain find together. Those that have a domain by its name
-    /// and those that have it by a prefix are instances of one domain (contract R2, R4), whichever
-    /// module takes the stanza; a module that is missing leaves out its kind.
+    /// Restricts `directory` to the components that some module of this chain can find. Components
+    /// registered by name and by prefix are instances of one domain (contract R2, R4), whichever
+    /// module matches. A missing module hides its kind of registration.
     pub(crate) fn reachable<'a, D: Directory>(&'a self, directory: &'a D) -> Reachable<'a, D> {
         Reachable {
             chain: self,
@@ -85,8 +86,8 @@ impl Chain {
         self.modules.contains(&module)
     }
 
-    /// Whether components on other nodes can be reached at all: if not, a domain that this node
-    /// does not know is unknown, and there is nothing to confirm with the registry.
+    /// Whether any module finds components on other nodes. If not, a local miss is final and needs
+    /// no quorum read.
     pub(crate) fn reaches_other_nodes(&self) -> bool {
         self.modules.iter().any(|module| {
             matches!(
@@ -96,13 +97,13 @@ impl Chain {
         })
     }
 
-    /// Whether the last module sends what nobody takes to servers of elsewhere (contract F1).
+    /// Whether unmatched stanzas go to remote servers (contract F1).
     pub(crate) fn has_s2s(&self) -> bool {
         self.has(RoutingModule::S2s)
     }
 
-    /// Whether a component may register the name of a served host: only where the external
-    /// modules are asked before the host's own entity (contract R1, S8).
+    /// Whether a component may register the name of a served host. That requires an external module
+    /// ahead of `localdomain` (contract R1, S8).
     pub(crate) fn components_override_hosts(&self) -> bool {
         let first = |wanted: &[RoutingModule]| {
             self.modules
@@ -148,7 +149,7 @@ impl<D: Directory> Directory for Reachable<'_, D> {
     }
 }
 
-/// Where `module` sends stanzas for `to`; `None`: the next module decides.
+/// Runs one module. `None` passes the decision to the next.
 fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option<ChainMatch> {
     let domain = to.as_str();
     let on_this_node = || directory.local(domain).map(ChainMatch::Local);
@@ -159,7 +160,7 @@ fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option
         RoutingModule::Localdomain => directory.serves(domain).then_some(ChainMatch::Entity),
         RoutingModule::ExternalLocalnode => on_this_node(),
         RoutingModule::External => anywhere(),
-        // Which kinds of names count is for the whole chain to say: see `Reachable`.
+        // The whole chain decides which kinds of names count: see `Reachable`.
         RoutingModule::DynamicDomains => on_this_node().or_else(anywhere),
         // The resolver tries remote servers after every other module.
         RoutingModule::S2s => None,
@@ -198,7 +199,7 @@ mod tests {
     }
 
     impl Maps {
-        /// On one more node.
+        /// Adds an instance on a new node.
         fn with_remote(mut self, domain: &str, is_subdomain: bool) -> Self {
             let routes = self.anywhere.entry(domain.into()).or_default();
             routes.push(Registration {
@@ -314,7 +315,7 @@ mod tests {
         assert_eq!(instances(&[ExternalLocalnode, DynamicDomains]), [true]);
         assert!(instances(&[ExternalLocalnode]).is_empty());
 
-        // The one on the same node comes first, by whatever name it is there.
+        // The local instance comes first, whether it is registered by name or by prefix.
         for is_subdomain in [false, true] {
             let maps = Maps::default()
                 .with_remote("chat.one.org", !is_subdomain)

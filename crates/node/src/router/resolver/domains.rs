@@ -1,3 +1,5 @@
+//! Which domains belong to this cluster, and which connections serve them.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,8 +83,8 @@ impl Domains {
             .any(|link| link.is_open() && link.has_some_for(names))
     }
 
-    /// When the component of `domain` left, and its `hold` (contract P1, P2). While the table still lists the component,
-    /// `noticed` is the time. `None` if no component is expected.
+    /// When the component of `domain` left, and its `hold` (contract P1, P2). While the table still
+    /// lists the component, `noticed` is the time. `None` if no component is expected.
     pub(super) fn absence(&self, domain: &Domain, noticed: Instant) -> Option<(Instant, Duration)> {
         let listed = self.hold(domain).map(|hold| (noticed, hold));
         listed.or_else(|| self.cluster.topology.absence(domain))

@@ -27,7 +27,8 @@ use crate::instances::DEPARTURE_TIMEOUT;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplinks;
 
-/// How long the router's own replies wait for their recipient. They cannot be bounced, so this exceeds a usual `hold`.
+/// How long the router's own replies wait for their recipient. They cannot be bounced, so this
+/// exceeds a usual `hold`.
 pub(super) const REPLY_HOLD: Duration = Duration::from_secs(60);
 
 pub(crate) struct Resolver {
@@ -60,7 +61,8 @@ impl Resolver {
         }
     }
 
-    /// Decides the route. Call it only with a batch to send, because it may recall older batches from a link.
+    /// Decides the route. Call it only with a batch to send, because it may recall older batches
+    /// from a link.
     pub(super) fn resolve(&self, request: &RouteRequest<'_>) -> Route {
         let RouteRequest {
             envelope,
@@ -142,8 +144,9 @@ impl Resolver {
         (request.now < until).then_some(Wait::Absent(until))
     }
 
-    /// The wait that keeps a batch behind older ones which were sent to a different set of instances (contract D2).
-    /// Links return the older batches that the peer never received, and bounce the rest if they come back late.
+    /// The wait that keeps a batch behind older ones which were sent to a different set of
+    /// instances (contract D2). Links return the older batches that the peer never received, and
+    /// bounce the rest if they come back late.
     fn order_barrier(&self, to: &Domain, targets: &Targets, queue: &QueueState) -> Option<Wait> {
         let set_hash = targets.set_hash;
         let leaving = self.domains.cluster.locals.leaving(to.as_str());
@@ -180,7 +183,8 @@ impl Resolver {
         self.targets(domain, prefers_local)
     }
 
-    /// The same without the preference for this node's instances, so that all nodes make the same choice.
+    /// The same without the preference for this node's instances, so that all nodes make the same
+    /// choice.
     pub(super) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
         self.targets(domain, false)
     }
@@ -226,7 +230,8 @@ impl Resolver {
     }
 }
 
-/// Until when stanzas wait for the table, because a listed connection has ended and its instance may be awaited.
+/// Until when stanzas wait for the table, because a listed connection has ended and its instance
+/// may be awaited.
 fn departure(listing: &Listing, queue: &QueueState) -> Option<Instant> {
     let has_ended = listing.seats.iter().any(|it| {
         let row = &it.registration;
@@ -241,7 +246,8 @@ fn departure(listing: &Listing, queue: &QueueState) -> Option<Instant> {
 /// Domains per generation. The set holds at most twice as many.
 const GENERATION_SIZE: usize = 16 * 1024;
 
-/// Recently used domains that belong to other servers. Routing to them needs no quorum read (contract R7).
+/// Recently used domains that belong to other servers. Routing to them needs no quorum read
+/// (contract R7).
 #[derive(Default)]
 struct KnownRemote {
     young: HashSet<Domain>,
@@ -269,7 +275,8 @@ impl KnownRemote {
     }
 }
 
-/// Numbers this node's quorum reads. One read confirms the table for every stanza that arrived before it started.
+/// Numbers this node's quorum reads. One read confirms the table for every stanza that arrived
+/// before it started.
 #[derive(Default)]
 struct QuorumReads {
     started: AtomicU64,

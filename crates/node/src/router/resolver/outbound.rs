@@ -17,12 +17,14 @@ use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 /// How long stanzas wait for an s2s stream.
 const S2S_HOLD: Duration = Duration::from_secs(30);
 
-/// The way out for a batch.
+/// How a batch leaves the cluster.
 pub(super) enum Exit {
     Uplinks(Arc<UplinkGroup>),
     S2s(Route),
 }
 
+/// Chooses between the sender's uplinks and s2s.
+///
 /// # Errors
 ///
 /// When the batch may not leave the cluster.
@@ -84,7 +86,8 @@ fn trusted_uplinks(
     groups.find(|group| group.all.iter().all(|uplink| !uplink.check_from))
 }
 
-/// Keeps to the connection in use while it is open. Switches only when nothing can come back from it (contract D2).
+/// Keeps to the connection in use while it is open. Switches only when nothing can come back from
+/// it (contract D2).
 pub(super) fn through_uplinks(
     domains: &Domains,
     group: &UplinkGroup,
@@ -124,7 +127,8 @@ pub(super) fn through_uplinks(
         let leaving = names
             .iter()
             .find_map(|name| domains.cluster.locals.leaving(name.domain.as_str()));
-        // The link to a killed holder lasts until its lease expires, which is long after the takeover.
+        // The link to a killed node that had the uplink lasts until its lease expires, which is
+        // long after the takeover.
         let may_return = |link: &Arc<Link>| {
             link.has_some_for(&names) && (link.is_open() || !link.make_way(&names, |_, _| false))
         };

@@ -13,8 +13,8 @@ use crate::router::balance::{BalanceCandidate, Selector};
 use crate::router::route::{ComponentTarget, HoldReason, RouteTarget, Sink, Targets};
 use crate::uplink::Uplinks;
 
-/// Every instance of `listing` whose connection has not `ended`, and every awaited one. `prefers_local` is the routing
-/// chain's verdict.
+/// Every instance of `listing` whose connection has not `ended`, and every awaited one.
+/// `prefers_local` is the routing chain's verdict.
 pub(super) fn build(
     domains: &Domains,
     uplinks: &Uplinks,
@@ -99,7 +99,8 @@ pub(super) fn build(
         .chain(recorded)
         .map(|it| it.hold_ms)
         .max();
-    // An instance that moves leaves the lineup unchanged, so the traffic of the others does not pause.
+    // An instance that moves leaves the instance-set hash unchanged, so the traffic of the others
+    // does not pause.
     let states = all.iter().zip(&candidates);
     Targets {
         set_hash: states

@@ -11,8 +11,8 @@ use crate::router::pending::{Ceiling, QueueKey, QueueKind};
 use crate::router::route::Sink;
 use crate::undeliverable::Undeliverable;
 
-/// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow reading show in
-/// steps of a megabyte or more.
+/// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow
+/// reading show in steps of a megabyte or more.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A sender whose share is used up by other receivers waits this long for a fresh queue to drain.
 const GRACE: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(super) struct Backpressure {
     debt_until: Option<Instant>,
 }
 
-/// What becomes of a batch that a full sink has refused.
+/// What to do with a batch that a full sink has refused.
 pub(super) enum BackpressureAction {
     Retry,
     Queue,
@@ -44,7 +44,8 @@ pub(super) struct RefusedBatch<'a> {
     pub(super) is_stalled: bool,
 }
 
-/// Waits until the sink has room. False if the receiver reads nothing for `limit`, or the node stops.
+/// Waits until the sink has room. False if the receiver reads nothing for `limit`, or the node
+/// stops.
 async fn wait_while_read(
     context: &SessionContext,
     refused: &RefusedBatch<'_>,
@@ -66,7 +67,8 @@ async fn wait_while_read(
 }
 
 impl Backpressure {
-    /// Blocks a sender that has only this receiver, and briefly any sender while the pending queues are crowded.
+    /// Blocks a sender that has only this receiver, and briefly any sender while the pending queues
+    /// are above their ceiling.
     pub(super) async fn wait_for_sink(
         &mut self,
         context: &SessionContext,
@@ -110,7 +112,8 @@ impl Backpressure {
         BackpressureAction::Bounce
     }
 
-    /// Queues `batch` or bounces it. A sender that has only this receiver waits while the receiver reads.
+    /// Queues `batch` or bounces it. A sender that has only this receiver waits while the receiver
+    /// reads.
     pub(super) async fn enqueue(
         &mut self,
         context: &SessionContext,
@@ -157,7 +160,7 @@ impl Backpressure {
         GRACE.checked_sub(age?).filter(|_| self.may_wait())
     }
 
-    /// A sender that cannot wait instead may use the whole waiting budget.
+    /// A sender that cannot be blocked may use the whole budget of the pending queues.
     fn ceiling(
         &self,
         context: &SessionContext,
@@ -186,13 +189,15 @@ impl Backpressure {
     }
 }
 
-/// A connection has one receiver if it has sent this much to it, and nothing to others for this long.
+/// A connection has one receiver if it has sent this much to it, and nothing to others for this
+/// long.
 const EXCLUSIVE_BYTES: usize = 256 * 1024;
 const EXCLUSIVE_TIME: Duration = Duration::from_secs(10);
-/// The same when there is no room to queue that much. Under a full budget, this much already fills an outbox.
+/// The same when there is no room to queue that much. Under a full budget, this much already fills
+/// an outbox.
 const SINGLE_BYTES: usize = 1024;
 
-/// Where a connection has been writing.
+/// Whether a connection has been sending to one receiver or to several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TrafficPattern {
     Mixed,
@@ -222,7 +227,8 @@ impl TrafficTracker {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    /// Whether the connection writes only to `receiver`. After a recent switch that takes a `burst` of bytes.
+    /// Whether the connection writes only to `receiver`. After a recent switch that takes a `burst`
+    /// of bytes.
     pub(super) fn traffic(&self, receiver: usize, burst: usize) -> TrafficPattern {
         let has_switched = || {
             self.switched_at

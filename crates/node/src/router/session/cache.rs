@@ -1,6 +1,5 @@
-//! The routes that one connection uses, with the stanzas it is coalescing for each.
-//!
-//! Finds the adjacent stanzas of a read that can travel together.
+//! The routes that one connection uses, the stanzas it is coalescing for each, and the runs of
+//! adjacent stanzas that share one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +12,8 @@ use crate::router::batch::Envelope;
 use crate::router::dispatcher::DispatchGeneration;
 use crate::router::route::{Route, Wait};
 
-/// A connection caches up to `MAX_NAMES` spellings, or `MIN_NAMES` when the node has `NODE_NAMES` in all.
+/// A connection caches up to `MAX_NAMES` spellings, or `MIN_NAMES` when the node has `NODE_NAMES`
+/// in all.
 const MIN_NAMES: usize = 32;
 const MAX_NAMES: usize = 4096;
 const NODE_NAMES: usize = 32 * 1024;
@@ -59,7 +59,8 @@ impl RouteCache {
         self.names.get(spelling).copied()
     }
 
-    /// The entry for `spelling`, which a new domain gets without a valid route. `None` if it is not a domain.
+    /// The entry for `spelling`, which a new domain gets without a valid route. `None` if it is not
+    /// a domain.
     pub(super) fn insert(
         &mut self,
         spelling: &[u8],
@@ -107,8 +108,8 @@ impl Drop for RouteCache {
 }
 
 impl CacheEntry {
-    /// Whether the route holds at `generation` for a stanza from the domain `source`. A bounce is never reused, because
-    /// each stanza needs its own confirmation (contract R7).
+    /// Whether the route holds at `generation` for a stanza from the domain `source`. A bounce is
+    /// never reused, because each stanza needs its own confirmation (contract R7).
     pub(super) fn is_valid<'a>(
         &self,
         generation: DispatchGeneration,
@@ -134,8 +135,8 @@ pub(super) struct StanzaRun {
 }
 
 impl StanzaRun {
-    /// The longest run at the start of `stanzas`. The first stanza is for `to`, which has the cache entry `slot`.
-    /// `known` is its target, if the previous run found that.
+    /// The longest run at the start of `stanzas`. The first stanza is for `to`, which has the cache
+    /// entry `slot`. `known` is its target, if the previous run found that.
     pub(super) fn first(
         cache: &RouteCache,
         slot: usize,

@@ -1,3 +1,5 @@
+//! The state that sessions share.
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;

@@ -11,7 +11,8 @@ use super::context::SessionContext;
 use crate::entity::{Answer, Request};
 use crate::telemetry::trace::{Event, Step};
 
-/// Responds to `stanzas`. A response can be much longer than its request, so this waits for the sender to read.
+/// Responds to `stanzas`. A response can be much longer than its request, so this waits for the
+/// sender to read.
 pub(super) async fn respond(
     context: &SessionContext,
     sender: &Sender,

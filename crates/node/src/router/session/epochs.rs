@@ -1,4 +1,5 @@
-//! Tracks which stanzas of a resumable connection still lack an outcome, and takes them back when it moves.
+//! Tracks which stanzas of a resumable connection still lack an outcome, and takes them back when
+//! it moves.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -9,14 +10,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::router::dispatcher::Dispatcher;
 
-/// Stanzas that are queued for their receiver cannot be overtaken, but they can still come back. A move waits for them
-/// until none has got an outcome for this long.
+/// Stanzas that are queued for their receiver cannot be overtaken, but they can still come back. A
+/// move waits for them until none has got an outcome for this long.
 const RECALL_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest wait, which only a stalled link needs.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Each delivery holds the [`Sender`] of its epoch, so an epoch is settled when that has no references left.
+/// Each delivery holds the [`Sender`] of its epoch, so an epoch is settled when that has no
+/// references left.
 #[derive(Default)]
 pub(super) struct Epochs(VecDeque<Weak<Sender>>);
 
@@ -40,8 +42,8 @@ impl Epochs {
         ended
     }
 
-    /// Takes the queued stanzas of `sender` back, in order. Returns when its later stanzas, sent through another node,
-    /// cannot overtake the rest (contract C4).
+    /// Takes the queued stanzas of `sender` back, in order. Returns when its later stanzas, sent
+    /// through another node, cannot overtake the rest (contract C4).
     pub(super) async fn recall(
         &self,
         dispatcher: &Dispatcher,

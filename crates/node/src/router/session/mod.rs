@@ -1,7 +1,8 @@
 //! Routes the stanzas of one connection.
 //!
-//! Adjacent stanzas with one route travel as a slice of the read buffer. When a burst alternates between destinations,
-//! the session copies the stanzas into one buffer per target, so that each receiver costs one write for many stanzas.
+//! Adjacent stanzas with one route travel as a slice of the read buffer. When a burst alternates
+//! between destinations, the session copies the stanzas into one buffer per target, so that each
+//! receiver costs one write for many stanzas.
 
 mod backpressure;
 mod cache;
@@ -35,9 +36,11 @@ use super::route::{Route, Wait};
 use crate::stanzas::stanzas_in;
 use crate::undeliverable::Undeliverable;
 
-/// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with other domains.
+/// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with
+/// other domains.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);
-/// Coalescing starts when one read brings this many stanzas, and applies to runs shorter than `SHORT_RUN` bytes.
+/// Coalescing starts when one read brings this many stanzas, and applies to runs shorter than
+/// `SHORT_RUN` bytes.
 const BURST: usize = 16;
 const SHORT_RUN: usize = 8 * 1024;
 /// Coalesced stanzas are sent when the input is drained, or at any of these limits.
@@ -48,6 +51,7 @@ const MAX_NODE_BYTES: usize = 8 * 1024 * 1024;
 /// For [`TrafficTracker`], all domains behind uplinks are one receiver.
 const UPLINK: usize = usize::MAX;
 
+/// The routing state of one component connection, s2s stream or uplink.
 pub(crate) struct RouterSession {
     context: Arc<SessionContext>,
     _open: OpenConnection,
@@ -118,7 +122,8 @@ impl RouterSession {
         loop {
             entry.generation = dispatcher.generation();
             let is_ours = dispatcher.resolver.domains.contains(&entry.envelope.to);
-            // An s2s stream for one local domain can carry stanzas for another, whose policy may differ.
+            // An s2s stream for one local domain can carry stanzas for another, whose policy may
+            // differ.
             let policy = dispatcher
                 .cluster
                 .topology
@@ -223,7 +228,8 @@ impl RouterSession {
         }
     }
 
-    /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked before it queues.
+    /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked
+    /// before it queues.
     async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: SendRefusal) {
         let (context, entry) = (Arc::clone(&self.context), &self.cache.entries[slot]);
         let (dispatcher, is_uplink) = (&context.dispatcher, entry.route.uplink().is_some());
@@ -259,7 +265,8 @@ impl RouterSession {
                     return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
                 }
             }
-            // Other domains' queues have come and gone meanwhile. They do not change the route to a sole instance.
+            // Other domains' queues have come and gone meanwhile. They do not change the route to a
+            // sole instance.
             let (entry, now) = (&mut self.cache.entries[slot], dispatcher.generation());
             if !is_uplink
                 && entry.generation.routes == now.routes

@@ -1,4 +1,5 @@
-//! Shows a connection's iqs to its instance, and finds out whether requests need a tag (contract B2, B5).
+//! Passes a connection's iqs to its instance, and decides whether requests need a tag (contract B2,
+//! B5).
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ pub(super) struct IqSource {
 }
 
 impl IqSource {
-    /// Passes the iqs of the connection of `outbox` to its instance. Returns all `stanzas` rewritten, if it changes or
-    /// drops any. `source` is empty until the first iq.
+    /// Passes the iqs of the connection of `outbox` to its instance. Returns all `stanzas`
+    /// rewritten, if it changes or drops any. `source` is empty until the first iq.
     pub(super) fn send(
         source: &mut Option<Box<Self>>,
         resolver: &Resolver,
