@@ -8,7 +8,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_listener::tls::{
-    CertificateChain, CipherSuites, DialTls, Identity, PrivateKey, ServerTls, TlsVersion, Wanted,
+    CertificateChain, CertificatePolicy, CipherSuites, DialTls, Identity, PrivateKey, ServerTls,
+    TlsVersion,
 };
 use tokio::io::copy_bidirectional;
 use tokio::runtime::{Builder, Runtime};
@@ -98,7 +99,7 @@ pub fn certificate(file: &Path) -> Result<CertificateDer<'static>> {
 /// When it does not.
 pub fn presents(address: SocketAddr, name: &str, expected: &CertificateDer<'_>) -> Result<()> {
     let tls = DialTls {
-        wanted: Wanted::Any,
+        wanted: CertificatePolicy::Any,
         versions: TlsVersion::ALL.to_vec(),
         ciphers: CipherSuites::default(),
     };

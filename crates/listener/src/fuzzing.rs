@@ -5,13 +5,16 @@
 use std::net::SocketAddr;
 use std::task::Waker;
 
-pub use crate::component::Stream;
+pub use crate::component::ComponentStream;
 pub use crate::connector::ConnectorDriver;
 use crate::outbox::{Delivery, Ledger, Outbox};
 use crate::port::proxy_protocol;
-pub use crate::server::{Incoming, Offers, Outgoing, Purpose, Reaction, Step};
+pub use crate::server::{
+    IncomingAction, IncomingNegotiation, OutgoingAction, OutgoingNegotiation, ServerFeatures,
+    StreamPurpose,
+};
 use crate::xmpp::jid;
-pub use crate::xmpp::{Farewell, StreamError, StreamId, Tree};
+pub use crate::xmpp::{CloseFrame, StreamError, Tree, XmppStreamId};
 
 /// The maximum size of a PROXY protocol header, in bytes.
 pub const MAX_PROXY_HEADER: usize = proxy_protocol::MAX_V2;

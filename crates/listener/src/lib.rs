@@ -49,16 +49,16 @@ pub use component::{
 };
 pub use connector::{Connector, ConnectorConfig, NodeAddress, Program, ProgramEvent, SecretSource};
 pub use deprecated::*;
-pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
-pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};
+pub use guard::{ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork};
+pub use meter::{Backlog, BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer, Timestamp};
 pub use outbox::{
-    CloseReason, Compactor, Consignor, Delivery, OpenConnection, Origin, Outbox, OutboxAccount,
-    Portion, Progress, PushError, Receipt, Sender, Share as OutboxShare,
+    CloseReason, Compactor, Delivery, DeliveryPart, OpenConnection, Origin, Outbox, OutboxAccount,
+    Progress, PushError, Receipt, ReceiptSink, Sender, Share as OutboxShare,
 };
 pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError, accept};
 pub use server::{
-    Claim, Dial, DialbackSecret, Established, Pace, Proof, ServerRouter, StreamEnd, Verdict, Visit,
-    ask, dial,
+    Claim, Dial, DialbackSecret, Established, InboundSession, Proof, ServerRouter, StreamEnd,
+    StreamTimings, Verdict, dial, verify_dialback,
 };
 pub use settings::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Balance, ConflictBehaviour,
@@ -66,12 +66,12 @@ pub use settings::{
     OutboxLimits, PartTest, RegexpError, SecretSet, Secrets, ServerRules,
 };
 pub use uplink::{
-    HostDial, HostEnd, HostError, HostFault, HostRouter, HostStream, Joining, ProbeId, ProbeReport,
-    Probes, ServerType,
+    HostDial, HostEnd, HostError, HostFault, HostHandshake, HostRouter, HostStream, ProbeId,
+    ProbeReport, Probes, ServerType,
 };
 pub use wire::{DialError, WhenWoken};
 pub use xmpp::{
-    Component, Domain, DomainError, Passage, SenderRule, Span, Stanza, StanzaBatch,
+    Component, Domain, DomainError, Forwarding, SenderRule, Span, Stanza, StanzaBatch,
     StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,
-    escape_bidi, filter, is_bidi_control, jid, may_be_answered, xml, xml::for_servers,
+    escape_bidi, filter, is_bidi_control, jid, may_bounce, xml, xml::for_servers,
 };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::outbox::{Delivery, Ledger, Sink, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Unconfirmed};
 use crate::wire::Prober;
 
 /// The time between pings for a peer that ignores them.

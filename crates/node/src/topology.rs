@@ -11,7 +11,7 @@ use switchyard_registry::{
 use tokio::time::Instant;
 
 use crate::federation::Federation;
-use crate::peer::{Link, LinkEvents, Peer, Peers};
+use crate::peer::{LinkEvents, LinkPeer, PeerLink, Peers};
 
 /// The component table and the connections that lead out of this node. The model test simulates
 /// them.
@@ -62,10 +62,10 @@ pub(crate) trait Topology: Send + Sync {
     fn confirm(&self) -> BoxFuture<'_, bool>;
 
     /// The link to the node of `row`.
-    fn link(&self, row: &Registration) -> Option<Arc<Link>>;
+    fn link(&self, row: &Registration) -> Option<Arc<PeerLink>>;
 
     /// The links with batches in flight.
-    fn busy_links(&self) -> Vec<Arc<Link>>;
+    fn busy_links(&self) -> Vec<Arc<PeerLink>>;
 
     fn link_events(&self) -> &LinkEvents;
 
@@ -93,7 +93,7 @@ impl Topology for LiveTopology {
     }
 
     fn has_lease(&self) -> bool {
-        self.registry.lease_runs()
+        self.registry.has_valid_lease()
     }
 
     fn supports_continuity(&self) -> bool {
@@ -148,19 +148,19 @@ impl Topology for LiveTopology {
 
     /// The table can name a node just before its link exists, so this creates the link if needed
     /// (contract R7).
-    fn link(&self, row: &Registration) -> Option<Arc<Link>> {
+    fn link(&self, row: &Registration) -> Option<Arc<PeerLink>> {
         let peers = self.peers.get()?;
         peers.link(row.node, row.incarnation).or_else(|| {
             let node = self.registry.routes().node(row.node)?;
             if node.incarnation != row.incarnation {
                 return None;
             }
-            peers.node_joined(Peer::new(row.node, &node), node.address.to_string());
+            peers.node_joined(LinkPeer::new(row.node, &node), node.address.to_string());
             peers.link(row.node, row.incarnation)
         })
     }
 
-    fn busy_links(&self) -> Vec<Arc<Link>> {
+    fn busy_links(&self) -> Vec<Arc<PeerLink>> {
         self.peers
             .get()
             .map(|peers| peers.busy_links())
@@ -174,6 +174,6 @@ impl Topology for LiveTopology {
     }
 
     fn federation(&self) -> Option<&Arc<Federation>> {
-        self.federation.is_on().then_some(&self.federation)
+        self.federation.is_enabled().then_some(&self.federation)
     }
 }

@@ -3,7 +3,7 @@
 use strum::{Display, IntoStaticStr, VariantArray};
 use switchyard_listener::{Delivery, StanzaCondition};
 
-use crate::federation::FailureKind;
+use crate::federation::S2sFailureKind;
 use crate::peer::ReturnReason;
 
 /// Why a stanza cannot be delivered (contract D3). The `Display` form is a metric label.
@@ -180,19 +180,19 @@ impl From<ReturnReason> for Undeliverable {
     }
 }
 
-impl From<FailureKind> for Undeliverable {
-    fn from(kind: FailureKind) -> Self {
+impl From<S2sFailureKind> for Undeliverable {
+    fn from(kind: S2sFailureKind) -> Self {
         match kind {
-            FailureKind::Unknown => Self::RemoteUnknown,
-            FailureKind::Dns => Self::RemoteDns,
-            FailureKind::Unreachable => Self::RemoteUnreachable,
-            FailureKind::Forbidden => Self::RemoteDenied,
-            FailureKind::Tls => Self::RemoteTls,
-            FailureKind::Refused => Self::RemoteRefused,
-            FailureKind::Timeout => Self::RemoteTimeout,
-            FailureKind::Unconfirmed => Self::RemoteUnconfirmed,
-            FailureKind::TooLong => Self::RemoteTooLong,
-            FailureKind::Busy => Self::RemoteBusy,
+            S2sFailureKind::Unknown => Self::RemoteUnknown,
+            S2sFailureKind::Dns => Self::RemoteDns,
+            S2sFailureKind::Unreachable => Self::RemoteUnreachable,
+            S2sFailureKind::Forbidden => Self::RemoteDenied,
+            S2sFailureKind::Tls => Self::RemoteTls,
+            S2sFailureKind::Refused => Self::RemoteRefused,
+            S2sFailureKind::Timeout => Self::RemoteTimeout,
+            S2sFailureKind::Unconfirmed => Self::RemoteUnconfirmed,
+            S2sFailureKind::TooLong => Self::RemoteTooLong,
+            S2sFailureKind::Busy => Self::RemoteBusy,
         }
     }
 }

@@ -26,14 +26,14 @@ impl Caller {
     /// Whether the caller can be the node `name`. True if it has no certificate to check.
     pub(crate) fn may_be(&self, name: &str) -> bool {
         let names = self.names.as_ref();
-        names.is_none_or(|names| carries(names, name))
+        names.is_none_or(|names| certificate_has_name(names, name))
     }
 }
 
 /// Whether a certificate with `names` is valid for the node `name`. The comparison ignores case, as
 /// DNS does. Wildcards do not match, because each node has its own certificate.
 #[must_use]
-pub fn carries(names: &[String], name: &str) -> bool {
+pub fn certificate_has_name(names: &[String], name: &str) -> bool {
     names
         .iter()
         .any(|carried| carried.eq_ignore_ascii_case(name))

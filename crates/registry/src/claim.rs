@@ -23,7 +23,7 @@ impl Claim {
     /// The claim to use when registering again, in a new incarnation or after a failure. A
     /// component that was taken over meanwhile must not take the name back.
     #[must_use]
-    pub const fn again(self) -> Self {
+    pub const fn for_reregistration(self) -> Self {
         match self {
             Self::Shared => Self::Shared,
             Self::Exclusive | Self::TakeOver => Self::Exclusive,

@@ -18,7 +18,7 @@ impl ClusterVersion {
     /// Release 72cffac, the first whose nodes record their version in the log. Adds
     /// [`Placement`](crate::Placement).
     pub const V3: Self = Self(3);
-    /// Adds [`Seat`](crate::Seat).
+    /// Adds [`InstanceRecord`](crate::InstanceRecord).
     pub const V4: Self = Self(4);
     /// The highest version that this build supports.
     pub const CURRENT: Self = Self::V4;

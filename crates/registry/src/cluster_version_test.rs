@@ -7,9 +7,9 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::SubmitError;
 use crate::pb::peer as pb;
-use crate::raft::Member;
+use crate::raft::RaftMember;
 use crate::registry_test::{config, registration};
-use crate::table::{Changes, Command, RowChange};
+use crate::table::{RowChange, RowChanges, TableCommand};
 use crate::{ClusterVersion, DomainKey, Incarnation, Name, NodeId, Placement, Policy, Registry};
 
 const PEER: NodeId = NodeId(2);
@@ -23,7 +23,7 @@ async fn leader(dir: &tempfile::TempDir) -> Registry {
     let (registry, _services) = Registry::open(config).await.unwrap();
     registry.join().await.unwrap();
     assert_eq!(registry.cluster_version(), ClusterVersion::CURRENT);
-    let member = Member {
+    let member = RaftMember {
         name: "n2".to_owned(),
         address: String::new(),
     };
@@ -36,7 +36,7 @@ async fn leader(dir: &tempfile::TempDir) -> Registry {
     registry
 }
 
-async fn submit(registry: &Registry, command: Command) -> Result<u64, SubmitError> {
+async fn submit(registry: &Registry, command: TableCommand) -> Result<u64, SubmitError> {
     registry
         .core
         .submit(&command.into(), Instant::now() + TIMEOUT)
@@ -48,7 +48,7 @@ async fn join(registry: &Registry, boot: u64, secret: &str, cluster_version: u32
     Incarnation(submit(registry, command).await.unwrap())
 }
 
-fn joined(boot: u64, secret: &str, cluster_version: u32) -> Command {
+fn joined(boot: u64, secret: &str, cluster_version: u32) -> TableCommand {
     let kind = Some(pb::command::Kind::NodeJoined(pb::NodeJoined {
         node: PEER.0,
         name: "n2".to_owned(),
@@ -75,7 +75,7 @@ async fn the_oldest_member_sets_the_version_even_when_it_is_down() {
         let incarnation = join(&registry, boot, secret, stated).await;
         submit(
             &registry,
-            Command::NodeLeft {
+            TableCommand::NodeLeft {
                 node: PEER,
                 incarnation,
             },
@@ -96,7 +96,7 @@ async fn the_oldest_member_sets_the_version_even_when_it_is_down() {
     );
     submit(
         &registry,
-        Command::NodeRemoved {
+        TableCommand::NodeRemoved {
             node: PEER,
             name: "n2".to_owned(),
         },
@@ -112,7 +112,7 @@ async fn features_of_version_2_wait_for_the_last_member() {
     let dir = tempfile::tempdir().unwrap();
     let registry = leader(&dir).await;
     join(&registry, 1, "", 0).await;
-    for command in [Command::HourPassed, Command::Expected(Vec::new())] {
+    for command in [TableCommand::HourPassed, TableCommand::Expected(Vec::new())] {
         let refusal = submit(&registry, command).await.unwrap_err().to_string();
         assert!(refusal.contains("needs cluster version 2"), "{refusal}");
     }
@@ -143,13 +143,15 @@ async fn a_record_truncated_by_an_old_leader_routes_subdomains_and_is_completed_
     let incarnation = join(&registry, 1, "", 0).await;
     let mut prefix = registration("muc", 1);
     prefix.name.is_subdomain = true;
-    let changes = Changes {
+    let changes = RowChanges {
         node: PEER,
         incarnation,
         sequence: 1,
         changes: vec![RowChange::Register(prefix)],
     };
-    submit(&registry, Command::Changes(changes)).await.unwrap();
+    submit(&registry, TableCommand::Changes(changes))
+        .await
+        .unwrap();
 
     join(&registry, 1, "s", 3).await;
     assert_eq!(registry.cluster_version(), ClusterVersion::V3);
@@ -167,8 +169,8 @@ async fn a_record_truncated_by_an_old_leader_routes_subdomains_and_is_completed_
 }
 
 /// Registers a standby instance for the peer.
-fn place(incarnation: Incarnation) -> Command {
-    Command::Changes(Changes {
+fn place(incarnation: Incarnation) -> TableCommand {
+    TableCommand::Changes(RowChanges {
         node: PEER,
         incarnation,
         sequence: 1,

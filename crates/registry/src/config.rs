@@ -12,7 +12,7 @@ use crate::{DomainKey, NodeSecret};
 
 /// An initial member: one of the nodes that form the cluster (`cluster.members`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Founder {
+pub struct InitialMember {
     /// Its `node.name`.
     pub name: String,
     /// Where its peers reach it, `host:port`.
@@ -35,7 +35,7 @@ pub struct Config {
     pub secret: NodeSecret,
     /// The initial members, which must all have the same list. If it is empty and there are no
     /// `seeds`, this node forms a cluster alone.
-    pub members: Vec<Founder>,
+    pub members: Vec<InitialMember>,
     /// Addresses (`host:port`) of a running cluster that this node asks to join. `None` for an
     /// initial member. If empty, the node waits until an operator adds it.
     pub seeds: Option<Vec<String>>,
@@ -66,11 +66,11 @@ pub enum OnNoQuorum {
 
 impl Config {
     /// The initial members: this node alone if none are configured, and none if it has seeds.
-    pub(crate) fn founders(&self) -> Vec<Founder> {
+    pub(crate) fn initial_members(&self) -> Vec<InitialMember> {
         if !self.members.is_empty() || self.seeds.is_some() {
             return self.members.clone();
         }
-        vec![Founder {
+        vec![InitialMember {
             name: self.node.clone(),
             address: self.advertise.clone(),
         }]

@@ -1,11 +1,21 @@
-//! Names that release 0f9ccac exported. `CHANGELOG.md` lists how their successors differ.
+//! Released names that have a successor. `CHANGELOG.md` lists where the two differ.
+
+use std::path::PathBuf;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::pb::cluster;
 use crate::{
-    DomainKey, Loss, NodeEvent, PeerGate, Registration, RegistrationError, RegistrationId,
+    Caller, Claim, ClusterId, DomainKey, Hold, InitialMember, InstanceRecord, InstanceRequest,
+    Loss, Name, NewRegistration, NodeEvent, NodeSecret, PeerGate, Placement, Recovery,
+    RecoveryError, RegisteredInstance, Registration, RegistrationError, RegistrationId, Registry,
+    Setting,
 };
+
+#[deprecated(note = "use `MAX_REQUEST_BYTES`")]
+pub use crate::MAX_REQUEST_BYTES as LONGEST_QUESTION;
+#[deprecated(note = "use `certificate_has_name`")]
+pub use crate::certificate_has_name as carries;
 
 /// The cluster as one node sees it.
 #[deprecated(note = "use `cluster_api::StatusResponse`")]
@@ -62,3 +72,103 @@ pub type ProposeError = RegistrationError;
 /// One instance of a domain.
 #[deprecated(note = "use `Registration`; `connection` is now `id`")]
 pub type Route = Registration;
+
+/// The former name of [`InitialMember`].
+#[deprecated(note = "use `InitialMember`")]
+pub type Founder = InitialMember;
+
+/// The former name of [`InstanceRecord`].
+#[deprecated(note = "use `InstanceRecord`")]
+pub type Seat = InstanceRecord;
+
+/// The former name of [`InstanceRequest`].
+#[deprecated(note = "use `InstanceRequest`")]
+pub type SeatRequest = InstanceRequest;
+
+/// The former name of [`RegisteredInstance`].
+#[deprecated(note = "use `RegisteredInstance`")]
+pub type Seated = RegisteredInstance;
+
+/// The former name of [`Hold`].
+#[deprecated(note = "use `Hold`")]
+pub type Vacancy = Hold;
+
+impl Claim {
+    /// The former name of [`Self::for_reregistration`].
+    #[deprecated(note = "use `for_reregistration`")]
+    #[must_use]
+    pub const fn again(self) -> Self {
+        self.for_reregistration()
+    }
+}
+
+impl PeerGate {
+    /// The former name of [`Self::knows_after_discovery`].
+    #[deprecated(note = "use `knows_after_discovery`")]
+    pub async fn comes_to_know(&self, caller: &Caller) -> bool {
+        self.knows_after_discovery(caller).await
+    }
+}
+
+impl Recovery {
+    /// The former name of [`Self::execute`].
+    #[deprecated(note = "use `execute`")]
+    pub async fn carry_out(self) -> Result<ClusterId, RecoveryError> {
+        self.execute().await
+    }
+
+    /// The former name of [`Self::backup_path`].
+    #[deprecated(note = "use `backup_path`")]
+    #[must_use]
+    pub fn copy(&self) -> PathBuf {
+        self.backup_path()
+    }
+}
+
+impl Registry {
+    /// The former name of [`Self::register_with_record`].
+    #[deprecated(note = "use `register_with_record`")]
+    pub async fn register_seated(
+        &self,
+        new: NewRegistration,
+        placement: Placement,
+        request: Option<InstanceRequest>,
+    ) -> Result<(), RegistrationError> {
+        self.register_with_record(new, placement, request).await
+    }
+
+    /// The former name of [`Self::has_valid_lease`].
+    #[deprecated(note = "use `has_valid_lease`")]
+    #[must_use]
+    pub fn lease_runs(&self) -> bool {
+        self.has_valid_lease()
+    }
+
+    /// The former name of [`Self::instance_record`].
+    #[deprecated(note = "use `instance_record`")]
+    #[must_use]
+    pub fn seat(&self, name: &Name, id: RegistrationId) -> Option<InstanceRecord> {
+        self.instance_record(name, id)
+    }
+
+    /// The former name of [`Self::unregister_with_hold`].
+    #[deprecated(note = "use `unregister_with_hold`")]
+    pub fn vacate(&self, name: &Name, id: RegistrationId, hold: Hold) {
+        self.unregister_with_hold(name, id, hold);
+    }
+
+    /// The former name of [`Self::cancel_succession`].
+    #[deprecated(note = "use `cancel_succession`")]
+    pub fn disinherit(&self, name: &Name, id: RegistrationId) {
+        self.cancel_succession(name, id);
+    }
+}
+
+impl Setting {
+    /// The former name of [`Self::describe`].
+    #[deprecated(note = "use `describe`")]
+    #[must_use]
+    pub fn in_words(&self, key: &NodeSecret) -> String {
+        self.describe(key)
+    }
+}

@@ -58,11 +58,11 @@ mod simulation;
 mod table;
 mod tasks;
 
-pub use caller::{Caller, carries};
+pub use caller::{Caller, certificate_has_name};
 pub use claim::Claim;
 pub use cluster::{Drain, NoQuorum, RaftStatus};
 pub use cluster_version::{ClusterVersion, UpgradeRequired};
-pub use config::{Config, DEFAULT_VOTERS, Founder, OnNoQuorum, Timings};
+pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use deprecated::*;
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream, TcpDialer};
 pub use domain_key::{DomainKey, PrepareDomain};
@@ -78,8 +78,9 @@ pub use registration::{Incarnation, NewRegistration, NodeId, Registration, Regis
 pub use registrations::RegistrationError;
 pub use registry::Registry;
 pub use seat::{
-    ConnectionKey, InstanceId, Seat, SeatRequest, Seated, Succession, TokenDigest, Vacancy,
+    ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,
+    Succession, TokenDigest,
 };
 pub use service::peer::{PeerGate, PeerServices};
-pub use service::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, Balancer, LONGEST_QUESTION};
+pub use service::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, Balancer, MAX_REQUEST_BYTES};
 pub use table::{Listing, Loss, NodeEvent, NodeInfo, Routes};

@@ -74,8 +74,8 @@ impl Setting {
 
     /// Formats `KEY = VALUE` as received by the node whose secret is `key`.
     #[must_use]
-    pub fn in_words(&self, key: &NodeSecret) -> String {
-        let value = match self.told(key).and_then(|message| message.value) {
+    pub fn describe(&self, key: &NodeSecret) -> String {
+        let value = match self.to_message(key).and_then(|message| message.value) {
             Some(Value::Text(text)) => text,
             Some(Value::Digest(digest)) => digest.iter().map(|it| format!("{it:02x}")).collect(),
             None => "***".to_owned(),
@@ -85,7 +85,7 @@ impl Setting {
 
     /// The message for the node whose secret is `key`. `None` for a hidden setting if `key` is
     /// empty.
-    pub(crate) fn told(&self, key: &NodeSecret) -> Option<pb::Setting> {
+    pub(crate) fn to_message(&self, key: &NodeSecret) -> Option<pb::Setting> {
         let mut message = self.0.clone();
         if let Some(Value::Digest(digest)) = &mut message.value {
             *digest = keyed_digest(key, digest)?;
@@ -96,7 +96,7 @@ impl Setting {
 
 impl fmt::Debug for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.in_words(&NodeSecret::default()))
+        f.write_str(&self.describe(&NodeSecret::default()))
     }
 }
 

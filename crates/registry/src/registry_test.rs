@@ -12,9 +12,9 @@ use tonic::Code;
 
 use crate::cluster::SubmitError;
 use crate::pb::peer as pb;
-use crate::raft::State;
+use crate::raft::ReplicaState;
 use crate::registry::wait_for_raft_exit;
-use crate::table::{Batch, Command};
+use crate::table::{CommandBatch, TableCommand};
 use crate::{
     Claim, Config, DomainKey, Incarnation, Name, NewRegistration, NodeId, OnNoQuorum,
     RegistrationId, Registry, TcpDialer, Timings,
@@ -66,7 +66,7 @@ async fn contract_r5_a_node_declared_dead_registers_again_in_a_new_incarnation()
         .await
         .unwrap();
 
-    let expired = Batch::from(Command::NodeExpired {
+    let expired = CommandBatch::from(TableCommand::NodeExpired {
         node: registry.node_id(),
         incarnation: first,
     });
@@ -103,7 +103,7 @@ async fn contract_r5_a_node_declared_dead_registers_again_in_a_new_incarnation()
 /// A proposal that timed out but is committed later must not restore what its successor removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r5_changes_that_arrive_late_have_no_effect() {
-    use crate::table::{Changes, RowChange};
+    use crate::table::{RowChange, RowChanges};
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
     let incarnation = registry.join().await.unwrap();
@@ -119,7 +119,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
         .await
         .unwrap();
 
-    let late = Batch::from(Command::Changes(Changes {
+    let late = CommandBatch::from(TableCommand::Changes(RowChanges {
         node: registry.node_id(),
         incarnation,
         sequence: 1,
@@ -142,7 +142,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
 /// node reports a loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
-    use crate::table::{Changes, RowChange};
+    use crate::table::{RowChange, RowChanges};
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
     let first = registry.join().await.unwrap();
@@ -161,7 +161,7 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
 
     let deadline = Instant::now() + TIMEOUT;
     let other = NodeId(99);
-    let joined = Batch::from(Command::NodeJoined {
+    let joined = CommandBatch::from(TableCommand::NodeJoined {
         node: other,
         name: "other".to_owned(),
         address: "127.0.0.1:2".to_owned(),
@@ -171,11 +171,11 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
         version: crate::ClusterVersion::CURRENT,
     });
     let incarnation = registry.core.submit(&joined, deadline).await.unwrap();
-    let expired = Command::NodeExpired {
+    let expired = TableCommand::NodeExpired {
         node: registry.node_id(),
         incarnation: first,
     };
-    let taken = Command::Changes(Changes {
+    let taken = TableCommand::Changes(RowChanges {
         node: other,
         incarnation: Incarnation(incarnation),
         sequence: 1,
@@ -190,7 +190,7 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
     });
     // In separate entries, as when the lease expires first.
     for command in [expired, taken] {
-        let batch = Batch::from(command);
+        let batch = CommandBatch::from(command);
         registry.core.submit(&batch, deadline).await.unwrap();
     }
     // The next proposal detects the expiry.
@@ -266,7 +266,7 @@ async fn contract_r5_a_node_that_stops_while_joining_leaves_gracefully() {
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
     let incarnation = || {
         let own = registry.node_id();
-        let read = |state: &State| state.table.node(own)?.incarnation;
+        let read = |state: &ReplicaState| state.table.node(own)?.incarnation;
         registry.core.replica.read(read)
     };
     let mut applied = registry.core.replica.applied();

@@ -19,7 +19,7 @@ pub type TokenDigest = [u8; 32];
 /// an instance to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Seat {
+pub struct InstanceRecord {
     /// The instance.
     pub instance: InstanceId,
     /// The address of its latest connection.
@@ -38,10 +38,10 @@ pub struct Seat {
 /// A connection's request for an instance record, so that its instance can outlive it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct SeatRequest {
-    /// See [`Seat::source`].
+pub struct InstanceRequest {
+    /// See [`InstanceRecord::source`].
     pub source: IpAddr,
-    /// See [`Seat::token`].
+    /// See [`InstanceRecord::token`].
     pub token: Option<TokenDigest>,
     /// Which instance it continues.
     pub succession: Succession,
@@ -68,7 +68,7 @@ pub enum Succession {
 /// The hold of an instance whose connection has ended and which is expected back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Vacancy {
+pub struct Hold {
     /// How long the instance keeps its role and share, in milliseconds.
     pub hold_ms: u32,
     /// Whether its token stays valid.
@@ -78,16 +78,16 @@ pub struct Vacancy {
 /// A connected or awaited instance with its record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Seated {
-    /// Its row. If it is awaited, this is its last row, and `hold_ms` is that of the [`Vacancy`].
+pub struct RegisteredInstance {
+    /// Its row. If it is awaited, this is its last row, and `hold_ms` is that of the [`Hold`].
     pub registration: Registration,
     /// Its instance record.
-    pub seat: Seat,
+    pub seat: InstanceRecord,
     /// It has no connection, and keeps its role and share.
     pub is_awaited: bool,
 }
 
-impl Seat {
+impl InstanceRecord {
     /// Creates the record of a new instance.
     #[must_use]
     pub const fn new(instance: InstanceId, source: IpAddr, token: Option<TokenDigest>) -> Self {
@@ -108,7 +108,7 @@ impl Seat {
     }
 }
 
-impl SeatRequest {
+impl InstanceRequest {
     /// Creates a request.
     #[must_use]
     pub const fn new(source: IpAddr, token: Option<TokenDigest>, succession: Succession) -> Self {
@@ -120,7 +120,7 @@ impl SeatRequest {
     }
 }
 
-impl Vacancy {
+impl Hold {
     /// Creates a hold.
     #[must_use]
     pub const fn new(hold_ms: u32, keeps_token: bool) -> Self {
@@ -131,10 +131,10 @@ impl Vacancy {
     }
 }
 
-impl Seated {
+impl RegisteredInstance {
     /// Combines a row with its instance record.
     #[must_use]
-    pub const fn new(registration: Registration, seat: Seat, is_awaited: bool) -> Self {
+    pub const fn new(registration: Registration, seat: InstanceRecord, is_awaited: bool) -> Self {
         Self {
             registration,
             seat,

@@ -9,13 +9,13 @@ use tokio_util::task::TaskTracker;
 
 /// The background tasks of one registry, which all stop with it.
 #[derive(Debug, Clone)]
-pub(crate) struct Tasks {
+pub(crate) struct BackgroundTasks {
     all: TaskTracker,
     stop: CancellationToken,
     started: Instant,
 }
 
-impl Default for Tasks {
+impl Default for BackgroundTasks {
     fn default() -> Self {
         Self {
             all: TaskTracker::new(),
@@ -25,7 +25,7 @@ impl Default for Tasks {
     }
 }
 
-impl Tasks {
+impl BackgroundTasks {
     /// Runs `task` until it finishes or the registry stops, even if the handle is dropped. The
     /// output is `None` if it was cancelled.
     pub(crate) fn spawn<F>(&self, task: F) -> JoinHandle<Option<F::Output>>
@@ -65,7 +65,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ticks_fall_on_multiples_of_their_period() {
-        let tasks = Tasks::default();
+        let tasks = BackgroundTasks::default();
         for (work, period, expected) in [
             (30, 100, 100),
             (0, 100, 200),

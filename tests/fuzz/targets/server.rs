@@ -12,11 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use switchyard_listener::fuzzing::{Incoming, Outgoing, Purpose, Reaction, Step, Tree};
+use switchyard_listener::fuzzing::{
+    IncomingAction, IncomingNegotiation, OutgoingAction, OutgoingNegotiation, StreamPurpose, Tree,
+};
 use switchyard_listener::tls::TlsMode;
 use switchyard_listener::xml::{Framer, Limits, StreamHeader};
 use switchyard_listener::{
-    Claim, DialbackSecret, Domain, Joining, ListenerConfig, Proof, Secret, Verdict,
+    Claim, DialbackSecret, Domain, HostHandshake, ListenerConfig, Proof, Secret, Verdict,
 };
 
 #[path = "../../../crates/listener/tests/xml/seen.rs"]
@@ -44,8 +46,8 @@ fuzz_target!(|input: &str| {
         key: "k".to_owned(),
     };
     for purpose in [
-        Purpose::Write(DialbackSecret::new(b"secret")),
-        Purpose::Ask(claim),
+        StreamPurpose::Write(DialbackSecret::new(b"secret")),
+        StreamPurpose::Verify(claim),
     ] {
         dial(mode.unwrap_or(TlsMode::StartTls), purpose, &events);
     }
@@ -102,19 +104,19 @@ fn visit(mode: Option<TlsMode>, events: &[Event]) {
     config.tls = mode.map(tls);
     let config = Arc::new(config);
     let mut in_tls = mode == Some(TlsMode::Tls);
-    let mut stream = Incoming::new(Arc::clone(&config), fresh_id(), in_tls);
+    let mut stream = IncomingNegotiation::new(Arc::clone(&config), fresh_id(), in_tls);
     let (mut is_open, mut has_agreed, mut may_prove) = (false, false, false);
     for event in events {
         match event {
             Event::Tls => {
                 if has_agreed {
                     // The stream restarts with no state from before TLS.
-                    stream = Incoming::new(Arc::clone(&config), fresh_id(), true);
+                    stream = IncomingNegotiation::new(Arc::clone(&config), fresh_id(), true);
                     (in_tls, is_open, has_agreed) = (true, false, false);
                 }
             }
             Event::Header { header, is_proven } if !is_open => {
-                if stream.greet(header).is_err() {
+                if stream.handle_header(header).is_err() {
                     return;
                 }
                 check_stream(&stream.open(header, *is_proven));
@@ -122,29 +124,31 @@ fn visit(mode: Option<TlsMode>, events: &[Event]) {
             }
             Event::Header { .. } => {}
             Event::Element(element) if is_open && !has_agreed => {
-                let Ok(reaction) = stream.hear(element) else {
+                let Ok(reaction) = stream.handle_element(element) else {
                     return;
                 };
                 let must_be_tls = mode == Some(TlsMode::StartTlsRequired) && !in_tls;
                 match reaction {
-                    Reaction::StartTls(said) => {
+                    IncomingAction::StartTls(said) => {
                         assert!(mode.is_some() && !in_tls);
                         check_element(&said);
                         has_agreed = true;
                     }
                     _ if must_be_tls => panic!("heard before TLS"),
-                    Reaction::Restart(said, _) => {
+                    IncomingAction::Restart(said, _) => {
                         assert!(in_tls && may_prove);
                         check_element(&said);
                         stream.restart(fresh_id());
                         is_open = false;
                     }
-                    Reaction::Write(said) | Reaction::Count(said) => {
+                    IncomingAction::Write(said) | IncomingAction::Count(said) => {
                         if !said.is_empty() {
                             check_element(&said);
                         }
                     }
-                    Reaction::Judge(_) | Reaction::Verify(_) | Reaction::Acknowledge => {}
+                    IncomingAction::Authenticate(_)
+                    | IncomingAction::Verify(_)
+                    | IncomingAction::Acknowledge => {}
                 }
             }
             Event::Element(_) => {}
@@ -154,10 +158,10 @@ fn visit(mode: Option<TlsMode>, events: &[Event]) {
 
 /// An outbound stream. It opens only after our domain is authenticated, and only a dialback result
 /// for the right pair of domains counts.
-fn dial(mode: TlsMode, purpose: Purpose, events: &[Event]) {
-    let is_write = matches!(purpose, Purpose::Write(_));
+fn dial(mode: TlsMode, purpose: StreamPurpose, events: &[Event]) {
+    let is_write = matches!(purpose, StreamPurpose::Write(_));
     let (own, remote) = (domain(OWN), domain(REMOTE));
-    let mut stream = Outgoing::new(own, remote, purpose, mode, true);
+    let mut stream = OutgoingNegotiation::new(own, remote, purpose, mode, true);
     let mut in_tls = mode == TlsMode::Tls;
     check_stream(&stream.open());
     let (mut is_open, mut awaits_tls, mut has_succeeded) = (false, false, false);
@@ -175,8 +179,12 @@ fn dial(mode: TlsMode, purpose: Purpose, events: &[Event]) {
             }
             Event::Element(element) if is_open && !awaits_tls => {
                 has_succeeded |= element.name() == "success";
-                let step = stream.hear(element);
-                if let Ok(Step::Open(_, Proof::Dialback) | Step::Answered(Verdict::Valid)) = step {
+                let step = stream.handle_element(element);
+                if let Ok(
+                    OutgoingAction::Open(_, Proof::Dialback)
+                    | OutgoingAction::Verdict(Verdict::Valid),
+                ) = step
+                {
                     assert_eq!(element.attribute("type"), Some("valid"));
                     for (name, expected) in [("from", REMOTE), ("to", OWN)] {
                         let value = element.attribute(name).unwrap_or_default();
@@ -191,28 +199,28 @@ fn dial(mode: TlsMode, purpose: Purpose, events: &[Event]) {
             return;
         };
         match step {
-            Step::Wait => {}
-            Step::Write(said) => {
+            OutgoingAction::Wait => {}
+            OutgoingAction::Write(said) => {
                 assert!(
                     in_tls || mode != TlsMode::StartTlsRequired || said.starts_with(b"<starttls")
                 );
                 check_element(&said);
             }
-            Step::StartTls => {
+            OutgoingAction::StartTls => {
                 assert!(!in_tls);
                 awaits_tls = true;
             }
-            Step::Restart => {
+            OutgoingAction::Restart => {
                 assert!(in_tls && has_succeeded);
                 check_stream(&stream.open());
                 is_open = false;
             }
-            Step::Open(_, proof) => {
+            OutgoingAction::Open(_, proof) => {
                 assert!(is_write && (in_tls || mode == TlsMode::StartTls));
                 assert!(proof == Proof::Dialback || has_succeeded);
                 return;
             }
-            Step::Answered(_) => {
+            OutgoingAction::Verdict(_) => {
                 assert!(!is_write);
                 return;
             }
@@ -222,7 +230,7 @@ fn dial(mode: TlsMode, purpose: Purpose, events: &[Event]) {
 
 /// An uplink handshake. Only `<handshake/>` completes it.
 fn join(events: &[Event]) {
-    let joining = Joining {
+    let joining = HostHandshake {
         domain: OWN.to_owned(),
         secret: Secret::new("secret"),
     };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use sha1::{Digest, Sha1};
-use switchyard_listener::fuzzing::{Farewell, Stream};
+use switchyard_listener::fuzzing::{CloseFrame, ComponentStream};
 use switchyard_listener::tls::TlsMode;
 use switchyard_listener::xml::{Framer, Limits, StreamHeader, XmlError};
 use switchyard_listener::{
@@ -55,7 +55,7 @@ enum Phase {
 }
 
 struct Run {
-    machine: Stream,
+    machine: ComponentStream,
     phase: Phase,
     mode: Option<TlsMode>,
     in_tls: bool,
@@ -72,7 +72,7 @@ impl Run {
             .into();
         config.tls = mode.map(tls);
         Self {
-            machine: Stream::new(Arc::new(config), fresh_id()),
+            machine: ComponentStream::new(Arc::new(config), fresh_id()),
             phase: Phase::AwaitHeader,
             mode,
             in_tls: mode == Some(TlsMode::Tls),
@@ -208,7 +208,7 @@ impl Run {
     }
 
     /// The machine has ended the stream, with `expected` if that is known.
-    fn ended(&mut self, ending: Farewell, expected: Option<StreamCondition>) {
+    fn ended(&mut self, ending: CloseFrame, expected: Option<StreamCondition>) {
         // Nothing may be written after the end of a stream or during a TLS handshake.
         if matches!(self.phase, Phase::Closed | Phase::AwaitTls) {
             assert_eq!(ending.error, None);

@@ -22,7 +22,7 @@ fuzz_target!(|input: &str| {
         if let Some(element) = found.first() {
             let tree = Tree::read(element.span.of(bytes)).expect("the framer accepts it");
             assert!(element.name.of(bytes).ends_with(tree.name().as_bytes()));
-            assert!(!tree.error_words().contains(char::is_control));
+            assert!(!tree.error_summary().contains(char::is_control));
         }
     });
 });

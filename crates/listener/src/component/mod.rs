@@ -17,5 +17,5 @@ pub(crate) use resumption::RS;
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
 pub(crate) use router::{bounce_unacknowledged, return_undelivered};
+pub use stream::ComponentStream;
 pub(crate) use stream::HANDSHAKE;
-pub use stream::Stream;

@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::header::ComponentHeader;
-use crate::component::Stream;
+use crate::component::ComponentStream;
 use crate::guard::{LogLimit, Secret};
 use crate::settings::{ListenerConfig, Secrets};
 use crate::wire::{ReadBuffer, Transport};
 use crate::xmpp::xml::{Framer, Limits, Outcome};
-use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId};
+use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, XmppStreamId};
 
 /// The maximum input before authentication (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
@@ -46,7 +46,7 @@ pub(super) struct Authenticator {
 
 struct LoginNegotiation<'a> {
     transport: &'a mut Transport,
-    stream: Stream,
+    stream: ComponentStream,
     buffer: ReadBuffer,
     received: usize,
 }
@@ -66,13 +66,13 @@ impl Authenticator {
     pub(super) async fn log_in(
         &self,
         transport: &mut Transport,
-        id: StreamId,
+        id: XmppStreamId,
         stop: &CancellationToken,
-    ) -> Result<Login, Farewell> {
+    ) -> Result<Login, CloseFrame> {
         let deadline = Instant::now() + self.config.state_timeout;
         let mut negotiation = LoginNegotiation {
             transport,
-            stream: Stream::new(Arc::clone(&self.config), id),
+            stream: ComponentStream::new(Arc::clone(&self.config), id),
             buffer: ReadBuffer::default(),
             received: 0,
         };
@@ -106,7 +106,7 @@ impl Authenticator {
 }
 
 impl LoginNegotiation<'_> {
-    async fn run(&mut self, authenticator: &Authenticator) -> Result<Login, Farewell> {
+    async fn run(&mut self, authenticator: &Authenticator) -> Result<Login, CloseFrame> {
         let mut framer = Framer::new(Limits::routed()).lenient();
         let parsed = loop {
             let read = framer.read_header(self.buffer.as_slice());
@@ -136,7 +136,7 @@ impl LoginNegotiation<'_> {
         })
     }
 
-    async fn element(&mut self, framer: &mut Framer) -> Result<BytesMut, Farewell> {
+    async fn element(&mut self, framer: &mut Framer) -> Result<BytesMut, CloseFrame> {
         let (mut found, mut element) = (Vec::new(), BytesMut::new());
         loop {
             let progress = framer.read_elements(self.buffer.as_slice(), 1, &mut found);
@@ -153,7 +153,7 @@ impl LoginNegotiation<'_> {
         }
     }
 
-    async fn read(&mut self) -> Result<(), Farewell> {
+    async fn read(&mut self) -> Result<(), CloseFrame> {
         let left = MAX_BYTES - self.received;
         if left == 0 {
             return Err(self.stream.flooded());

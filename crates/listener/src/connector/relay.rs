@@ -21,7 +21,7 @@ use super::session::ConnectorSession;
 use crate::component::HANDSHAKE;
 use crate::guard::Secret;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
-use crate::xmpp::{Domain, Farewell};
+use crate::xmpp::{CloseFrame, Domain};
 
 const READ_SIZE: usize = 64 * 1024;
 /// At the end of a session, a component must accept some bytes within this time.
@@ -281,7 +281,7 @@ impl SessionRelay {
             () = discard => false,
         };
         if is_flushed {
-            let nothing = Farewell {
+            let nothing = CloseFrame {
                 bytes: Bytes::new(),
                 error: None,
             };
@@ -378,7 +378,7 @@ impl SessionRelay {
 
 /// Writes `bytes` and closes the socket, in the background.
 pub(super) fn close_with(transport: Transport, bytes: BytesMut) {
-    let close_frame = Farewell {
+    let close_frame = CloseFrame {
         bytes: bytes.freeze(),
         error: None,
     };

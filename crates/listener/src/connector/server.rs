@@ -16,11 +16,11 @@ use super::dial::{DialContext, NodeAddress};
 use super::login::{Authenticator, Login, SecretSource};
 use super::relay::SessionRelay;
 use super::supervisor::{CommandConnection, Program, SupervisorDriver, release};
-use crate::guard::{Crowd, LogLimit, Printable};
-use crate::port::{Accepted, Listener, Place, Port};
+use crate::guard::{ConnectionLimiter, LogLimit, Printable};
+use crate::port::{AcceptedSocket, ConnectionSlot, Listener, ListenerState};
 use crate::settings::{ListenerConfig, Secrets};
 use crate::wire::{Transport, closing};
-use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId};
+use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, XmppStreamId};
 
 /// How long a stopping connector waits for its sessions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,13 +96,15 @@ impl Connector {
         let listener = Listener::bind(port).map_err(|error| error.source)?;
         let (unauthenticated, components) = connection_limits(getrlimit(Resource::Nofile).current);
         let components = Arc::new(Semaphore::new(components));
-        let pool = Crowd::sharing(
+        let pool = ConnectionLimiter::with_spare(
             "components",
             unauthenticated,
             &components,
             MAX_UNAUTHENTICATED,
         );
-        let listener = listener.within(components).beside(pool);
+        let listener = listener
+            .with_budget(components)
+            .with_unauthenticated_limiter(pool);
         Ok(Self { listener, shared })
     }
 
@@ -158,19 +160,19 @@ fn connection_limits(open_files: Option<u64>) -> (usize, usize) {
 }
 
 impl ConnectorContext {
-    async fn serve(self: Arc<Self>, port: Arc<Port>, accepted: Accepted) {
-        let Some(negotiating) = port.let_in(&accepted).await else {
+    async fn serve(self: Arc<Self>, port: Arc<ListenerState>, accepted: AcceptedSocket) {
+        let Some(negotiating) = port.wait_for_admission(&accepted).await else {
             return;
         };
-        let Accepted {
+        let AcceptedSocket {
             socket,
             peer,
-            guest,
+            permit: guest,
         } = accepted;
         let admitted = tokio::select! {
             biased;
             admitted = self.admit(&port, Transport::tcp(socket), peer) => admitted,
-            () = guest.sent_away() => None,
+            () = guest.evicted() => None,
         };
         drop((guest, negotiating));
         let Some((transport, login, _slot)) = admitted else {
@@ -188,11 +190,11 @@ impl ConnectorContext {
     /// Authenticates a component and acquires a connection slot, or closes the connection.
     async fn admit(
         &self,
-        port: &Port,
+        port: &ListenerState,
         mut transport: Transport,
         peer: SocketAddr,
-    ) -> Option<(Transport, Login, Place)> {
-        let (id, stop) = (StreamId::random().ok()?, &port.stop.token);
+    ) -> Option<(Transport, Login, ConnectionSlot)> {
+        let (id, stop) = (XmppStreamId::random().ok()?, &port.stop.token);
         let is_command = |login: &Login| self.command.get().is_some_and(|it| it.0 == login.domain);
         let close_frame = match self.authenticator.log_in(&mut transport, id, stop).await {
             Ok(login) if login.is_subdomain && is_command(&login) => refusal(
@@ -201,7 +203,7 @@ impl ConnectorContext {
             ),
             Ok(login) => {
                 let limit = port.config.load().state_timeout;
-                match timeout(limit, port.places.take()).await {
+                match timeout(limit, port.slots.take()).await {
                     Ok(Some(slot)) => return Some((transport, login, slot)),
                     Ok(None) | Err(_) => refusal(
                         StreamCondition::ResourceConstraint,
@@ -233,11 +235,11 @@ impl ConnectorContext {
 }
 
 /// The end of a stream whose header has been sent.
-fn refusal(condition: StreamCondition, text: &'static str) -> Farewell {
+fn refusal(condition: StreamCondition, text: &'static str) -> CloseFrame {
     let (error, mut bytes) = (StreamError::new(condition, text), BytesMut::new());
     error.write(&mut bytes);
     bytes.extend_from_slice(b"</stream:stream>");
-    Farewell {
+    CloseFrame {
         bytes: bytes.freeze(),
         error: Some(error),
     }

@@ -25,8 +25,8 @@ const SITE_PREFIX_LEN: u32 = 48;
 /// idle, even from the same address. A source is an IPv4 address or an IPv6 /64; sources are first
 /// grouped by /48.
 ///
-/// Any other [`Source`] can be the key: outgoing server connections are keyed by domain.
-pub struct Crowd<S: Source = SourceNetwork> {
+/// Any other [`LimiterKey`] can be the key: outgoing server connections are keyed by domain.
+pub struct ConnectionLimiter<S: LimiterKey = SourceNetwork> {
     /// Names the limiter in log lines.
     purpose: &'static str,
     max: usize,
@@ -38,26 +38,26 @@ pub struct Crowd<S: Source = SourceNetwork> {
     log: LogLimit,
 }
 
-/// A connection's permit from a [`Crowd`], released on drop.
-pub struct Guest<S: Source = SourceNetwork> {
+/// A connection's permit from a [`ConnectionLimiter`], released on drop.
+pub struct ConnectionPermit<S: LimiterKey = SourceNetwork> {
     entry: Mutex<PermitEntry<S>>,
     evicted: CancellationToken,
 }
 
-struct PermitEntry<S: Source> {
-    limiter: Arc<Crowd<S>>,
+struct PermitEntry<S: LimiterKey> {
+    limiter: Arc<ConnectionLimiter<S>>,
     source: S,
     sequence: u64,
 }
 
-/// The key by which a [`Crowd`] groups connections. The largest group loses one first.
-pub trait Source: Ord + Clone + fmt::Display + Send + Sync + 'static {
+/// The key by which a [`ConnectionLimiter`] groups connections. The largest group loses one first.
+pub trait LimiterKey: Ord + Clone + fmt::Display + Send + Sync + 'static {
     /// The coarser group that this key belongs to. Sites are compared before their sources.
     #[must_use]
     fn site(&self) -> Self;
 }
 
-impl Source for SourceNetwork {
+impl LimiterKey for SourceNetwork {
     fn site(&self) -> Self {
         self.within(SITE_PREFIX_LEN)
     }
@@ -72,19 +72,19 @@ struct PermitTable<S> {
     closing: usize,
 }
 
-// === impl Crowd ===
+// === impl ConnectionLimiter ===
 
-impl Crowd {
+impl ConnectionLimiter {
     /// Creates a limiter for at most `max` connections. Values below two count as two.
     #[must_use]
     pub fn new(purpose: &'static str, max: usize) -> Arc<Self> {
-        Self::of(purpose, max)
+        Self::keyed(purpose, max)
     }
 
     /// Like [`Self::new`], but each available permit of `spare` raises the limit by one, up to
     /// `bound` in total.
     #[must_use]
-    pub fn sharing(
+    pub fn with_spare(
         purpose: &'static str,
         max: usize,
         spare: &Arc<Semaphore>,
@@ -94,10 +94,10 @@ impl Crowd {
     }
 }
 
-impl<S: Source> Crowd<S> {
+impl<S: LimiterKey> ConnectionLimiter<S> {
     /// Like [`Self::new`], for any key type.
     #[must_use]
-    pub fn of(purpose: &'static str, max: usize) -> Arc<Self> {
+    pub fn keyed(purpose: &'static str, max: usize) -> Arc<Self> {
         Self::build(purpose, max, None)
     }
 
@@ -119,7 +119,7 @@ impl<S: Source> Crowd<S> {
     }
 
     /// Admits a connection from `source`, and evicts another if the limit is exceeded.
-    pub async fn admit(self: &Arc<Self>, source: impl Into<S>) -> Guest<S> {
+    pub async fn admit(self: &Arc<Self>, source: impl Into<S>) -> ConnectionPermit<S> {
         while self.permits.lock().closing >= self.max_closing {
             // Each closed connection wakes one waiter. `Notify` stores a wake-up that comes between
             // the check and this wait.
@@ -128,7 +128,7 @@ impl<S: Source> Crowd<S> {
         // There may be room for further waiters.
         self.closed.notify_one();
         let evicted = CancellationToken::new();
-        Guest {
+        ConnectionPermit {
             entry: Mutex::new(self.register(source.into(), evicted.clone())),
             evicted,
         }
@@ -174,7 +174,7 @@ impl<S: Source> Crowd<S> {
     }
 }
 
-impl<S: Source> fmt::Debug for Crowd<S> {
+impl<S: LimiterKey> fmt::Debug for ConnectionLimiter<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Crowd");
         debug
@@ -184,11 +184,11 @@ impl<S: Source> fmt::Debug for Crowd<S> {
     }
 }
 
-// === impl Guest ===
+// === impl ConnectionPermit ===
 
-impl<S: Source> Guest<S> {
+impl<S: LimiterKey> ConnectionPermit<S> {
     /// Completes when the connection is evicted and must close.
-    pub fn sent_away(&self) -> WaitForCancellationFuture<'_> {
+    pub fn evicted(&self) -> WaitForCancellationFuture<'_> {
         self.evicted.cancelled()
     }
 
@@ -199,7 +199,7 @@ impl<S: Source> Guest<S> {
     }
 
     /// Sets the connection's source, as reported by a proxy.
-    pub fn comes_from(&self, source: impl Into<S>) {
+    pub fn set_source(&self, source: impl Into<S>) {
         let mut entry = self.entry.lock();
         let source = source.into();
         if entry.source != source {
@@ -209,7 +209,7 @@ impl<S: Source> Guest<S> {
     }
 
     /// Moves the permit to `limiter`. Does nothing after an eviction.
-    pub fn join(&self, limiter: &Arc<Crowd<S>>) {
+    pub fn transfer_to(&self, limiter: &Arc<ConnectionLimiter<S>>) {
         let mut entry = self.entry.lock();
         if !Arc::ptr_eq(&entry.limiter, limiter) {
             let source = entry.source.clone();
@@ -218,11 +218,11 @@ impl<S: Source> Guest<S> {
     }
 
     /// Whether the permit belongs to `limiter`, or did when it was evicted.
-    pub(crate) fn is_in(&self, limiter: &Arc<Crowd<S>>) -> bool {
+    pub(crate) fn is_in(&self, limiter: &Arc<ConnectionLimiter<S>>) -> bool {
         Arc::ptr_eq(&self.entry.lock().limiter, limiter)
     }
 
-    fn move_to(&self, entry: &mut PermitEntry<S>, limiter: &Arc<Crowd<S>>, source: S) {
+    fn move_to(&self, entry: &mut PermitEntry<S>, limiter: &Arc<ConnectionLimiter<S>>, source: S) {
         let was_active = entry
             .limiter
             .permits
@@ -234,7 +234,7 @@ impl<S: Source> Guest<S> {
     }
 }
 
-impl<S: Source> Drop for Guest<S> {
+impl<S: LimiterKey> Drop for ConnectionPermit<S> {
     fn drop(&mut self) {
         let PermitEntry {
             limiter,
@@ -249,15 +249,15 @@ impl<S: Source> Drop for Guest<S> {
     }
 }
 
-impl<S: Source> fmt::Debug for Guest<S> {
+impl<S: LimiterKey> fmt::Debug for ConnectionPermit<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Guest")
     }
 }
 
-// === impl Guests ===
+// === impl PermitTable ===
 
-impl<S: Source> PermitTable<S> {
+impl<S: LimiterKey> PermitTable<S> {
     const fn new() -> Self {
         Self {
             sources: BTreeMap::new(),
@@ -333,12 +333,12 @@ mod tests {
         [192, 0, 2, last].into()
     }
 
-    async fn admit(limiter: &Arc<Crowd>, from: u8) -> Guest {
+    async fn admit(limiter: &Arc<ConnectionLimiter>, from: u8) -> ConnectionPermit {
         limiter.admit(ip(from)).await
     }
 
-    fn is_evicted(permit: &Guest) -> bool {
-        permit.sent_away().now_or_never().is_some()
+    fn is_evicted(permit: &ConnectionPermit) -> bool {
+        permit.evicted().now_or_never().is_some()
     }
 
     #[test]
@@ -381,16 +381,16 @@ mod tests {
 
     #[tokio::test]
     async fn contract_g4_unauthenticated_clients_cannot_evict_authenticated_ones() {
-        let unauthenticated = Crowd::new("strangers", 2);
-        let authenticated = Crowd::new("known", 2);
+        let unauthenticated = ConnectionLimiter::new("strangers", 2);
+        let authenticated = ConnectionLimiter::new("known", 2);
         let permit = admit(&unauthenticated, 1).await;
-        permit.join(&authenticated);
-        permit.join(&authenticated);
+        permit.transfer_to(&authenticated);
+        permit.transfer_to(&authenticated);
         let late = admit(&unauthenticated, 1).await;
         let newcomer = admit(&unauthenticated, 1).await;
         assert!(!is_evicted(&permit) && is_evicted(&late) && !is_evicted(&newcomer));
         // An evicted permit cannot move to another limiter.
-        late.join(&authenticated);
+        late.transfer_to(&authenticated);
         assert_eq!(authenticated.permits.lock().count, 1);
         drop((permit, late));
         assert_eq!(authenticated.permits.lock().count, 0);
@@ -399,9 +399,9 @@ mod tests {
 
     #[tokio::test]
     async fn contract_g4_a_proxied_connection_counts_against_its_real_source() {
-        let limiter = Crowd::new("test", 4);
+        let limiter = ConnectionLimiter::new("test", 4);
         let honest = admit(&limiter, 1).await;
-        honest.comes_from(ip(2));
+        honest.set_source(ip(2));
         let flood = [
             admit(&limiter, 1).await,
             admit(&limiter, 1).await,
@@ -412,7 +412,7 @@ mod tests {
 
     #[tokio::test]
     async fn evicted_connections_that_stay_open_block_admission() {
-        let limiter = Crowd::new("test", 16);
+        let limiter = ConnectionLimiter::new("test", 16);
         let mut permits = Vec::new();
         for _ in 0..16 {
             permits.push(admit(&limiter, 1).await);
@@ -425,7 +425,7 @@ mod tests {
     #[tokio::test]
     async fn spare_permits_raise_the_limit() {
         let spare = Arc::new(Semaphore::new(3));
-        let limiter = Crowd::sharing("test", 2, &spare, 3);
+        let limiter = ConnectionLimiter::with_spare("test", 2, &spare, 3);
         assert_eq!(limiter.current_max(), 3);
         let _taken = spare.try_acquire_many(2).unwrap();
         assert_eq!(limiter.current_max(), 2);

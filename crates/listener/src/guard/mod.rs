@@ -2,7 +2,7 @@
 //!
 //! Owns connection limits (`limiter`), CPU sharing (`fair_share`), delays after failed handshakes
 //! (`refusal_delays`), and what logs may contain (`log_limit`, `secret`). Calls no other module and
-//! knows nothing of XMPP. Start at [`Crowd`] in `limiter.rs`.
+//! knows nothing of XMPP. Start at [`ConnectionLimiter`] in `limiter.rs`.
 
 mod fair_share;
 mod limiter;
@@ -12,7 +12,7 @@ mod secret;
 mod source_network;
 
 pub(crate) use fair_share::{FairShare, is_turn_over};
-pub use limiter::{Crowd, Guest, Source};
+pub use limiter::{ConnectionLimiter, ConnectionPermit, LimiterKey};
 pub use log_limit::LogLimit;
 pub(crate) use log_limit::Printable;
 pub(crate) use refusal_delays::RefusalDelays;

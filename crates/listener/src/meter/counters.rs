@@ -28,7 +28,7 @@ pub struct Meter {
 struct FaultStats {
     refused: Vec<(&'static str, u64)>,
     blocked: Stopwatch,
-    block_reason: Option<Holdup>,
+    block_reason: Option<BlockReason>,
     full: Stopwatch,
 }
 
@@ -45,7 +45,7 @@ pub struct Endpoint {
 
 /// Why reading from a connection is blocked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holdup {
+pub enum BlockReason {
     /// It has exceeded its shaper's rate (contract L3).
     Shaper,
     /// It does not read the errors that it causes.
@@ -56,7 +56,7 @@ pub enum Holdup {
 
 /// Counts a connection as blocked until dropped.
 #[derive(Debug)]
-pub struct HeldUp(Arc<Meter>);
+pub struct BlockedGuard(Arc<Meter>);
 
 // === recording ===
 
@@ -106,12 +106,12 @@ impl Meter {
 
     /// Counts the connection as blocked until the returned guard is dropped.
     #[must_use]
-    pub fn hold_up(self: &Arc<Self>, reason: Holdup) -> HeldUp {
+    pub fn mark_blocked(self: &Arc<Self>, reason: BlockReason) -> BlockedGuard {
         let mut faults = self.faults.lock();
         let faults = faults.get_or_insert_default();
         faults.block_reason = Some(reason);
         faults.blocked.set_running(true);
-        HeldUp(Arc::clone(self))
+        BlockedGuard(Arc::clone(self))
     }
 
     /// Records whether the connection's outbox is too full to take stanzas.
@@ -128,7 +128,7 @@ fn add(count: &AtomicU64, more: u64) {
     }
 }
 
-impl Drop for HeldUp {
+impl Drop for BlockedGuard {
     fn drop(&mut self) {
         if let Some(faults) = &mut *self.0.faults.lock() {
             faults.blocked.set_running(false);
@@ -184,7 +184,7 @@ impl Meter {
 
     /// Why the connection was last blocked.
     #[must_use]
-    pub fn holdup(&self) -> Option<Holdup> {
+    pub fn block_reason(&self) -> Option<BlockReason> {
         self.faults.lock().as_ref()?.block_reason.clone()
     }
 

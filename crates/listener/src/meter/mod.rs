@@ -10,4 +10,4 @@ mod backlog;
 mod counters;
 
 pub use backlog::{Backlog, Timestamp};
-pub use counters::{Counts, Endpoint, HeldUp, Holdup, Meter, Observer};
+pub use counters::{BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer};

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::close_reason::CloseReason;
-use super::receipt::{Consignor, Portion, Progress, Receipt};
+use super::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
 use super::{Delivery, Origin, Outbox, Sender};
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
@@ -110,7 +110,7 @@ impl Delivery {
     /// Removes `portions`, which must be in ascending order. The result has the same origin and no
     /// receipt.
     #[must_use]
-    pub fn take_out(&mut self, portions: &[Portion]) -> Self {
+    pub fn take_out(&mut self, portions: &[DeliveryPart]) -> Self {
         let (mut taken, mut rest) = (BytesMut::new(), BytesMut::new());
         let (mut count, mut at) = (0, 0);
         for portion in portions {
@@ -150,7 +150,7 @@ impl Delivery {
         let long = stanzas
             .iter()
             .filter(|stanza| stanza.span.len() > max_bytes);
-        let portions = long.map(|stanza| Portion {
+        let portions = long.map(|stanza| DeliveryPart {
             offset: stanza.span.start as usize,
             size: Progress {
                 stanzas: 1,
@@ -225,7 +225,7 @@ impl Delivery {
         let mut parts: Vec<_> = sizes.iter().map(|it| self.take_first(*it)).collect();
         parts.push(self);
         if let Some(receipt) = receipt {
-            let whole: Arc<dyn Consignor> = Arc::new(SplitReceipt::new(receipt, sizes));
+            let whole: Arc<dyn ReceiptSink> = Arc::new(SplitReceipt::new(receipt, sizes));
             for (number, part) in (0..).zip(&mut parts) {
                 part.receipt = Some(Receipt::new(Arc::clone(&whole), number));
             }
@@ -236,7 +236,7 @@ impl Delivery {
 
 /// Turns the outcomes of the parts into the outcome of the whole delivery.
 struct SplitReceipt {
-    sink: Option<Arc<dyn Consignor>>,
+    sink: Option<Arc<dyn ReceiptSink>>,
     /// The size of each part except the last.
     sizes: Box<[Progress]>,
     state: Mutex<State>,
@@ -258,7 +258,7 @@ struct State {
 impl SplitReceipt {
     fn new(receipt: Receipt, sizes: &[Progress]) -> Self {
         Self {
-            sink: receipt.consignor().cloned(),
+            sink: receipt.sink().cloned(),
             sizes: sizes.into(),
             state: Mutex::new(State {
                 receipt: Some(receipt),
@@ -281,7 +281,7 @@ impl State {
     }
 }
 
-impl Consignor for SplitReceipt {
+impl ReceiptSink for SplitReceipt {
     fn may_write(&self) -> bool {
         self.sink.as_ref().is_none_or(|it| it.may_write())
     }
@@ -310,7 +310,7 @@ impl Consignor for SplitReceipt {
     }
 
     /// Access rules apply before a delivery is split.
-    fn denied(&self, _: u64, _: &[Portion]) {}
+    fn denied(&self, _: u64, _: &[DeliveryPart]) {}
 
     fn lost(&self, number: u64) -> bool {
         let state = &mut *self.state.lock();
@@ -344,7 +344,7 @@ mod tests {
     #[derive(Default)]
     struct Calls(Mutex<Vec<String>>);
 
-    impl Consignor for Calls {
+    impl ReceiptSink for Calls {
         fn may_write(&self) -> bool {
             true
         }
@@ -354,7 +354,7 @@ mod tests {
         fn partly_written(&self, _: u64, Progress { stanzas, bytes }: Progress) {
             self.0.lock().push(format!("{stanzas}/{bytes}"));
         }
-        fn denied(&self, _: u64, _: &[Portion]) {}
+        fn denied(&self, _: u64, _: &[DeliveryPart]) {}
         fn lost(&self, _: u64) -> bool {
             self.0.lock().push("lost".to_owned());
             false

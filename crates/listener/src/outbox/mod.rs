@@ -40,9 +40,9 @@ pub use account::{OpenConnection, OutboxAccount, Share};
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;
 pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};
+pub(crate) use queue::DeliverySink;
 pub use queue::PushError;
-pub(crate) use queue::Sink;
-pub use receipt::{Consignor, Portion, Progress, Receipt};
+pub use receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
 
 /// The bounded queue between all senders to one connection and its single writer.
 ///

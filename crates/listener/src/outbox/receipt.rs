@@ -14,7 +14,7 @@ pub struct Progress {
 
 /// A range of adjacent stanzas in a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Portion {
+pub struct DeliveryPart {
     /// The byte offset of the first stanza.
     pub offset: usize,
     /// The number and total length of the stanzas.
@@ -26,7 +26,7 @@ pub struct Portion {
 ///
 /// Each delivery has a number, and ends with exactly one call of [`Self::written`], [`Self::lost`]
 /// or [`Self::unacknowledged`].
-pub trait Consignor: Send + Sync + 'static {
+pub trait ReceiptSink: Send + Sync + 'static {
     /// Whether the deliveries may still be written. Once this is false, the sending node may have
     /// bounced them. Checked before every write.
     fn may_write(&self) -> bool;
@@ -41,10 +41,10 @@ pub trait Consignor: Send + Sync + 'static {
 
     /// An access rule denies these stanzas of the delivery, so the sending node bounces them. Later
     /// reports on the delivery do not count them.
-    fn denied(&self, number: u64, stanzas: &[Portion]);
+    fn denied(&self, number: u64, stanzas: &[DeliveryPart]);
 
     /// Like [`Self::denied`], for stanzas that a `strict` listener filters.
-    fn filtered(&self, number: u64, stanzas: &[Portion]) {
+    fn filtered(&self, number: u64, stanzas: &[DeliveryPart]) {
         self.denied(number, stanzas);
     }
 
@@ -58,11 +58,11 @@ pub trait Consignor: Send + Sync + 'static {
     }
 }
 
-/// Reports the outcome of one delivery to a [`Consignor`]. If it is dropped unused, for example in
+/// Reports the outcome of one delivery to a [`ReceiptSink`]. If it is dropped unused, for example in
 /// a panic, it reports the delivery as lost.
 pub struct Receipt {
     /// `None` once it has been used.
-    sink: Option<Arc<dyn Consignor>>,
+    sink: Option<Arc<dyn ReceiptSink>>,
     number: u64,
 }
 
@@ -71,7 +71,7 @@ pub struct Receipt {
 impl Receipt {
     /// The receipt for delivery `number` of `sink`.
     #[must_use]
-    pub fn new(sink: Arc<dyn Consignor>, number: u64) -> Self {
+    pub fn new(sink: Arc<dyn ReceiptSink>, number: u64) -> Self {
         Self {
             sink: Some(sink),
             number,
@@ -93,7 +93,7 @@ impl Receipt {
         sink.is_some_and(|sink| sink.lost(self.number))
     }
 
-    /// See [`Consignor::unacknowledged`].
+    /// See [`ReceiptSink::unacknowledged`].
     pub(crate) fn unacknowledged(mut self) {
         if let Some(sink) = self.sink.take() {
             sink.unacknowledged(self.number);
@@ -106,14 +106,14 @@ impl Receipt {
     }
 
     /// Reports that an access rule removed these stanzas from the delivery.
-    pub fn denied(&self, stanzas: &[Portion]) {
+    pub fn denied(&self, stanzas: &[DeliveryPart]) {
         if let Some(sink) = &self.sink {
             sink.denied(self.number, stanzas);
         }
     }
 
     /// Reports that a `strict` listener filtered these stanzas out of the delivery.
-    pub fn filtered(&self, stanzas: &[Portion]) {
+    pub fn filtered(&self, stanzas: &[DeliveryPart]) {
         if let Some(sink) = &self.sink {
             sink.filtered(self.number, stanzas);
         }
@@ -128,7 +128,7 @@ impl Receipt {
 
     /// The sink that gets the reports, or `None` once the receipt is used.
     #[must_use]
-    pub fn consignor(&self) -> Option<&Arc<dyn Consignor>> {
+    pub fn sink(&self) -> Option<&Arc<dyn ReceiptSink>> {
         self.sink.as_ref()
     }
 }

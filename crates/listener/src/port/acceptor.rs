@@ -13,37 +13,37 @@ use tokio_util::task::TaskTracker;
 
 use super::metrics::ListenerMetrics;
 use super::peer_log::PeerLog;
-use super::slots::{Negotiating, SlotPool};
+use super::slots::{NegotiationSlot, SlotPool};
 use super::sockets;
-use crate::guard::{Crowd, Guest, LogLimit, RefusalDelays};
+use crate::guard::{ConnectionLimiter, ConnectionPermit, LogLimit, RefusalDelays};
 use crate::outbox::{CloseReason, OutboxAccount};
 use crate::settings::LiveConfig;
 
 /// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The accept loop. It ignores `max_connections`, which [`Port::let_in`] enforces later.
+/// The accept loop. It ignores `max_connections`, which [`ListenerState::wait_for_admission`] enforces later.
 pub(crate) struct Acceptor {
     pub(crate) socket: TcpListener,
     pub(crate) config: Arc<LiveConfig>,
-    pub(crate) unauthenticated: Arc<Crowd>,
+    pub(crate) unauthenticated: Arc<ConnectionLimiter>,
     pub(crate) slots: Arc<SlotPool>,
     pub(crate) metrics: Arc<ListenerMetrics>,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
 }
 
 /// An accepted connection, with its permit as an unauthenticated client.
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedSocket {
     pub(crate) socket: TcpStream,
     pub(crate) peer: SocketAddr,
-    pub(crate) guest: Guest,
+    pub(crate) permit: ConnectionPermit,
 }
 
 // === impl Acceptor ===
 
 impl Acceptor {
     /// Spawns `serve` on `connections` for each connection, until the listener stops.
-    pub(crate) async fn run<S>(self, connections: &TaskTracker, serve: impl Fn(Accepted) -> S)
+    pub(crate) async fn run<S>(self, connections: &TaskTracker, serve: impl Fn(AcceptedSocket) -> S)
     where
         S: Future<Output = ()> + Send + 'static,
     {
@@ -64,10 +64,10 @@ impl Acceptor {
             // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
             peer.set_ip(peer.ip().to_canonical());
             let guest = self.unauthenticated.admit(peer.ip()).await;
-            connections.spawn(serve(Accepted {
+            connections.spawn(serve(AcceptedSocket {
                 socket,
                 peer,
-                guest,
+                permit: guest,
             }));
         }
     }
@@ -116,23 +116,26 @@ fn is_per_connection(error: &io::Error) -> bool {
 }
 
 /// State shared by the connections of one listener, whichever protocol they use.
-pub(crate) struct Port {
+pub(crate) struct ListenerState {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) metrics: Arc<ListenerMetrics>,
-    pub(crate) places: Arc<SlotPool>,
+    pub(crate) slots: Arc<SlotPool>,
     /// Limits authenticated servers.
-    pub(crate) known: Arc<Crowd>,
+    pub(crate) servers: Arc<ConnectionLimiter>,
     pub(crate) log: PeerLog,
     pub(crate) refusals: Mutex<RefusalDelays>,
     /// The memory budget of the connections' outboxes.
     pub(crate) outboxes: Arc<OutboxAccount>,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
 }
 
-impl Port {
+impl ListenerState {
     /// Waits until an accepted connection may negotiate; nothing is read from it before. Returns
     /// `None` if it is evicted or the listener stops first.
-    pub(crate) async fn let_in(&self, accepted: &Accepted) -> Option<Negotiating> {
+    pub(crate) async fn wait_for_admission(
+        &self,
+        accepted: &AcceptedSocket,
+    ) -> Option<NegotiationSlot> {
         let peer = accepted.peer;
         if let Err(error) = sockets::set_options(&accepted.socket, self.config.load().write_timeout)
         {
@@ -141,8 +144,8 @@ impl Port {
         let negotiating = tokio::select! {
             biased;
             () = self.stop.token.cancelled() => return None,
-            negotiating = self.places.enter() => negotiating,
-            () = accepted.guest.sent_away() => return None,
+            negotiating = self.slots.enter() => negotiating,
+            () = accepted.permit.evicted() => return None,
         };
         ListenerMetrics::add(&self.metrics.accepted, 1);
         Some(negotiating)
@@ -151,14 +154,14 @@ impl Port {
 
 /// Signals the connections of a listener to close, and why.
 #[derive(Debug, Clone)]
-pub(crate) struct Stop {
+pub(crate) struct StopSignal {
     /// Cancelled when the connections must close.
     pub(crate) token: CancellationToken,
     /// Cancelled before `token` if only this listener is removed and the node keeps running.
     pub(crate) removed: CancellationToken,
 }
 
-impl Stop {
+impl StopSignal {
     pub(crate) fn reason(&self) -> CloseReason {
         match self.removed.is_cancelled() {
             true => CloseReason::Reset,

@@ -10,12 +10,12 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::acceptor::{Accepted, Acceptor, Port, Stop};
+use super::acceptor::{AcceptedSocket, Acceptor, ListenerState, StopSignal};
 use super::metrics::ListenerMetrics;
 use super::peer_log::PeerLog;
 use super::slots::SlotPool;
 use super::sockets;
-use crate::guard::Crowd;
+use crate::guard::ConnectionLimiter;
 use crate::outbox::OutboxAccount;
 use crate::settings::{InstanceOptions, ListenerConfig, LiveConfig};
 
@@ -27,13 +27,13 @@ const DEFAULT_CONNECTION_LIMIT: usize = 1024;
 pub struct Listener {
     socket: TcpListener,
     handle: ListenerHandle,
-    /// See [`Self::within`].
+    /// See [`Self::with_budget`].
     budget: Arc<Semaphore>,
-    /// See [`Self::beside`].
-    unauthenticated: Arc<Crowd>,
-    /// See [`Self::knowing`].
-    servers: Arc<Crowd>,
-    /// See [`Self::accounted`].
+    /// See [`Self::with_unauthenticated_limiter`].
+    unauthenticated: Arc<ConnectionLimiter>,
+    /// See [`Self::with_server_limiter`].
+    servers: Arc<ConnectionLimiter>,
+    /// See [`Self::with_outbox_account`].
     outboxes: Arc<OutboxAccount>,
 }
 
@@ -72,8 +72,8 @@ impl Listener {
                 unbound: CancellationToken::new(),
             },
             budget: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-            unauthenticated: Crowd::new("components", DEFAULT_CONNECTION_LIMIT),
-            servers: Crowd::new("servers", DEFAULT_CONNECTION_LIMIT),
+            unauthenticated: ConnectionLimiter::new("components", DEFAULT_CONNECTION_LIMIT),
+            servers: ConnectionLimiter::new("servers", DEFAULT_CONNECTION_LIMIT),
             outboxes: Arc::default(),
         })
     }
@@ -94,14 +94,14 @@ impl Listener {
     /// leave file descriptors for the rest of the process. When it is exhausted, connections wait
     /// as they do at `max_connections`.
     #[must_use]
-    pub fn within(self, budget: Arc<Semaphore>) -> Self {
+    pub fn with_budget(self, budget: Arc<Semaphore>) -> Self {
         Self { budget, ..self }
     }
 
     /// Sets the limiter for unauthenticated connections, which listeners can share. Default: 1024
     /// per listener.
     #[must_use]
-    pub fn beside(self, unauthenticated: Arc<Crowd>) -> Self {
+    pub fn with_unauthenticated_limiter(self, unauthenticated: Arc<ConnectionLimiter>) -> Self {
         Self {
             unauthenticated,
             ..self
@@ -111,13 +111,13 @@ impl Listener {
     /// Sets the limiter for authenticated servers, which listeners can share. Default: 1024 per
     /// listener.
     #[must_use]
-    pub fn knowing(self, servers: Arc<Crowd>) -> Self {
+    pub fn with_server_limiter(self, servers: Arc<ConnectionLimiter>) -> Self {
         Self { servers, ..self }
     }
 
     /// Sets the memory budget for the components' outboxes, which listeners can share.
     #[must_use]
-    pub fn accounted(self, outboxes: Arc<OutboxAccount>) -> Self {
+    pub fn with_outbox_account(self, outboxes: Arc<OutboxAccount>) -> Self {
         Self { outboxes, ..self }
     }
 
@@ -154,15 +154,15 @@ impl Listener {
             self.budget,
             Arc::clone(&metrics),
         );
-        let port = Arc::new(Port {
+        let port = Arc::new(ListenerState {
             config,
             metrics,
-            places: slots,
-            known: self.servers,
+            slots,
+            servers: self.servers,
             log: PeerLog::new(local_addr),
             refusals: Mutex::default(),
             outboxes: self.outboxes,
-            stop: Stop {
+            stop: StopSignal {
                 token: shutdown.child_token(),
                 removed,
             },
@@ -172,7 +172,7 @@ impl Listener {
                 socket: self.socket,
                 config: Arc::clone(&port.config),
                 unauthenticated: self.unauthenticated,
-                slots: Arc::clone(&port.places),
+                slots: Arc::clone(&port.slots),
                 metrics: Arc::clone(&port.metrics),
                 stop: port.stop.clone(),
             },
@@ -185,14 +185,14 @@ impl Listener {
 /// A listener that is ready to run its accept loop.
 pub(crate) struct OpenListener {
     acceptor: Acceptor,
-    pub(crate) port: Arc<Port>,
+    pub(crate) port: Arc<ListenerState>,
     unbound: DropGuard,
 }
 
 impl OpenListener {
     /// Runs `serve` for each connection. Returns when the listener has stopped and all connections
     /// have ended.
-    pub(crate) async fn run<S>(self, serve: impl Fn(Accepted) -> S)
+    pub(crate) async fn run<S>(self, serve: impl Fn(AcceptedSocket) -> S)
     where
         S: Future<Output = ()> + Send + 'static,
     {

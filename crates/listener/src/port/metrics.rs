@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use strum::VariantArray;
 
-use crate::xmpp::{Farewell, StreamCondition};
+use crate::xmpp::{CloseFrame, StreamCondition};
 
 /// Generates [`ListenerMetrics`] from a table of field, metric name and help text. The help text
 /// also documents the getter.
@@ -95,7 +95,7 @@ impl ListenerMetrics {
         count.fetch_add(amount, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_farewell(&self, farewell: &Farewell) {
+    pub(crate) fn count_close(&self, farewell: &CloseFrame) {
         let Some(error) = &farewell.error else {
             return;
         };

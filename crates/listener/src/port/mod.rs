@@ -14,11 +14,11 @@ mod slots;
 pub(crate) mod sockets;
 
 pub use acceptor::accept;
-pub(crate) use acceptor::{Accepted, Port, Stop};
+pub(crate) use acceptor::{AcceptedSocket, ListenerState, StopSignal};
 pub use listener::{BindError, Listener, ListenerHandle, ReloadError};
 pub(crate) use metrics::Gauge;
 pub use metrics::ListenerMetrics;
-pub(crate) use peer_log::{Event, EventKind};
+pub(crate) use peer_log::{PeerEvent, PeerEventKind};
 pub(crate) use proxy_protocol::ProxyFault;
-pub(crate) use proxy_source::SourceError;
-pub(crate) use slots::{Negotiating, Place};
+pub(crate) use proxy_source::ProxyReadError;
+pub(crate) use slots::{ConnectionSlot, NegotiationSlot};

@@ -10,7 +10,7 @@ use super::proxy_protocol::{self, MAX_V2, ProxyFault};
 
 /// Why the PROXY header could not be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SourceError {
+pub(crate) enum ProxyReadError {
     /// The input is not a valid header.
     #[error(transparent)]
     Refused(#[from] ProxyFault),
@@ -23,7 +23,7 @@ pub(crate) enum SourceError {
 ///
 /// Input is peeked, and only the header's bytes are consumed, because the rest may belong to TLS.
 /// Dropping the future loses nothing of value: the connection is useless without its header.
-pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, SourceError> {
+pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, ProxyReadError> {
     let mut header = Vec::new();
     loop {
         socket.readable().await?;

@@ -20,7 +20,7 @@ const NEGOTIATION_WAIT: Duration = Duration::from_millis(250);
 /// Components are limited to exactly `max_connections` (contract L), within a budget that listeners
 /// may share. Negotiating connections also count, so that a burst is admitted in sequence, but only
 /// for [`NEGOTIATION_WAIT`], so that unauthenticated clients cannot lock others out (contract G4).
-/// A [`Crowd`](crate::Crowd) limits their number.
+/// A [`ConnectionLimiter`](crate::ConnectionLimiter) limits their number.
 pub(crate) struct SlotPool {
     pub(crate) listener: SocketAddr,
     config: Arc<LiveConfig>,
@@ -46,7 +46,7 @@ enum WaitReason {
 }
 
 /// A component's slot and its permit from the budget, released on drop.
-pub(crate) struct Place {
+pub(crate) struct ConnectionSlot {
     _slot: ListenerSlot,
     _permit: OwnedSemaphorePermit,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Place {
 struct ListenerSlot(Arc<SlotPool>);
 
 /// Counts a connection as negotiating until dropped.
-pub(crate) struct Negotiating(Arc<SlotPool>);
+pub(crate) struct NegotiationSlot(Arc<SlotPool>);
 
 // === impl SlotPool ===
 
@@ -78,7 +78,7 @@ impl SlotPool {
     }
 
     /// Waits until a connection may negotiate.
-    pub(crate) async fn enter(self: &Arc<Self>) -> Negotiating {
+    pub(crate) async fn enter(self: &Arc<Self>) -> NegotiationSlot {
         // Only wait for the budget here. Permits are held by components.
         drop(self.permit().await);
         let mut is_logged = false;
@@ -106,7 +106,7 @@ impl SlotPool {
     }
 
     /// Waits for a component's slot. Never returns `None`, because the budget is never closed.
-    pub(crate) async fn take(self: &Arc<Self>) -> Option<Place> {
+    pub(crate) async fn take(self: &Arc<Self>) -> Option<ConnectionSlot> {
         let slot = loop {
             let changed = self.changed.notified();
             if let Some(slot) = self.slot() {
@@ -114,7 +114,7 @@ impl SlotPool {
             }
             changed.await;
         };
-        Some(Place {
+        Some(ConnectionSlot {
             _slot: slot,
             _permit: self.permit().await?,
         })
@@ -129,7 +129,7 @@ impl SlotPool {
         self.config.load().max_connections.unwrap_or(usize::MAX)
     }
 
-    fn try_enter(self: &Arc<Self>, is_timed_out: bool) -> Result<Negotiating, WaitReason> {
+    fn try_enter(self: &Arc<Self>, is_timed_out: bool) -> Result<NegotiationSlot, WaitReason> {
         let limit = self.limit();
         let mut counts = self.counts.lock();
         if counts.components >= limit {
@@ -139,7 +139,7 @@ impl SlotPool {
             return Err(WaitReason::Negotiations);
         }
         counts.negotiations += 1;
-        Ok(Negotiating(Arc::clone(self)))
+        Ok(NegotiationSlot(Arc::clone(self)))
     }
 
     fn slot(self: &Arc<Self>) -> Option<ListenerSlot> {
@@ -197,9 +197,9 @@ impl Drop for ListenerSlot {
     }
 }
 
-// === impl Negotiating ===
+// === impl NegotiationSlot ===
 
-impl Drop for Negotiating {
+impl Drop for NegotiationSlot {
     fn drop(&mut self) {
         self.0.counts.lock().negotiations -= 1;
         // Wake only one: unauthenticated clients can come and go by the thousand, and the other

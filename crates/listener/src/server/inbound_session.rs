@@ -22,7 +22,7 @@ const MAX_DOMAINS: usize = 256;
 
 /// An incoming connection from a remote server, and the domains that it has authenticated.
 #[derive(Debug)]
-pub struct Visit {
+pub struct InboundSession {
     peer: SocketAddr,
     outbox: Arc<Outbox>,
     since: Instant,
@@ -36,9 +36,9 @@ pub struct Visit {
 }
 
 /// Counts one claim as under verification until it is dropped.
-pub(super) struct PendingClaim(Arc<Visit>);
+pub(super) struct PendingClaim(Arc<InboundSession>);
 
-impl Visit {
+impl InboundSession {
     pub(super) fn new(peer: SocketAddr, outbox: Arc<Outbox>) -> Self {
         Self {
             peer,

@@ -21,10 +21,11 @@ use crate::wire::RouteSession;
 use crate::xmpp::Domain;
 
 pub use dialback::{Claim, DialbackSecret, Proof, Verdict};
-pub use inbound_session::Visit;
-pub use incoming::{Incoming, Reaction};
+pub use inbound_session::InboundSession;
+pub use incoming::{IncomingAction, IncomingNegotiation};
 pub use outgoing::{
-    Dial, Established, Offers, Outgoing, Pace, Purpose, Step, StreamEnd, ask, dial,
+    Dial, Established, OutgoingAction, OutgoingNegotiation, ServerFeatures, StreamEnd,
+    StreamPurpose, StreamTimings, dial, verify_dialback,
 };
 
 /// The routing and policy behind a server-to-server listener. Implemented by the node.
@@ -53,7 +54,7 @@ pub trait ServerRouter: Send + Sync + 'static {
 
     /// Called when a server has authenticated its first domain. It is connected while other
     /// references to `inbound` exist.
-    fn welcome(&self, inbound: &Arc<Visit>);
+    fn welcome(&self, inbound: &Arc<InboundSession>);
 
     /// Asks the authoritative server of `claim.from` to verify the key, which a server at `peer`
     /// has presented.

@@ -86,7 +86,7 @@ impl Secrets {
     /// Several names can denote one domain: `p.HOST`, the prefix `p` and, if one host is a
     /// subdomain of another, a longer or shorter prefix. None of them may bypass the entry of
     /// another.
-    pub(crate) fn of(&self, component: &Component, hosts: &[Domain]) -> Candidates {
+    pub(crate) fn candidates_for(&self, component: &Component, hosts: &[Domain]) -> Candidates {
         let own = self.by_name.get(&component.domain);
         if self.by_name.is_empty() || own.is_some() && !component.is_subdomain {
             return Candidates::new(own.or(self.shared.as_ref()));
@@ -202,7 +202,7 @@ mod tests {
             is_subdomain: prefix.is_some(),
             hidden: false,
         };
-        let candidates = secrets.of(&component, &hosts);
+        let candidates = secrets.candidates_for(&component, &hosts);
         let found: Vec<&str> = candidates
             .slots()
             .into_iter()

@@ -163,7 +163,7 @@ impl Identity {
     /// A warning for the operator if the key makes handshakes needlessly expensive, and far more so
     /// for this side than for the client.
     #[must_use]
-    pub fn concern(&self) -> Option<String> {
+    pub fn key_warning(&self) -> Option<String> {
         const BASELINE_BITS: usize = 2048;
         let leaf = Certificate::parse(self.0.cert.first()?)?;
         let bits = leaf.rsa_bits().filter(|bits| *bits > BASELINE_BITS)?;
@@ -241,7 +241,7 @@ impl Certificates {
     }
 
     /// A resolver for a client that `requested` a domain before TLS.
-    pub(crate) fn choice(&self, requested: Option<String>) -> Arc<dyn ResolvesServerCert> {
+    pub(crate) fn resolver(&self, requested: Option<String>) -> Arc<dyn ResolvesServerCert> {
         Arc::new(CertificateResolver {
             certificates: self.clone(),
             requested,

@@ -36,9 +36,12 @@ pub use identity::{
 pub use private_key::{KeyError, PrivateKey};
 pub use provider::provider;
 pub(crate) use s2s::check_name;
-pub use s2s::{DialTls, ServerProof, Wanted};
+pub use s2s::{CertificatePolicy, DialTls, ServerProof};
 pub use server::{ListenerTls, ServerTls, TlsMode};
 #[doc(hidden)]
 pub use signature::{Signature, SignatureVerdict};
 pub use trust::{RevocationLists, TrustAnchors, TrustError};
 pub use x509::{Validity, rfc3339, server_name};
+
+#[deprecated(note = "use `CertificatePolicy`")]
+pub use s2s::CertificatePolicy as Wanted;

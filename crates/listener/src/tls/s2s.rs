@@ -21,7 +21,7 @@ use crate::signature_methods;
 
 /// What is required of a dialled server's certificate.
 #[derive(Debug, Clone)]
-pub enum Wanted {
+pub enum CertificatePolicy {
     /// It must authenticate the domain.
     Proof(ServerProof),
     /// It must authenticate the domain or be self-signed.
@@ -34,7 +34,7 @@ pub enum Wanted {
 #[derive(Debug, Clone)]
 pub struct DialTls {
     /// What is required of the server's certificate.
-    pub wanted: Wanted,
+    pub wanted: CertificatePolicy,
     /// The enabled TLS versions.
     pub versions: Vec<TlsVersion>,
     /// The enabled cipher suites.
@@ -86,7 +86,7 @@ impl DialTls {
 #[derive(Debug)]
 struct OutgoingVerifier {
     domain: String,
-    wanted: Wanted,
+    wanted: CertificatePolicy,
 }
 
 impl ServerCertVerifier for OutgoingVerifier {
@@ -100,10 +100,10 @@ impl ServerCertVerifier for OutgoingVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let chain = || [std::slice::from_ref(leaf), intermediates].concat();
         match &self.wanted {
-            Wanted::Any => check_chain_length(intermediates)?,
-            Wanted::Proof(proof) => proof.check(&chain(), &self.domain)?,
-            Wanted::ProofOrSelfSigned(_) if is_valid_self_signed(leaf, now) => {}
-            Wanted::ProofOrSelfSigned(proof) => proof.check(&chain(), &self.domain)?,
+            CertificatePolicy::Any => check_chain_length(intermediates)?,
+            CertificatePolicy::Proof(proof) => proof.check(&chain(), &self.domain)?,
+            CertificatePolicy::ProofOrSelfSigned(_) if is_valid_self_signed(leaf, now) => {}
+            CertificatePolicy::ProofOrSelfSigned(proof) => proof.check(&chain(), &self.domain)?,
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -180,7 +180,7 @@ impl ServerProof {
 
     /// Trusts no certificate.
     #[must_use]
-    pub const fn nobody() -> Self {
+    pub const fn empty() -> Self {
         Self {
             verifier: None,
             pinned: None,

@@ -245,7 +245,7 @@ fn an_expiring_certificate_causes_a_warning() {
         .next()
         .unwrap();
     let day = Duration::from_secs(24 * 3600);
-    let concern = |at| validity.concern(UnixTime::since_unix_epoch(at), 14 * day);
+    let concern = |at| validity.warning(UnixTime::since_unix_epoch(at), 14 * day);
     let from = UnixTime::now().as_secs();
     assert_eq!(concern(Duration::from_secs(from)), None);
     assert!(concern(Duration::ZERO).unwrap().contains("not valid yet"));

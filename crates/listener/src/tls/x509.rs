@@ -150,7 +150,7 @@ impl Validity {
     /// A warning for the operator if the certificate has expired, is not valid yet, or expires
     /// within `soon` of `now`.
     #[must_use]
-    pub fn concern(self, now: UnixTime, soon: Duration) -> Option<String> {
+    pub fn warning(self, now: UnixTime, soon: Duration) -> Option<String> {
         const DAY: u64 = 24 * 3600;
         let now = now.as_secs();
         if now < self.not_before {

@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
 use super::fault::{HostEnd, HostError, HostFault};
-use super::handshake::Joining;
+use super::handshake::HostHandshake;
 use super::probes::{ProbeId, Probes};
 use super::server_type::ServerType;
 use crate::component::{RouteSession, Router, bounce_unacknowledged, return_undelivered};
@@ -24,12 +24,12 @@ use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
-    AckTracker, Close, Conversation, DialError, Flush, Input, LAST_ACK, LAST_COUNT, LateInput,
-    Party, Patience, ReadEnd, ReadHalf, Reader, Shaper, Transport, Writer, WriterTask, ask_tcp,
-    close_stream, note_stream_error,
+    AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
+    Flush, Initiator, LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper,
+    StreamHandler, Transport, Writer, WriterTask, close_stream, note_stream_error, with_tcp,
 };
 use crate::xmpp::xml::{Framer, Limits};
-use crate::xmpp::{Domain, Farewell, SenderRule, Stanza, Tree, jid};
+use crate::xmpp::{CloseFrame, Domain, SenderRule, Stanza, Tree, jid};
 
 /// Whitespace is written after this long without output.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct HostDial {
     /// The component's domain and secret.
-    pub joining: Joining,
+    pub joining: HostHandshake,
     /// The configuration and server name for direct TLS. `None` for plain text.
     pub tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// The deadline for TLS and the handshake together.
@@ -51,7 +51,7 @@ pub struct HostDial {
 
 /// A stream on which a server has accepted this node as a component.
 pub struct HostStream {
-    conversation: Conversation,
+    conversation: Initiator,
     server_type: Option<ServerType>,
     probes: Option<Arc<Probes>>,
     read_only: ReadOnly,
@@ -107,11 +107,11 @@ impl HostStream {
                 .map_err(|failure| DialError::Tls(failure.to_string()))?,
             None => Transport::tcp(socket),
         };
-        let timeouts = Patience {
-            answer: WRITE_TIMEOUT,
+        let timeouts = NegotiationTimeouts {
+            response: WRITE_TIMEOUT,
             deadline,
         };
-        let mut conversation = Conversation::new(transport, Limits::routed(), timeouts);
+        let mut conversation = Initiator::new(transport, Limits::routed(), timeouts);
         conversation.write(&joining.open()).await?;
         let header = conversation.header().await?;
         conversation.write(&joining.header(&header)?).await?;
@@ -186,7 +186,7 @@ impl HostStream {
         abandon: CancellationToken,
     ) -> HostEnd {
         self.conversation.transport.note_dialled(outbox.meter());
-        let Conversation {
+        let Initiator {
             transport: Transport { reading, writing },
             framer,
             buffer,
@@ -201,11 +201,11 @@ impl HostStream {
             metrics: Arc::clone(&metrics),
             keepalive: KEEPALIVE,
             write_timeout: WRITE_TIMEOUT,
-            longest: None,
+            size_limit: None,
         };
         let writer = WriterTask::spawn(writer, abandon.clone());
         let handler = UplinkHandler {
-            rule: SenderRule::of_server(),
+            rule: SenderRule::for_server(),
             session,
             stream_error: None,
             probes: probes.cloned(),
@@ -270,7 +270,7 @@ impl HostStream {
         };
         let reason = match is_silent {
             true => HostEnd::new(HostFault::Silent, "the server stopped responding to probes"),
-            false => reason(&reader.party, &end),
+            false => reason(&reader.handler, &end),
         };
         let mut finished = finished.unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
@@ -284,7 +284,7 @@ impl HostStream {
         if is_silent {
             // A reset keeps a server that wakes up from handling the stanzas that bounce now.
             if let Some(socket) = finished.socket.take() {
-                let _already_closed = ask_tcp(&socket, |tcp| {
+                let _already_closed = with_tcp(&socket, |tcp| {
                     SockRef::from(tcp).set_linger(Some(Duration::ZERO))
                 });
             }
@@ -292,7 +292,7 @@ impl HostStream {
             bounce(finished.outstanding.finish()).await;
             return reason;
         }
-        let close_frame = Farewell {
+        let close_frame = CloseFrame {
             bytes: b"</stream:stream>".as_slice().into(),
             error: None,
         };
@@ -300,11 +300,11 @@ impl HostStream {
             ReadEnd::Stopped => LateInput::Route,
             _ => LateInput::Discard,
         };
-        let close = Close {
-            farewell: &close_frame,
+        let close = ClosePolicy {
+            frame: &close_frame,
             late,
-            count_timeout: async { sleep(LAST_COUNT).await },
-            tcp_timeout: sleep(LAST_ACK),
+            count_timeout: async { sleep(FINAL_COUNT_TIMEOUT).await },
+            tcp_timeout: sleep(FINAL_ACK_TIMEOUT),
         };
         let is_confirmable = finished.socket.is_some();
         close_stream(
@@ -328,16 +328,16 @@ struct ClosingInput<S> {
     is_confirmable: bool,
 }
 
-impl<S: HostRouter> Input for ClosingInput<S> {
+impl<S: HostRouter> ClosingReader for ClosingInput<S> {
     /// A server responds to the closing tag after it has handled the rest. A proxy may close the
     /// connection on its own.
-    async fn listen(&mut self, stop: &CancellationToken) {
+    async fn read_until(&mut self, stop: &CancellationToken) {
         let has_ended = matches!(self.reader.read(stop).await, ReadEnd::Ended);
         let UplinkHandler {
             probes,
             stream_error,
             ..
-        } = &self.reader.party;
+        } = &self.reader.handler;
         if let Some(probes) = probes
             && self.is_confirmable
             && has_ended
@@ -390,9 +390,9 @@ struct UplinkHandler<S> {
     probes: Option<Arc<Probes>>,
 }
 
-impl<S: HostRouter> Party for UplinkHandler<S> {
+impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
     // One user's invalid stanza must not end the connection for all others.
-    const SKIPS: bool = true;
+    const SKIPS_OVERSIZED: bool = true;
 
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         element.is_stream_error()
@@ -402,7 +402,12 @@ impl<S: HostRouter> Party for UplinkHandler<S> {
                 .is_some_and(|it| it.recognises(buffer, element))
     }
 
-    fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
+    fn handle_element(
+        &mut self,
+        framer: &Framer,
+        buffer: &[u8],
+        element: &Stanza,
+    ) -> ControlFlow<ReadEnd> {
         let mut standalone = BytesMut::new();
         framer.rewrite(buffer, element, &mut standalone);
         if !element.is_stream_error() {
@@ -416,7 +421,7 @@ impl<S: HostRouter> Party for UplinkHandler<S> {
         }
         note_stream_error(buffer, element);
         self.stream_error = Tree::read(&standalone).map(|error| {
-            let reason = format!("the server ended the stream: {}", error.error_words());
+            let reason = format!("the server ended the stream: {}", error.error_summary());
             HostEnd::new(HostFault::of(&error), reason)
         });
         ControlFlow::Break(ReadEnd::Ended)
@@ -430,7 +435,7 @@ impl<S: HostRouter> Party for UplinkHandler<S> {
         &mut self.session
     }
 
-    fn answer(&self, reply: Delivery) -> bool {
+    fn send_bounce(&self, reply: Delivery) -> bool {
         self.session.reply(reply);
         true
     }

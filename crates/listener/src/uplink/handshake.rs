@@ -11,14 +11,14 @@ use crate::xmpp::xml::{STREAMS, StreamHeader};
 
 /// The handshake with which a component authenticates to a server, without I/O.
 #[derive(Debug, Clone)]
-pub struct Joining {
+pub struct HostHandshake {
     /// The component's domain, spelled as the server does.
     pub domain: String,
     /// The secret that the server has for that domain.
     pub secret: Secret,
 }
 
-impl Joining {
+impl HostHandshake {
     /// The stream header to send (XEP-0114 §3).
     #[must_use]
     pub fn open(&self) -> Bytes {
@@ -69,7 +69,7 @@ impl Joining {
             }
             () => "see the server's log".to_owned(),
         };
-        let description = element.error_words();
+        let description = element.error_summary();
         Err(DialError::Refused(format!("{description} ({advice})")))
     }
 }
@@ -79,8 +79,8 @@ mod tests {
     use super::*;
     use crate::xmpp::xml::{Framer, Limits};
 
-    fn joining() -> Joining {
-        Joining {
+    fn joining() -> HostHandshake {
+        HostHandshake {
             domain: "bot.example".to_owned(),
             secret: Secret::new("test"),
         }

@@ -14,7 +14,7 @@ mod server_type;
 
 pub use connection::{HostDial, HostRouter, HostStream};
 pub use fault::{HostEnd, HostError, HostFault};
-pub use handshake::Joining;
+pub use handshake::HostHandshake;
 pub use probe_policy::ProbeReport;
 pub use probes::{ProbeId, Probes};
 pub use server_type::ServerType;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::probe_policy::{INTERVAL, ProbePolicy, ProbeReport};
 use super::server_type::ServerType;
 use crate::meter::Meter;
-use crate::outbox::{Delivery, Ledger, OutboxAccount, Sink, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, OutboxAccount, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::xmpp::Stanza;
 
@@ -85,7 +85,7 @@ impl Probes {
 
     /// Whether the server has returned a probe. Until then, only TCP can detect its failure.
     #[must_use]
-    pub fn has_answered(&self) -> bool {
+    pub fn has_replied(&self) -> bool {
         self.state.lock().policy.scheduler.replied_at.is_some()
     }
 
@@ -154,7 +154,7 @@ impl Probes {
     /// The stanzas that the server's TCP has acknowledged and the server may not have handled.
     pub(super) fn take_unconfirmed(&self) -> Vec<Delivery> {
         let unconfirmed = self.unconfirmed.take();
-        if self.has_answered() {
+        if self.has_replied() {
             unconfirmed
         } else {
             Vec::new()

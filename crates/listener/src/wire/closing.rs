@@ -12,13 +12,13 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::handler::Party;
+use super::handler::StreamHandler;
 use super::reader::Reader;
 use super::transport::{ReadHalf, Transport, WriteHalf};
-use super::writer::Finished;
+use super::writer::WriterOutcome;
 use crate::guard::FairShare;
 use crate::outbox::Delivery;
-use crate::xmpp::Farewell;
+use crate::xmpp::CloseFrame;
 
 /// The time allowed for writing each [`CLOSE_CHUNK`] of the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const DRAIN_BYTES: usize = 16 * 1024 * 1024;
 
 /// Writes the close frame, shuts down the write side and drains the input. Closing a socket with
 /// unread input makes the kernel send a reset, which can overtake the close frame.
-pub(crate) async fn close(transport: Transport, frame: &Farewell) {
+pub(crate) async fn close(transport: Transport, frame: &CloseFrame) {
     let Transport {
         mut reading,
         writing,
@@ -43,7 +43,7 @@ pub(crate) async fn close(transport: Transport, frame: &Farewell) {
 
 /// Like [`close`], but only drains if there is no write half, because the output was cut off inside
 /// a stanza.
-async fn close_halves(mut reading: ReadHalf, writing: Option<WriteHalf>, frame: &Farewell) {
+async fn close_halves(mut reading: ReadHalf, writing: Option<WriteHalf>, frame: &CloseFrame) {
     match writing {
         Some(writing) => close(Transport { reading, writing }, frame).await,
         None => {
@@ -53,7 +53,7 @@ async fn close_halves(mut reading: ReadHalf, writing: Option<WriteHalf>, frame: 
 }
 
 /// Writes the close frame and shuts down the write side. False on an error or a timeout.
-async fn write_close_frame(mut writing: WriteHalf, frame: &Farewell) -> bool {
+async fn write_close_frame(mut writing: WriteHalf, frame: &CloseFrame) -> bool {
     let chunks = frame.bytes.len() / CLOSE_CHUNK + 1;
     let written = timeout(CLOSE_TIMEOUT * chunks as u32, async {
         writing.write_all(&frame.bytes).await?;
@@ -63,7 +63,7 @@ async fn write_close_frame(mut writing: WriteHalf, frame: &Farewell) -> bool {
 }
 
 /// Shuts down the write side after a TLS alert, and drains the input so that the alert arrives.
-pub(crate) async fn close_behind_alert(mut socket: TcpStream) {
+pub(crate) async fn close_after_alert(mut socket: TcpStream) {
     if matches!(timeout(CLOSE_TIMEOUT, socket.shutdown()).await, Ok(Ok(()))) {
         let _ended = timeout(DRAIN_TIMEOUT, drain(&mut socket)).await;
     }
@@ -83,9 +83,9 @@ pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<
 }
 
 /// The default time for a peer's TCP to acknowledge the rest of a closing stream.
-pub(crate) const LAST_ACK: Duration = Duration::from_secs(5);
+pub(crate) const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default time for a peer to respond to the last request for a stanza count.
-pub(crate) const LAST_COUNT: Duration = Duration::from_secs(2);
+pub(crate) const FINAL_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What happens to input that arrives after the closing tag is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,8 +96,8 @@ pub(crate) enum LateInput {
 }
 
 /// How a stream is closed.
-pub(crate) struct Close<'a, C, T> {
-    pub(crate) farewell: &'a Farewell,
+pub(crate) struct ClosePolicy<'a, C, T> {
+    pub(crate) frame: &'a CloseFrame,
     pub(crate) late: LateInput,
     /// Completes when the closing tag has waited long enough for a peer that acknowledges by stanza
     /// count.
@@ -107,16 +107,16 @@ pub(crate) struct Close<'a, C, T> {
 }
 
 /// The reading side of a closing stream.
-pub(crate) trait Input: Send {
+pub(crate) trait ClosingReader: Send {
     /// Handles input until `stop` is cancelled or the peer's stream has ended, which it may have
     /// already.
-    fn listen(&mut self, stop: &CancellationToken) -> impl Future<Output = ()> + Send;
+    fn read_until(&mut self, stop: &CancellationToken) -> impl Future<Output = ()> + Send;
 
     fn into_socket(self) -> ReadHalf;
 }
 
-impl<H: Party> Input for Box<Reader<H>> {
-    async fn listen(&mut self, stop: &CancellationToken) {
+impl<H: StreamHandler> ClosingReader for Box<Reader<H>> {
+    async fn read_until(&mut self, stop: &CancellationToken) {
         if !self.has_ended() {
             self.read(stop).await;
         }
@@ -128,14 +128,14 @@ impl<H: Party> Input for Box<Reader<H>> {
 }
 
 /// Handles `input` while `work` runs. Cancels `ended` if the peer's stream ends first.
-pub(crate) async fn listen_during<T>(
-    input: &mut impl Input,
+pub(crate) async fn read_during<T>(
+    input: &mut impl ClosingReader,
     ended: &CancellationToken,
     work: impl Future<Output = T>,
 ) -> T {
     let stop = CancellationToken::new();
     let reading = async {
-        FairShare::new(Box::pin(input.listen(&stop))).await;
+        FairShare::new(Box::pin(input.read_until(&stop))).await;
         if !stop.is_cancelled() {
             ended.cancel();
         }
@@ -151,12 +151,12 @@ pub(crate) async fn listen_during<T>(
 /// close frame if the stream is still writable, and reads until the peer closes or a timeout
 /// expires. Passes the stanzas that remain unacknowledged to `report`, as soon as they are certain.
 pub(crate) async fn close_stream<F: Future>(
-    finished: Finished,
-    mut input: impl Input,
-    policy: Close<'_, impl Future, impl Future>,
+    finished: WriterOutcome,
+    mut input: impl ClosingReader,
+    policy: ClosePolicy<'_, impl Future, impl Future>,
     report: impl FnOnce(Vec<Delivery>) -> F,
 ) -> F::Output {
-    let Finished {
+    let WriterOutcome {
         mut socket,
         mut outstanding,
         is_stuck,
@@ -168,7 +168,7 @@ pub(crate) async fn close_stream<F: Future>(
             writing.write_all(&request).await?;
             writing.flush().await
         };
-        match timeout(LAST_COUNT, requesting).await {
+        match timeout(FINAL_COUNT_TIMEOUT, requesting).await {
             Ok(Ok(())) => {
                 let counted = async {
                     tokio::select! {
@@ -177,20 +177,20 @@ pub(crate) async fn close_stream<F: Future>(
                         _ = policy.count_timeout => {}
                     }
                 };
-                listen_during(&mut input, &ended, ended.run_until_cancelled(counted)).await;
+                read_during(&mut input, &ended, ended.run_until_cancelled(counted)).await;
             }
             _ => socket = None,
         }
     }
     let closing = async {
         if policy.late == LateInput::Discard {
-            return close_halves(input.into_socket(), socket, policy.farewell).await;
+            return close_halves(input.into_socket(), socket, policy.frame).await;
         }
         if let Some(writing) = socket {
-            write_close_frame(writing, policy.farewell).await;
+            write_close_frame(writing, policy.frame).await;
         }
         let draining = ended.run_until_cancelled(sleep(DRAIN_TIMEOUT));
-        listen_during(&mut input, &ended, draining).await;
+        read_during(&mut input, &ended, draining).await;
         drop(input);
     };
     if policy.late == LateInput::Discard && !outstanding.awaits_tcp() {

@@ -10,16 +10,16 @@ use crate::xmpp::{SenderRule, Stanza, StanzaBatch, StreamError};
 
 /// The protocol-specific part of a reader: handles stream-level elements, and decides which stanzas
 /// are valid and where they go.
-pub(crate) trait Party: Send {
+pub(crate) trait StreamHandler: Send {
     /// Whether a stanza that exceeds a limit is skipped instead of ending the stream (contract F9).
-    const SKIPS: bool = false;
+    const SKIPS_OVERSIZED: bool = false;
 
     /// The current limit on the total bytes that the peer may send.
     fn max_bytes(&self) -> u64 {
         u64::MAX
     }
 
-    /// Whether `element` goes to [`Self::hear`] instead of being routed.
+    /// Whether `element` goes to [`Self::handle_element`] instead of being routed.
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool;
 
     /// Counts a received stanza, whatever its outcome.
@@ -44,7 +44,12 @@ pub(crate) trait Party: Send {
     fn end_uncertain(&mut self) {}
 
     /// Handles an element that [`Self::is_for_stream`] selected. This may end the stream.
-    fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd>;
+    fn handle_element(
+        &mut self,
+        framer: &Framer,
+        buffer: &[u8],
+        element: &Stanza,
+    ) -> ControlFlow<ReadEnd>;
 
     /// The rule that the addresses of the peer's stanzas must satisfy.
     fn rule(&self) -> &SenderRule;
@@ -53,7 +58,7 @@ pub(crate) trait Party: Send {
     fn session(&mut self) -> &mut impl RouteSession;
 
     /// Sends an error reply to the peer. False if that is impossible.
-    fn answer(&self, reply: Delivery) -> bool;
+    fn send_bounce(&self, reply: Delivery) -> bool;
 }
 
 /// Routing state of one connection, such as the last few destinations.

@@ -15,37 +15,37 @@ use crate::xmpp::xml::{Framer, Limits, Outcome, StreamHeader};
 const MAX_NEGOTIATION_BYTES: usize = 64 * 1024;
 
 /// The initiating side of a stream during negotiation. It exchanges one element at a time.
-pub(crate) struct Conversation {
+pub(crate) struct Initiator {
     pub(crate) transport: Transport,
     pub(crate) framer: Framer,
     pub(crate) buffer: ReadBuffer,
-    timeouts: Patience,
+    timeouts: NegotiationTimeouts,
     bytes_read: usize,
 }
 
 /// The time limits of a negotiation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct NegotiationTimeouts {
     /// The limit for each response.
-    pub(crate) answer: Duration,
+    pub(crate) response: Duration,
     /// The deadline for the whole negotiation.
     pub(crate) deadline: Instant,
 }
 
-// === impl Patience ===
+// === impl NegotiationTimeouts ===
 
-impl Patience {
+impl NegotiationTimeouts {
     /// The deadline for the next response.
     pub(crate) fn response_deadline(self) -> Instant {
-        self.deadline.min(Instant::now() + self.answer)
+        self.deadline.min(Instant::now() + self.response)
     }
 }
 
-// === impl Conversation ===
+// === impl Initiator ===
 
-impl Conversation {
+impl Initiator {
     /// Starts a negotiation. `limits` apply to the peer's XML.
-    pub(crate) fn new(transport: Transport, limits: Limits, timeouts: Patience) -> Self {
+    pub(crate) fn new(transport: Transport, limits: Limits, timeouts: NegotiationTimeouts) -> Self {
         Self {
             transport,
             framer: Framer::new(limits),
@@ -56,7 +56,7 @@ impl Conversation {
     }
 
     /// Replaces the time limits for what follows.
-    pub(crate) const fn set_patience(&mut self, timeouts: Patience) {
+    pub(crate) const fn set_timeouts(&mut self, timeouts: NegotiationTimeouts) {
         self.timeouts = timeouts;
     }
 

@@ -23,17 +23,18 @@ pub(crate) use acks::{
     AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, request_element,
 };
 pub(crate) use closing::{
-    Close, Input, LAST_ACK, LAST_COUNT, LateInput, close_stream, listen_during,
+    ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT, LateInput, close_stream,
+    read_during,
 };
 pub use handler::RouteSession;
-pub(crate) use handler::{Party, ReadEnd, note_stream_error};
+pub(crate) use handler::{ReadEnd, StreamHandler, note_stream_error};
 pub use initiator::DialError;
-pub(crate) use initiator::{Conversation, Patience};
+pub(crate) use initiator::{Initiator, NegotiationTimeouts};
 pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use reader::Reader;
 pub(crate) use shaper::Shaper;
 pub(crate) use transport::{
-    ReadHalf, TlsFailure, Transport, WriteHalf, ask_tcp, is_hung_up, is_reset,
+    ReadHalf, TlsFailure, Transport, WriteHalf, is_hung_up, is_reset, with_tcp,
 };
 pub use when_woken::WhenWoken;
-pub(crate) use writer::{Finished, Flush, StanzaSizeLimit, Writer, WriterTask};
+pub(crate) use writer::{Flush, StanzaSizeLimit, Writer, WriterOutcome, WriterTask};

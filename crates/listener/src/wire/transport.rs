@@ -120,7 +120,7 @@ impl Transport {
     /// Stops the kernel from growing the receive buffer beyond about `bytes`.
     pub(crate) fn limit_receive_buffer(&self, bytes: usize) {
         let limit = |tcp: &TcpStream| socket2::SockRef::from(tcp).set_recv_buffer_size(bytes);
-        if let Err(error) = ask_tcp(&self.writing, limit) {
+        if let Err(error) = with_tcp(&self.writing, limit) {
             tracing::debug!(%error, "Receive buffer not limited");
         }
     }
@@ -130,7 +130,7 @@ impl Transport {
     /// an unread ping.
     pub(crate) fn acknowledge_promptly(&self) {
         #[cfg(target_os = "linux")]
-        let _best_effort = ask_tcp(&self.writing, |tcp| {
+        let _best_effort = with_tcp(&self.writing, |tcp| {
             socket2::SockRef::from(tcp).set_tcp_quickack(true)
         });
     }
@@ -156,7 +156,7 @@ pub(super) fn socket_bytes_written(half: &WriteHalf) -> Option<u64> {
 /// Whether the peer has closed its side, even if input is unread. This asks the kernel, because the
 /// runtime may not know yet.
 pub(crate) fn is_hung_up(half: &WriteHalf) -> bool {
-    ask_tcp(half, is_closed)
+    with_tcp(half, is_closed)
 }
 
 /// Whether the peer has reset the connection, even if input from before the reset is still
@@ -184,7 +184,7 @@ pub(super) fn has_input(half: &ReadHalf) -> bool {
 }
 
 /// Calls `f` with the TCP connection under `half`.
-pub(crate) fn ask_tcp<T>(half: &WriteHalf, f: impl FnOnce(&TcpStream) -> T) -> T {
+pub(crate) fn with_tcp<T>(half: &WriteHalf, f: impl FnOnce(&TcpStream) -> T) -> T {
     match half {
         Either::Left(half) => f(half.as_ref()),
         Either::Right(half) => half.ask_tcp(f),

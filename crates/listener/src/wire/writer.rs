@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::acks::{AckTracker, Outstanding, Probed, Unresponsive};
 use super::transport::{WriteHalf, is_hung_up, socket_bytes_written};
 use crate::guard::{FairShare, is_turn_over};
-use crate::outbox::{CloseReason, Delivery, Ledger, MAX_SLICES, Outbox, Revoked, Sink};
+use crate::outbox::{CloseReason, Delivery, DeliverySink, Ledger, MAX_SLICES, Outbox, Revoked};
 use crate::port::ListenerMetrics;
 
 /// The size of the slice array for a small write.
@@ -43,7 +43,7 @@ pub(crate) struct Writer {
     pub(crate) keepalive: Duration,
     pub(crate) write_timeout: Duration,
     /// The peer's stanza size limit, if any.
-    pub(crate) longest: Option<StanzaSizeLimit>,
+    pub(crate) size_limit: Option<StanzaSizeLimit>,
 }
 
 /// Keeps stanzas longer than `bytes` from being written.
@@ -55,7 +55,7 @@ pub(crate) struct StanzaSizeLimit {
 
 /// The result of a writer.
 #[derive(Default)]
-pub(crate) struct Finished {
+pub(crate) struct WriterOutcome {
     /// The socket, if it is still writable and the output ends between two stanzas.
     pub(crate) socket: Option<WriteHalf>,
     /// Stanzas that were not written. The outbox may hold more.
@@ -88,7 +88,7 @@ impl Writer {
     /// Runs until the outbox is closed and written out, the connection breaks, or `abandon` is
     /// cancelled. A broken connection closes the outbox. Boxed, because the future would hold
     /// `self` twice.
-    pub(crate) async fn run(mut self: Box<Self>, abandon: CancellationToken) -> Finished {
+    pub(crate) async fn run(mut self: Box<Self>, abandon: CancellationToken) -> WriterOutcome {
         let mut ledger = self.acks.ledger(&self.outbox);
         let outcome = self.write_all(&mut ledger, &abandon).await;
         let mut is_intact = ledger.is_at_boundary();
@@ -117,7 +117,7 @@ impl Writer {
         let (unwritten, outstanding) = self.acks.finish(&self.socket, &mut ledger);
         let left: u64 = unwritten.iter().map(|it| u64::from(it.count)).sum();
         self.count(queued - left - written, 0);
-        Finished {
+        WriterOutcome {
             socket: is_intact.then_some(self.socket),
             unwritten,
             is_stuck,
@@ -217,7 +217,7 @@ impl Writer {
             .prober
             .as_ref()
             .is_some_and(|it| it.is_paused(cx.waker()));
-        let taken = match &self.longest {
+        let taken = match &self.size_limit {
             _ if is_paused || acks.is_window_full() => {
                 outbox.note_stalled(ledger.backlog());
                 Poll::Pending
@@ -382,7 +382,7 @@ struct SizeFilter<'a> {
     too_long: Vec<Delivery>,
 }
 
-impl Sink for SizeFilter<'_> {
+impl DeliverySink for SizeFilter<'_> {
     fn has_room(&self) -> bool {
         self.ledger.has_room()
     }
@@ -423,7 +423,7 @@ fn poll_write_slices<const N: usize>(
 
 /// A running [`Writer`].
 pub(crate) struct WriterTask {
-    task: JoinHandle<Finished>,
+    task: JoinHandle<WriterOutcome>,
     outbox: Arc<Outbox>,
     abandon: CancellationToken,
 }
@@ -462,7 +462,7 @@ impl WriterTask {
 
     /// Waits for the writer to end; `None` if it panicked. Cancel safe. The task must not be
     /// awaited again afterwards.
-    pub(crate) async fn join(&mut self) -> Option<Finished> {
+    pub(crate) async fn join(&mut self) -> Option<WriterOutcome> {
         let finished = (&mut self.task).await;
         if let Err(error) = &finished {
             tracing::error!(event = "writer_failed", %error, "Writer failed");
@@ -472,7 +472,7 @@ impl WriterTask {
     }
 
     /// Ends the writer, which leaves the outbox closed; `None` if it panicked.
-    pub(crate) async fn finish(mut self, flush: Flush) -> Option<Finished> {
+    pub(crate) async fn finish(mut self, flush: Flush) -> Option<WriterOutcome> {
         match flush {
             Flush::All => {
                 self.outbox.close(CloseReason::Ended);
@@ -532,7 +532,7 @@ mod tests {
             metrics: Arc::default(),
             keepalive: Duration::from_secs(600),
             write_timeout: Duration::from_secs(600),
-            longest: None,
+            size_limit: None,
         };
         tokio::spawn(Box::new(writer).run(CancellationToken::new()));
         sleep(Duration::from_secs(1)).await;
@@ -564,7 +564,7 @@ mod tests {
             metrics: Arc::default(),
             keepalive: QUIET,
             write_timeout: QUIET,
-            longest: None,
+            size_limit: None,
         };
         let abandon = CancellationToken::new();
         abandon.cancel();

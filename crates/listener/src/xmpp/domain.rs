@@ -75,7 +75,7 @@ impl Domain {
     }
 
     /// Prepares the domain of a routed address, see [`DomainRules::Address`].
-    pub(crate) fn of_address(input: &str) -> Result<Self, DomainError> {
+    pub(crate) fn prepare_address(input: &str) -> Result<Self, DomainError> {
         Self::prepare_by(input, DomainRules::Address)
     }
 
@@ -98,7 +98,7 @@ impl Domain {
     }
 
     /// A placeholder that matches no address.
-    pub(crate) fn nobody() -> Self {
+    pub(crate) fn placeholder() -> Self {
         Self("".into())
     }
 

@@ -66,7 +66,7 @@ mod tests {
     }
 
     fn is_routed(xml: &str) -> bool {
-        SenderRule::of_server()
+        SenderRule::for_server()
             .check(xml.as_bytes(), &frame(xml))
             .is_ok()
     }

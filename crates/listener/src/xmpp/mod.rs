@@ -21,10 +21,10 @@ pub mod xml;
 
 pub use bidi::{escape_bidi, is_bidi_control};
 pub use domain::{Domain, DomainError};
-pub use sender_rule::{Component, Passage, SenderRule, StanzaFault};
+pub use sender_rule::{Component, Forwarding, SenderRule, StanzaFault};
 pub use stanza_condition::StanzaCondition;
-pub use stanza_error::{error_in_place, error_reply, may_be_answered};
-pub use stream::{Farewell, StreamError, StreamId};
+pub use stanza_error::{error_in_place, error_reply, may_bounce};
+pub use stream::{CloseFrame, StreamError, XmppStreamId};
 pub use stream_condition::StreamCondition;
 pub(crate) use stringprep_profiles::fold;
 pub use tree::Tree;

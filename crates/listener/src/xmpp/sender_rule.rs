@@ -24,7 +24,7 @@ pub struct SenderRule {
 
 /// How a valid stanza is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Passage {
+pub enum Forwarding {
     /// Unchanged.
     AsItIs,
     /// Rewritten to remove the trailing dot of a domain in its addresses. The dot kills Whack's
@@ -52,7 +52,7 @@ impl StanzaFault {
 
     /// Checks what does not depend on the sender: the element is a stanza and has no hazard.
     #[inline]
-    pub(crate) fn of_form(stanza: &Stanza) -> Option<Self> {
+    pub(crate) fn from_structure(stanza: &Stanza) -> Option<Self> {
         if stanza.kind == StanzaKind::Other {
             return Some(Self::bad_request(
                 "only message, presence and iq are stanzas",
@@ -73,9 +73,9 @@ impl StanzaFault {
 impl SenderRule {
     /// The rule for a remote server: any valid address passes. The caller has already checked that
     /// the sender's domain is authenticated.
-    pub(crate) fn of_server() -> Self {
+    pub(crate) fn for_server() -> Self {
         Self {
-            domain: Domain::nobody(),
+            domain: Domain::placeholder(),
             is_subdomain: false,
             hosts: Arc::default(),
             check_from: false,
@@ -88,7 +88,7 @@ impl SenderRule {
     ///
     /// The first fault found. The caller decides whether the stanza may be bounced.
     #[inline]
-    pub fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {
+    pub fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Forwarding, StanzaFault> {
         self.check_after(buffer, stanza, None)
     }
 
@@ -101,15 +101,15 @@ impl SenderRule {
         buffer: &[u8],
         stanza: &Stanza,
         passed: Option<&Stanza>,
-    ) -> Result<Passage, StanzaFault> {
-        if let Some(fault) = StanzaFault::of_form(stanza) {
+    ) -> Result<Forwarding, StanzaFault> {
+        if let Some(fault) = StanzaFault::from_structure(stanza) {
             return Err(fault);
         }
         let is_same = |one: Option<Span>, other: Option<Span>| {
             one.zip(other)
                 .is_some_and(|(one, other)| simd::are_equal(one.of(buffer), other.of(buffer)))
         };
-        let mut forwardings = [Passage::AsItIs; 2];
+        let mut forwardings = [Forwarding::AsItIs; 2];
         if !is_same(stanza.from, passed.and_then(|it| it.from)) {
             forwardings[0] = self.check_from(buffer, stanza.from)?;
         }
@@ -120,12 +120,12 @@ impl SenderRule {
             check_type(buffer, stanza, stanza.kind_attribute)?;
         }
         match forwardings {
-            [Passage::AsItIs, Passage::AsItIs] => Ok(Passage::AsItIs),
-            _ => Ok(Passage::WithoutDots),
+            [Forwarding::AsItIs, Forwarding::AsItIs] => Ok(Forwarding::AsItIs),
+            _ => Ok(Forwarding::WithoutDots),
         }
     }
 
-    fn check_from(&self, buffer: &[u8], from: Option<Span>) -> Result<Passage, StanzaFault> {
+    fn check_from(&self, buffer: &[u8], from: Option<Span>) -> Result<Forwarding, StanzaFault> {
         let Some(from) = from else {
             return Err(StanzaFault::bad_request("the stanza has no \"from\""));
         };
@@ -133,7 +133,7 @@ impl SenderRule {
         if let Some(domain) = jid::common_domain(raw)
             && (!self.check_from || !self.is_subdomain && domain == self.domain.as_str().as_bytes())
         {
-            return Ok(Passage::AsItIs);
+            return Ok(Forwarding::AsItIs);
         }
         let (parts, forwarding) = check_address("from", raw)?;
         if !self.check_from || self.is_own(parts.domain()) {
@@ -148,9 +148,10 @@ impl SenderRule {
         if !self.is_subdomain {
             return domain == self.domain.as_str()
                 || !Domain::is_plainly_prepared(domain)
-                    && Domain::of_address(domain).is_ok_and(|prepared| prepared == self.domain);
+                    && Domain::prepare_address(domain)
+                        .is_ok_and(|prepared| prepared == self.domain);
         }
-        Domain::of_address(domain).is_ok_and(|domain| {
+        Domain::prepare_address(domain).is_ok_and(|domain| {
             let under = domain.as_str().strip_prefix(self.domain.as_str());
             let host = under.and_then(|under| under.strip_prefix('.'));
             host.is_some_and(|host| self.hosts.iter().any(|served| served.as_str() == host))
@@ -159,7 +160,7 @@ impl SenderRule {
 }
 
 /// Validates the JID in the attribute `name` and returns its parts.
-fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage), StanzaFault> {
+fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Forwarding), StanzaFault> {
     if raw.iter().any(u8::is_ascii_control) {
         return Err(StanzaFault::bad_request(
             "an address has a tab or a line end, which some programs take for a space and others do not",
@@ -172,8 +173,8 @@ fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage
     }
     let parts = jid::check(raw).map_err(|error| StanzaFault::invalid_jid(name, error))?;
     let forwarding = match (parts.domain().ends_with('.'), final_dot(raw)) {
-        (false, _) => Passage::AsItIs,
-        (true, Some(_)) => Passage::WithoutDots,
+        (false, _) => Forwarding::AsItIs,
+        (true, Some(_)) => Forwarding::WithoutDots,
         (true, None) => {
             return Err(StanzaFault::bad_request(
                 "a domain ends in a dot that is written as a reference, or before one",
@@ -191,13 +192,13 @@ fn has_truncated_delimiter(raw: &[u8]) -> bool {
     bare.contains(&b'#') && bare.contains(&b'&') && unescape_attribute(bare).contains(is_delimiter)
 }
 
-fn check_to(buffer: &[u8], to: Option<Span>) -> Result<Passage, StanzaFault> {
+fn check_to(buffer: &[u8], to: Option<Span>) -> Result<Forwarding, StanzaFault> {
     let Some(to) = to else {
         return Err(StanzaFault::bad_request("the stanza has no \"to\""));
     };
     let raw = to.of(buffer);
     match jid::common_domain(raw) {
-        Some(_) => Ok(Passage::AsItIs),
+        Some(_) => Ok(Forwarding::AsItIs),
         None => check_address("to", raw).map(|(_, forwarding)| forwarding),
     }
 }
@@ -309,7 +310,7 @@ mod tests {
         Framer::for_stanzas(Limits::default()).read_elements(&buffer, usize::MAX, &mut found);
         let passed = found
             .iter()
-            .filter(|it| rule.check(&buffer, it) == Ok(Passage::AsItIs));
+            .filter(|it| rule.check(&buffer, it) == Ok(Forwarding::AsItIs));
         assert_eq!(passed.clone().count(), 2);
         for (passed, stanza) in passed.flat_map(|passed| found.iter().map(move |it| (passed, it))) {
             assert_eq!(

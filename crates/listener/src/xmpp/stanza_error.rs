@@ -18,7 +18,7 @@ const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 
 /// Whether `stanza` may be bounced. Errors and iq results may not (contract V5).
 #[must_use]
-pub fn may_be_answered(buffer: &[u8], stanza: &Stanza) -> bool {
+pub fn may_bounce(buffer: &[u8], stanza: &Stanza) -> bool {
     let Some(raw) = stanza.kind_attribute else {
         return true;
     };
@@ -41,7 +41,7 @@ pub fn error_reply(
     text: Option<&str>,
     out: &mut BytesMut,
 ) -> bool {
-    if !may_be_answered(buffer, stanza) {
+    if !may_bounce(buffer, stanza) {
         return false;
     }
     let (name, payload, inherits) = name_and_payload(buffer, stanza, out);
@@ -69,7 +69,7 @@ pub fn error_in_place(
     text: &str,
     out: &mut BytesMut,
 ) -> bool {
-    if stanza.kind != StanzaKind::Iq || may_be_answered(buffer, stanza) {
+    if stanza.kind != StanzaKind::Iq || may_bounce(buffer, stanza) {
         return false;
     }
     out.put_slice(b"<iq");

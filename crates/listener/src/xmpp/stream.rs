@@ -48,7 +48,7 @@ fn is_unprintable(character: char) -> bool {
 
 /// The bytes that close a stream (contract S3, S10).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Farewell {
+pub struct CloseFrame {
     /// The stream header if none was sent yet, the error if any, and `</stream:stream>`. Empty if
     /// the stream never started.
     pub bytes: Bytes,
@@ -56,7 +56,7 @@ pub struct Farewell {
     pub error: Option<StreamError>,
 }
 
-impl Farewell {
+impl CloseFrame {
     /// Whether it carries a stream error with `condition`.
     pub(crate) fn is(&self, condition: StreamCondition) -> bool {
         self.error
@@ -74,9 +74,9 @@ impl Farewell {
 
 /// A stream id: 128 bits from the system's random source, in hexadecimal (contract S2).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StreamId(pub(crate) String);
+pub struct XmppStreamId(pub(crate) String);
 
-impl StreamId {
+impl XmppStreamId {
     /// Generates an id.
     ///
     /// # Errors
@@ -112,7 +112,10 @@ mod tests {
 
     #[test]
     fn contract_s2_ids_are_fresh_and_long() {
-        let (one, other) = (StreamId::random().unwrap(), StreamId::random().unwrap());
+        let (one, other) = (
+            XmppStreamId::random().unwrap(),
+            XmppStreamId::random().unwrap(),
+        );
         assert_ne!(one, other);
         assert_eq!(one.0.len(), 32);
     }

@@ -172,7 +172,7 @@ impl Tree {
 
     /// The condition and text of an error element, or of the error in a stanza, truncated and safe
     /// to log.
-    pub fn error_words(&self) -> String {
+    pub fn error_summary(&self) -> String {
         const MAX_CHARS: usize = 200;
         let error = self.child("error", "").unwrap_or(self);
         let texts = error.children.iter().filter(|child| child.name() == "text");

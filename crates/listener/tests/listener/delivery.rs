@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use switchyard_listener::{Holdup, ListenerConfig, OutboxAccount};
+use switchyard_listener::{BlockReason, ListenerConfig, OutboxAccount};
 use tokio::io::AsyncWriteExt;
 
 use crate::client::{Event, message, number};
@@ -252,8 +252,10 @@ async fn contract_g3_unread_errors_are_bounded_in_total(setup: Setup) {
         stalled.push((client, outbox, sending));
     }
     until("nobody is read any more", || {
-        let mut holdups = stalled.iter().map(|(_, outbox, _)| outbox.meter().holdup());
-        holdups.all(|it| it == Some(Holdup::Replies))
+        let mut holdups = stalled
+            .iter()
+            .map(|(_, outbox, _)| outbox.meter().block_reason());
+        holdups.all(|it| it == Some(BlockReason::Replies))
     })
     .await;
     let held = account.held();

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::{
-    Connector, ConnectorConfig, Crowd, Domain, InstanceOptions, Listener, ListenerConfig,
-    ListenerHandle, ListenerMetrics, NodeAddress, OutboxAccount, Secret,
+    ConnectionLimiter, Connector, ConnectorConfig, Domain, InstanceOptions, Listener,
+    ListenerConfig, ListenerHandle, ListenerMetrics, NodeAddress, OutboxAccount, Secret,
 };
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, yield_now};
@@ -105,24 +105,32 @@ impl Fixture {
     pub(crate) fn within(budget: &Arc<Semaphore>) -> Self {
         let budget = Arc::clone(budget);
         let switch = Arc::new(Switch::new());
-        Self::prepared(|_| {}, |listener| listener.within(budget), switch)
+        Self::prepared(|_| {}, |listener| listener.with_budget(budget), switch)
     }
 
     /// A listener whose unauthenticated connections count against `limiter`.
     pub(crate) fn with_limiter(
         configure: impl FnOnce(&mut ListenerConfig),
-        limiter: &Arc<Crowd>,
+        limiter: &Arc<ConnectionLimiter>,
     ) -> Self {
         let limiter = Arc::clone(limiter);
         let switch = Arc::new(Switch::new());
-        Self::prepared(configure, |listener| listener.beside(limiter), switch)
+        Self::prepared(
+            configure,
+            |listener| listener.with_unauthenticated_limiter(limiter),
+            switch,
+        )
     }
 
     /// A listener whose outboxes are charged to `account`.
     pub(crate) fn accounted(account: &Arc<OutboxAccount>) -> Self {
         let account = Arc::clone(account);
         let switch = Arc::new(Switch::new());
-        Self::prepared(|_| {}, |listener| listener.accounted(account), switch)
+        Self::prepared(
+            |_| {},
+            |listener| listener.with_outbox_account(account),
+            switch,
+        )
     }
 
     /// Another listener in front of the same router.

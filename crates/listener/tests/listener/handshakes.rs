@@ -8,8 +8,8 @@ use switchyard_listener::tls::rustls::crypto::{CryptoProvider, SupportedKxGroup}
 use switchyard_listener::tls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use switchyard_listener::tls::rustls::{ALL_VERSIONS, ClientConfig, NamedGroup, ServerConfig};
 use switchyard_listener::tls::{
-    CertificateChain, CipherSuites, DialTls, Identity, PrivateKey, ServerTls, TlsVersion,
-    TrustAnchors, Wanted, accept, provider, server_name,
+    CertificateChain, CertificatePolicy, CipherSuites, DialTls, Identity, PrivateKey, ServerTls,
+    TlsVersion, TrustAnchors, accept, provider, server_name,
 };
 use tokio_rustls::TlsConnector;
 
@@ -46,7 +46,7 @@ fn our_server(identity: &Identity) -> ServerConfig {
 
 fn our_client(version: TlsVersion, identity: &Identity) -> ClientConfig {
     let tls = DialTls {
-        wanted: Wanted::Any,
+        wanted: CertificatePolicy::Any,
         versions: vec![version],
         ciphers: CipherSuites::default(),
     };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use switchyard_listener::{Consignor, Delivery, Outbox, Portion, Progress, Receipt};
+use switchyard_listener::{Delivery, DeliveryPart, Outbox, Progress, Receipt, ReceiptSink};
 
 use crate::client::{message, number};
 use crate::fixture::{Fixture, until};
@@ -40,7 +40,7 @@ impl RemoteNode {
     }
 }
 
-impl Consignor for RemoteNode {
+impl ReceiptSink for RemoteNode {
     fn may_write(&self) -> bool {
         true
     }
@@ -54,7 +54,7 @@ impl Consignor for RemoteNode {
             .store(progress.stanzas as usize, Ordering::Relaxed);
     }
 
-    fn denied(&self, _: u64, _: &[Portion]) {}
+    fn denied(&self, _: u64, _: &[DeliveryPart]) {}
 
     fn lost(&self, _: u64) -> bool {
         true

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::tls::{
-    Certificates, CipherSuites, DialTls, Identity, ListenerTls, RevocationLists, ServerProof,
-    ServerTls, TlsMode, TlsVersion, Wanted, server_name,
+    CertificatePolicy, Certificates, CipherSuites, DialTls, Identity, ListenerTls, RevocationLists,
+    ServerProof, ServerTls, TlsMode, TlsVersion, server_name,
 };
 use switchyard_listener::{
-    Claim, Crowd, Delivery, Dial, DialbackSecret, Domain, Listener, ListenerConfig, Meter, Outbox,
-    OutboxLimits, Proof, Router, Secret, ServerRouter, ServerRules, Verdict, Visit, dial,
+    Claim, ConnectionLimiter, Delivery, Dial, DialbackSecret, Domain, InboundSession, Listener,
+    ListenerConfig, Meter, Outbox, OutboxLimits, Proof, Router, Secret, ServerRouter, ServerRules,
+    Verdict, dial,
 };
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -101,7 +102,7 @@ impl ServerRouter for TestRouter {
         true
     }
 
-    fn welcome(&self, _: &Arc<Visit>) {}
+    fn welcome(&self, _: &Arc<InboundSession>) {}
 
     async fn verify(&self, claim: &Claim, _: IpAddr) -> Verdict {
         let is_made = self.secret.as_ref().is_some_and(|it| it.has_made(claim));
@@ -156,7 +157,7 @@ impl Identities {
         &self,
         port: Port,
         router: TestRouter,
-        limiter: &Arc<Crowd>,
+        limiter: &Arc<ConnectionLimiter>,
     ) -> (SocketAddr, CancellationToken) {
         let identity = self.port[usize::from(port.certificate == Certificate::Valid)].clone();
         let server = ServerTls {
@@ -179,7 +180,7 @@ impl Identities {
             certificates: Certificates::new(vec![identity]),
         });
         let listener = Listener::bind(config).unwrap();
-        let listener = listener.beside(Arc::clone(limiter));
+        let listener = listener.with_unauthenticated_limiter(Arc::clone(limiter));
         let (address, stop) = (listener.local_addr(), CancellationToken::new());
         tokio::spawn(listener.serve_servers(Arc::new(router), stop.clone()));
         (address, stop)
@@ -195,8 +196,8 @@ impl Identities {
         let identity = self.dialler(dialler.certificate);
         let tls = DialTls {
             wanted: match dialler.wants_proof {
-                true => Wanted::Proof(self.proof()),
-                false => Wanted::Any,
+                true => CertificatePolicy::Proof(self.proof()),
+                false => CertificatePolicy::Any,
             },
             versions: TlsVersion::ALL.to_vec(),
             ciphers: CipherSuites::default(),
@@ -234,7 +235,7 @@ async fn contract_f3_f5_every_combination_of_certificates_dialback_and_tls() {
         Some(TlsMode::StartTlsRequired),
         Some(TlsMode::Tls),
     ];
-    let limiter = Crowd::new("test", 100);
+    let limiter = ConnectionLimiter::new("test", 100);
     let mut tried = 0;
     for (tls, dialback) in tls.into_iter().flat_map(|tls| both.map(|it| (tls, it))) {
         for certificate in [SelfSigned, Valid]
@@ -288,7 +289,7 @@ async fn contract_g4_unauthenticated_servers_do_not_block_new_connections() {
         switch: Arc::new(Switch::new()),
         secret: None,
     };
-    let limiter = Crowd::new("test", 16);
+    let limiter = ConnectionLimiter::new("test", 16);
     let (address, _stop) = identities.listen(port, router, &limiter);
     let header = format!(
         "<stream:stream xmlns='jabber:server' xmlns:stream='http://etherx.jabber.org/streams' \

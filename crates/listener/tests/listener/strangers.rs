@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use switchyard_listener::tls::TlsMode;
-use switchyard_listener::{Crowd, ListenerConfig};
+use switchyard_listener::{ConnectionLimiter, ListenerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -20,7 +20,7 @@ fn long_timeout(config: &mut ListenerConfig) {
 
 #[tokio::test]
 async fn contract_g4_silent_unauthenticated_clients_keep_no_component_out() {
-    let limiter = Crowd::new("test", 8);
+    let limiter = ConnectionLimiter::new("test", 8);
     let one = |config: &mut ListenerConfig| {
         long_timeout(config);
         config.max_connections = Some(1);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use switchyard_listener::fuzzing::{Stream, StreamId};
+use switchyard_listener::fuzzing::{ComponentStream, XmppStreamId};
 use switchyard_listener::xml::{Framer, Limits, Outcome};
 use switchyard_listener::{ListenerConfig, Secret};
 
@@ -265,7 +265,7 @@ fn stream_outcome(input: &[u8], step: usize) -> String {
     };
     drop(reads);
     let config = ListenerConfig::new(([127, 0, 0, 1], 0).into(), Secret::new("secret"));
-    let mut stream = Stream::new(Arc::new(config), StreamId::random().unwrap());
+    let mut stream = ComponentStream::new(Arc::new(config), XmppStreamId::random().unwrap());
     match stream.header(&header) {
         Err(farewell) => match farewell.error {
             Some(error) => error.condition.to_string(),

@@ -13,18 +13,18 @@ use switchyard_listener::Domain;
 use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
 use tokio::time::{Instant, sleep};
 
-use super::http::{Condition, Readiness};
-use crate::config::Config;
-use crate::router::{Sink, Switch};
+use super::http::{Readiness, ReadinessCheck};
+use crate::config::NodeConfig;
+use crate::router::{RouteSink, Switch};
 use crate::telemetry::meters::Endpoints;
 use crate::telemetry::metrics::Scrape;
-use crate::uplink::{Connections, LOSS};
+use crate::uplink::{LOSSY_MESSAGE, UplinkManager};
 use crate::uplink::{Uplink, UplinkState};
 
 /// Monitors the domains that the configuration names.
 pub(crate) struct DomainMonitor {
     switch: Switch,
-    uplinks: Arc<Connections>,
+    uplinks: Arc<UplinkManager>,
     configured: Mutex<BTreeMap<String, DomainCounters>>,
 }
 
@@ -57,7 +57,11 @@ impl ReconnectCounter {
 }
 
 impl DomainMonitor {
-    pub(crate) fn new(switch: Switch, uplinks: Arc<Connections>, config: &Config) -> Arc<Self> {
+    pub(crate) fn new(
+        switch: Switch,
+        uplinks: Arc<UplinkManager>,
+        config: &NodeConfig,
+    ) -> Arc<Self> {
         let configured = Mutex::default();
         let monitor = Arc::new(Self {
             switch,
@@ -69,10 +73,13 @@ impl DomainMonitor {
     }
 
     /// Updates the set of domains. Those that remain keep their counters.
-    pub(crate) fn configure(&self, config: &Config) {
+    pub(crate) fn configure(&self, config: &NodeConfig) {
         let mut configured = self.configured.lock();
         let mut previous = std::mem::take(&mut *configured);
-        for (name, _) in config.expected().filter(|(name, _)| !name.is_subdomain) {
+        for (name, _) in config
+            .expected_components()
+            .filter(|(name, _)| !name.is_subdomain)
+        {
             let domain = name.domain.as_str();
             let counters = || previous.remove(domain).unwrap_or_default();
             configured.entry(domain.to_owned()).or_insert_with(counters);
@@ -141,7 +148,7 @@ impl DomainMonitor {
     }
 
     fn uplinks_of(&self, domain: &Domain) -> Vec<Arc<Uplink>> {
-        let group = self.switch.uplinks.table.of(domain);
+        let group = self.switch.uplinks.table.group_of(domain);
         group.map(|it| it.all.clone()).unwrap_or_default()
     }
 
@@ -154,7 +161,7 @@ impl DomainMonitor {
             .instances(&self.address_of(domain));
         let reachable = || {
             targets.components().filter(|it| match &it.sink {
-                Some(Sink::Link(link, _)) => !link.is_down(),
+                Some(RouteSink::Link(link, _)) => !link.is_down(),
                 sink => sink.is_some(),
             })
         };
@@ -170,14 +177,14 @@ impl DomainMonitor {
             0 => format!("{domain} has no connected instance"),
             _ => format!("no instance of {domain} takes traffic"),
         };
-        let mut conditions = vec![Condition::check("instance", takes_traffic, &reason)];
+        let mut conditions = vec![ReadinessCheck::check("instance", takes_traffic, &reason)];
         let uplinks = self.uplinks_of(domain);
         if !uplinks.is_empty() {
             let problems: Option<Vec<_>> =
                 uplinks.iter().map(|it| self.uplink_problem(it)).collect();
             conditions.push(match problems {
-                Some(problems) => Condition::unmet("uplink", problems.join("; ")),
-                None => Condition::met("uplink"),
+                Some(problems) => ReadinessCheck::unmet("uplink", problems.join("; ")),
+                None => ReadinessCheck::met("uplink"),
             });
         }
         Readiness::new(conditions)
@@ -189,7 +196,7 @@ impl DomainMonitor {
         let endpoints = Endpoints::Uplink { own, server };
         match self.switch.uplinks.state(uplink) {
             UplinkState::Open => None,
-            UplinkState::Lossy => Some(format!("{name} is open, but {LOSS}")),
+            UplinkState::Lossy => Some(format!("{name} is open, but {LOSSY_MESSAGE}")),
             UplinkState::Down => {
                 let status = self
                     .uplinks

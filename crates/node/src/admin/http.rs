@@ -16,12 +16,12 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
-use switchyard_listener::{Crowd, accept};
+use switchyard_listener::{ConnectionLimiter, accept};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::telemetry::metrics::{Metrics, TextFormat};
+use crate::telemetry::metrics::{MetricsRegistry, TextFormat};
 
 /// Maximum lifetime of a connection, from accept to the last byte of its single response. Bounds
 /// how long a client that is idle or does not read can occupy a slot.
@@ -33,7 +33,7 @@ pub(crate) struct HttpState {
     /// Called for each `/readyz` request.
     pub(crate) readiness: Arc<dyn Fn() -> Readiness + Send + Sync>,
     /// Encoded for each `/metrics` request.
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<MetricsRegistry>,
 }
 
 /// A bound HTTP port.
@@ -56,7 +56,7 @@ impl HttpServer {
     }
 
     /// Adds `extra_routes`. Their requests carry the client's address as [`ConnectInfo`].
-    pub(crate) fn with(self, extra_routes: Router) -> Self {
+    pub(crate) fn with_routes(self, extra_routes: Router) -> Self {
         let extra_routes = self.extra_routes.merge(extra_routes);
         Self {
             extra_routes,
@@ -70,7 +70,7 @@ impl HttpServer {
     }
 
     /// Serves until `shutdown`, then returns without waiting for clients. Above `max_connections`,
-    /// each new connection evicts an old one: see [`Crowd`].
+    /// each new connection evicts an old one: see [`ConnectionLimiter`].
     ///
     /// # Errors
     ///
@@ -89,12 +89,12 @@ impl HttpServer {
             .route("/metrics", get(metrics))
             .with_state(state)
             .merge(self.extra_routes.clone());
-        let serving = self.accept(pages, Crowd::new("HTTP", max_connections));
+        let serving = self.accept(pages, ConnectionLimiter::new("HTTP", max_connections));
         shutdown.run_until_cancelled(serving).await;
         Ok(())
     }
 
-    async fn accept(self, pages: Router, limiter: Arc<Crowd>) {
+    async fn accept(self, pages: Router, limiter: Arc<ConnectionLimiter>) {
         loop {
             let (stream, address) = accept(&self.listener, || ()).await;
             let permit = limiter.admit(address.ip()).await;
@@ -104,7 +104,7 @@ impl HttpServer {
                     // A pending response is sent before an eviction.
                     biased;
                     () = serving => {}
-                    () = permit.sent_away() => {}
+                    () = permit.evicted() => {}
                 }
             });
         }
@@ -162,12 +162,12 @@ impl fmt::Debug for HttpState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Readiness {
     ready: bool,
-    conditions: Vec<Condition>,
+    conditions: Vec<ReadinessCheck>,
 }
 
 /// One requirement for readiness, such as having joined the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Condition {
+pub(crate) struct ReadinessCheck {
     name: &'static str,
     met: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -176,7 +176,7 @@ pub(crate) struct Condition {
 
 impl Readiness {
     /// Ready if all of `conditions` are met.
-    pub(crate) fn new(conditions: Vec<Condition>) -> Self {
+    pub(crate) fn new(conditions: Vec<ReadinessCheck>) -> Self {
         Self {
             ready: conditions.iter().all(|condition| condition.met),
             conditions,
@@ -188,7 +188,7 @@ impl Readiness {
     }
 
     /// Joins the reasons of all unmet conditions into one line.
-    pub(crate) fn why_not(&self) -> String {
+    pub(crate) fn unmet_reasons(&self) -> String {
         let reasons = self
             .conditions
             .iter()
@@ -213,7 +213,7 @@ impl IntoResponse for Readiness {
     }
 }
 
-impl Condition {
+impl ReadinessCheck {
     pub(crate) const fn met(name: &'static str) -> Self {
         Self {
             name,
@@ -255,7 +255,7 @@ mod tests {
         let address = server.local_addr().unwrap();
         let state = HttpState {
             readiness: Arc::new(|| Readiness::new(Vec::new())),
-            metrics: Arc::new(Metrics::new()),
+            metrics: Arc::new(MetricsRegistry::new()),
         };
         tokio::spawn(server.serve(state, 4, CancellationToken::new()));
         let mut silent = Vec::new();
@@ -293,7 +293,7 @@ mod tests {
         let address = server.local_addr().unwrap();
         let state = HttpState {
             readiness: Arc::new(|| Readiness::new(Vec::new())),
-            metrics: Arc::new(Metrics::new()),
+            metrics: Arc::new(MetricsRegistry::new()),
         };
         tokio::spawn(server.serve(state, 4, CancellationToken::new()));
         let mut silent = TcpStream::connect(address).await.unwrap();
@@ -304,7 +304,7 @@ mod tests {
     async fn metrics_come_in_the_format_that_is_accepted() {
         let state = HttpState {
             readiness: Arc::new(|| Readiness::new(Vec::new())),
-            metrics: Arc::new(Metrics::new()),
+            metrics: Arc::new(MetricsRegistry::new()),
         };
         for (accept, expected) in [
             ("*/*", TextFormat::Prometheus),

@@ -24,7 +24,7 @@ use tonic::service::Routes;
 
 use super::quota::{CallQuota, QuotaExceeded, UnsentBytes};
 use super::rules::{BEARER, Denial};
-use super::{ApiAccess, Role};
+use super::{ApiAccess, ApiRole};
 
 /// The calls with large responses, which need a page permit.
 const PAGED_CALLS: [&str; 2] = [
@@ -34,7 +34,7 @@ const PAGED_CALLS: [&str; 2] = [
 
 /// Enforces the API's access rules, which can change at any time, and its call quota.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct ApiGate {
     access: watch::Sender<Arc<ApiAccess>>,
     unauthenticated: AtomicU64,
     permission_denied: AtomicU64,
@@ -42,7 +42,7 @@ pub(crate) struct Gate {
     log: LogLimit,
 }
 
-impl Gate {
+impl ApiGate {
     pub(crate) fn new(access: ApiAccess) -> Self {
         Self {
             access: watch::Sender::new(Arc::new(access)),
@@ -114,12 +114,12 @@ impl Gate {
 }
 
 /// Wraps `routes` so that every call passes `gate`.
-pub(crate) fn guard(routes: Routes, gate: Arc<Gate>) -> Routes {
+pub(crate) fn guard(routes: Routes, gate: Arc<ApiGate>) -> Routes {
     let router = routes.into_axum_router();
     router.layer(from_fn_with_state(gate, authorize)).into()
 }
 
-async fn authorize(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
+async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next: Next) -> Response {
     let call = ApiCall::of(&request);
     // Subscribe before the check, so that no change is missed.
     let changes = WatchStream::from_changes(gate.access.subscribe());
@@ -170,7 +170,7 @@ impl ApiCall {
     }
 
     /// The caller's role. Only meaningful after [`Self::check`] has succeeded.
-    fn role(&self, access: &ApiAccess) -> Role {
+    fn role(&self, access: &ApiAccess) -> ApiRole {
         let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
         access.role(authorization, &self.caller).unwrap_or_default()
     }

@@ -2,12 +2,12 @@
 //! change the cluster.
 //!
 //! Owns the access rules, the roles and the limits on concurrent calls. Calls no other folder.
-//! Start at [`Gate`] in `gate.rs`.
+//! Start at [`ApiGate`] in `gate.rs`.
 
 mod gate;
 mod quota;
 mod rules;
 
-pub(crate) use gate::{Gate, guard};
-pub(crate) use quota::CALLS_OF_CONNECTION;
-pub(crate) use rules::{ApiAccess, BEARER, CertificateRoles, Role};
+pub(crate) use gate::{ApiGate, guard};
+pub(crate) use quota::MAX_CALLS_PER_CONNECTION;
+pub(crate) use rules::{ApiAccess, ApiRole, BEARER, CertificateRoles};

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 /// Concurrent calls per connection.
-pub(crate) const CALLS_OF_CONNECTION: usize = 128;
+pub(crate) const MAX_CALLS_PER_CONNECTION: usize = 128;
 /// Concurrent calls per caller, across all its connections.
 const MAX_CALLS_PER_CALLER: usize = 512;
 /// Concurrent calls per node.
@@ -102,7 +102,7 @@ pub(super) struct CallPermit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum QuotaExceeded {
     #[error(
-        "{CALLS_OF_CONNECTION} calls are in progress on this connection, which is the limit: \
+        "{MAX_CALLS_PER_CONNECTION} calls are in progress on this connection, which is the limit: \
          cancel some, or read their responses"
     )]
     PerConnection,
@@ -171,7 +171,7 @@ impl ActiveCalls {
     ) -> Result<[Arc<Semaphore>; 2], QuotaExceeded> {
         let of_connection = self.connections.get(&connection).map_or(0, |of| of.calls);
         let of_caller = self.callers.get(source).map_or(0, |of| of.calls);
-        if of_connection >= CALLS_OF_CONNECTION {
+        if of_connection >= MAX_CALLS_PER_CONNECTION {
             return Err(QuotaExceeded::PerConnection);
         }
         let reserved = match self.all < 2 * MAX_CALLS {
@@ -379,18 +379,18 @@ mod tests {
         let quota = Arc::new(CallQuota::default());
         let mut held = Vec::new();
         for (network, port, max, why) in [
-            (1, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
-            (1, 2, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
-            (1, 3, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
-            (1, 4, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 1, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 2, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 3, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 4, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
             (1, 5, RESERVED_CALLS, QuotaExceeded::PerCaller),
-            (2, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
-            (3, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
-            (4, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (2, 1, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
+            (3, 1, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
+            (4, 1, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
             (
                 5,
                 1,
-                CALLS_OF_CONNECTION - RESERVED_CALLS,
+                MAX_CALLS_PER_CONNECTION - RESERVED_CALLS,
                 QuotaExceeded::PerNode,
             ),
             (6, 1, RESERVED_CALLS, QuotaExceeded::PerNode),

@@ -3,7 +3,7 @@
 use strum::{EnumString, VariantNames};
 use subtle::{Choice, ConstantTimeEq};
 use switchyard_listener::Secret;
-use switchyard_registry::{Caller, carries};
+use switchyard_registry::{Caller, certificate_has_name};
 use tonic::Status;
 
 /// The prefix of a token in the `authorization` header.
@@ -25,7 +25,7 @@ const READ_CALLS: [&str; 8] = [
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ApiAccess {
     /// `[[api.tokens]]`
-    pub(crate) tokens: Vec<(Secret, Role)>,
+    pub(crate) tokens: Vec<(Secret, ApiRole)>,
     /// The roles of client certificates. `None` if no certificate is requested.
     pub(crate) certificates: Option<CertificateRoles>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct ApiAccess {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct CertificateRoles {
     /// `api.tls.client_role`: the role of any certificate.
-    pub(crate) all: Role,
+    pub(crate) all: ApiRole,
     /// `api.tls.admins`: the DNS names that make a certificate an administrator's.
     pub(crate) admins: Vec<String>,
 }
@@ -67,7 +67,7 @@ impl ApiAccess {
         caller: &Caller,
         path: &str,
     ) -> Result<(), Denial> {
-        match self.role(authorization, caller)? >= Role::for_call(path) {
+        match self.role(authorization, caller)? >= ApiRole::for_call(path) {
             true => Ok(()),
             false => Err(Denial::NeedsAdmin),
         }
@@ -77,9 +77,9 @@ impl ApiAccess {
         &self,
         authorization: Option<&[u8]>,
         caller: &Caller,
-    ) -> Result<Role, Denial> {
+    ) -> Result<ApiRole, Denial> {
         if self.is_open() {
-            return Ok(Role::Admin);
+            return Ok(ApiRole::Admin);
         }
         let by_token = match authorization {
             Some(presented) => Some(self.role_of_token(presented).ok_or(Denial::WrongToken)?),
@@ -90,7 +90,7 @@ impl ApiAccess {
     }
 
     /// Compares in constant time for tokens of equal length.
-    fn role_of_token(&self, authorization: &[u8]) -> Option<Role> {
+    fn role_of_token(&self, authorization: &[u8]) -> Option<ApiRole> {
         let (scheme, presented) = authorization.split_at_checked(BEARER.len())?;
         if !scheme.eq_ignore_ascii_case(BEARER.as_bytes()) {
             return None;
@@ -105,11 +105,13 @@ impl ApiAccess {
         role
     }
 
-    fn role_of_certificate(&self, caller: &Caller) -> Option<Role> {
+    fn role_of_certificate(&self, caller: &Caller) -> Option<ApiRole> {
         let CertificateRoles { all, admins } = self.certificates.as_ref()?;
         let names = caller.names.as_ref()?;
-        let is_admin = admins.iter().any(|admin| carries(names, admin));
-        Some(if is_admin { Role::Admin } else { *all })
+        let is_admin = admins
+            .iter()
+            .any(|admin| certificate_has_name(names, admin));
+        Some(if is_admin { ApiRole::Admin } else { *all })
     }
 }
 
@@ -135,7 +137,7 @@ impl From<Denial> for Status {
 /// What a caller may do over the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum ApiRole {
     /// `Lookup`, `List`, `Watch`, `Status`, connections, traces without payloads, health and
     /// reflection.
     #[default]
@@ -144,7 +146,7 @@ pub(crate) enum Role {
     Admin,
 }
 
-impl Role {
+impl ApiRole {
     /// Returns the role required to call `path`, which is `/PACKAGE.SERVICE/METHOD`.
     pub(crate) fn for_call(path: &str) -> Self {
         let is_read = |call: &&str| match call.ends_with(['/', '.']) {
@@ -176,11 +178,11 @@ mod tests {
     fn contract_a2_readers_query_and_administrators_modify() {
         let access = ApiAccess {
             tokens: vec![
-                (Secret::new("the token of readers"), Role::Read),
-                (Secret::new("the token of admins"), Role::Admin),
+                (Secret::new("the token of readers"), ApiRole::Read),
+                (Secret::new("the token of admins"), ApiRole::Admin),
             ],
             certificates: Some(CertificateRoles {
-                all: Role::Read,
+                all: ApiRole::Read,
                 admins: vec!["operator".to_owned()],
             }),
         };
@@ -238,24 +240,24 @@ mod tests {
     #[test]
     fn contract_a2_unlisted_calls_require_the_admin_role() {
         for (path, role) in [
-            ("/switchyard.registry.v1.Registry/Watch", Role::Read),
-            ("/switchyard.cluster.v1.Cluster/Status", Role::Read),
-            ("/switchyard.traffic.v1.Traffic/Waiting", Role::Read),
-            ("/switchyard.traffic.v1.Traffic/Remotes", Role::Read),
-            ("/switchyard.traffic.v1.Traffic/Test", Role::Admin),
-            ("/grpc.health.v1.Health/Check", Role::Read),
+            ("/switchyard.registry.v1.Registry/Watch", ApiRole::Read),
+            ("/switchyard.cluster.v1.Cluster/Status", ApiRole::Read),
+            ("/switchyard.traffic.v1.Traffic/Waiting", ApiRole::Read),
+            ("/switchyard.traffic.v1.Traffic/Remotes", ApiRole::Read),
+            ("/switchyard.traffic.v1.Traffic/Test", ApiRole::Admin),
+            ("/grpc.health.v1.Health/Check", ApiRole::Read),
             (
                 "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-                Role::Read,
+                ApiRole::Read,
             ),
-            ("/switchyard.cluster.v1.Cluster/StatusX", Role::Admin),
-            ("/switchyard.cluster.v1.Cluster/Add", Role::Admin),
-            ("/switchyard.cluster.v1.Cluster/Remove", Role::Admin),
-            ("/switchyard.cluster.v1.Cluster/Promote", Role::Admin),
-            ("/switchyard.new.v1.New/Anything", Role::Admin),
-            ("", Role::Admin),
+            ("/switchyard.cluster.v1.Cluster/StatusX", ApiRole::Admin),
+            ("/switchyard.cluster.v1.Cluster/Add", ApiRole::Admin),
+            ("/switchyard.cluster.v1.Cluster/Remove", ApiRole::Admin),
+            ("/switchyard.cluster.v1.Cluster/Promote", ApiRole::Admin),
+            ("/switchyard.new.v1.New/Anything", ApiRole::Admin),
+            ("", ApiRole::Admin),
         ] {
-            assert_eq!(Role::for_call(path), role, "{path}");
+            assert_eq!(ApiRole::for_call(path), role, "{path}");
         }
     }
 }

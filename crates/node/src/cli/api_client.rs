@@ -27,7 +27,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::admin::traffic::LONGEST_ANSWER;
+use crate::admin::traffic::MAX_RESPONSE_BYTES;
 use crate::admin::traffic::proto::traffic_client::TrafficClient;
 use crate::admin::traffic::proto::{
     ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse,
@@ -227,7 +227,7 @@ impl ApiClient {
         request: ConnectionsRequest,
     ) -> anyhow::Result<ConnectionsResponse> {
         let mut client =
-            TrafficClient::new(self.channel.clone()).max_decoding_message_size(LONGEST_ANSWER);
+            TrafficClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
         self.response_body(client.connections(request).await)
     }
 

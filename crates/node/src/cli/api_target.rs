@@ -12,7 +12,7 @@ use switchyard_registry::{Dialer, TcpDialer};
 use super::api_client::{ApiAddress, ApiNode, ApiTarget};
 use super::args::ApiArgs;
 use super::exit::CommandError;
-use crate::api_access::Role;
+use crate::api_access::ApiRole;
 use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort};
 use crate::tls::{ApiDialer, ServerTrust};
 
@@ -77,7 +77,7 @@ fn dialer(
         (Some(file), _) => {
             let anchors = TrustAnchors::from_pem(&read(file)?);
             let anchors = anchors.map_err(|error| anyhow!("{}: {error}", file.display()))?;
-            ServerTrust::Authorities(anchors)
+            ServerTrust::TrustedCas(anchors)
         }
         (None, Some(own)) => own,
         (None, None) => bail!(
@@ -127,7 +127,7 @@ fn token(args: &ApiArgs) -> anyhow::Result<Option<Secret>> {
 /// The most privileged token in the configuration.
 fn configured_token(api: &Api) -> Option<Secret> {
     let tokens = api.access.tokens.iter();
-    let best = tokens.max_by_key(|(_, role)| *role == Role::Admin);
+    let best = tokens.max_by_key(|(_, role)| *role == ApiRole::Admin);
     best.map(|(token, _)| token.clone())
 }
 

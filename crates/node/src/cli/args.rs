@@ -11,7 +11,7 @@ use super::api_client::{ApiAddress, parse_address};
 use super::connect::ConnectArgs;
 use crate::admin::overview::Column;
 use crate::config::{DEFAULT_API_LISTEN, DEFAULT_HTTP_LISTEN, HostPort, is_name};
-use crate::telemetry::trace::Address;
+use crate::telemetry::trace::JidPattern;
 
 /// A cluster of routers for XMPP components (XEP-0114).
 #[derive(Debug, Parser)]
@@ -286,7 +286,7 @@ pub(crate) struct TraceArgs {
 }
 
 fn parse_jid(text: &str) -> Result<String, JidError> {
-    text.parse::<Address>().map(|_| text.to_owned())
+    text.parse::<JidPattern>().map(|_| text.to_owned())
 }
 
 /// Arguments of `top`.

@@ -14,7 +14,7 @@ use super::exit::CommandError;
 use super::output::{paragraph, print};
 use crate::config;
 use crate::config::{
-    COMPONENT_KEYS, ComponentListener, Config, Entry, INSTANCE_KEYS, KeyTable, LoadError,
+    Bootstrap, COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, KeyTable, LoadError, NodeConfig,
     SERVER_KEYS, ServerListener, UnusedKeys,
 };
 
@@ -68,12 +68,12 @@ fn summarise(file: &Path, warnings: &[String], unused: &UnusedKeys) -> String {
 /// A readable summary of a configuration, without secrets.
 struct ConfigSummary<'a> {
     file: &'a Path,
-    config: &'a Config,
+    config: &'a NodeConfig,
 }
 
 impl Display for ConfigSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Config { general, node, .. } = self.config;
+        let NodeConfig { general, node, .. } = self.config;
         writeln!(f, "{} is valid", self.file.display())?;
         line(
             f,
@@ -134,7 +134,7 @@ impl Display for ConfigSummary<'_> {
 impl ConfigSummary<'_> {
     /// Lists each port that is not bound to loopback.
     fn exposed_ports(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Config {
+        let NodeConfig {
             api, cluster, http, ..
         } = self.config;
         let mut ports = vec![("api", api.listen, api.tls.is_some())];
@@ -226,12 +226,12 @@ impl ConfigSummary<'_> {
                 format_args!("CA {ids}, certificate for {names}"),
             )?;
         }
-        match &cluster.entry {
-            Entry::Members(members) => line(f, "members", joined(members, ", "))?,
-            Entry::Seeds(seeds) if seeds.is_empty() => {
+        match &cluster.bootstrap {
+            Bootstrap::Members(members) => line(f, "members", joined(members, ", "))?,
+            Bootstrap::Seeds(seeds) if seeds.is_empty() => {
                 line(f, "seeds", "none: waits for \"switchyard cluster add\"")?;
             }
-            Entry::Seeds(seeds) => line(f, "seeds", joined(seeds, ", "))?,
+            Bootstrap::Seeds(seeds) => line(f, "seeds", joined(seeds, ", "))?,
         }
         line(f, "voters", cluster.voters)
     }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use switchyard_listener::escape_bidi;
 
 use crate::config::LoadError;
-use crate::logging::last_words;
-use crate::serve::Removed;
+use crate::logging::log_fatal;
+use crate::serve::NodeRemoved;
 
 /// The exit code for an unusable configuration, from sysexits.h. A service manager should not
 /// restart the process after it.
@@ -28,16 +28,16 @@ impl CommandError {
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Configuration(error) => {
-                last_words(&error.to_string());
+                log_fatal(&error.to_string());
                 ExitCode::from(EX_USAGE)
             }
             Self::Option(error) => {
-                last_words(&format!("switchyard: {}", one_line(&error)));
+                log_fatal(&format!("switchyard: {}", one_line(&error)));
                 ExitCode::from(EX_USAGE)
             }
             Self::Other(error) => {
-                last_words(&format!("switchyard: {}", escape_bidi(&one_line(&error))));
-                match error.is::<Removed>() {
+                log_fatal(&format!("switchyard: {}", escape_bidi(&one_line(&error))));
+                match error.is::<NodeRemoved>() {
                     true => ExitCode::from(EX_USAGE),
                     false => ExitCode::FAILURE,
                 }

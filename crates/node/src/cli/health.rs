@@ -16,8 +16,8 @@ use super::output::print;
 use super::{api_target, http_client};
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
 use crate::config;
-use crate::config::Config;
-use crate::uplink::LOSS;
+use crate::config::NodeConfig;
+use crate::uplink::LOSSY_MESSAGE;
 
 /// Checks whether a node is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
@@ -33,7 +33,7 @@ pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
 }
 
 /// Checks a node that has no `[http]` section through its gRPC API.
-async fn check_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()> {
+async fn check_api(config: &NodeConfig, domain: Option<&Domain>) -> anyhow::Result<()> {
     let api = &config.api;
     if !api.access.is_open() && api.access.tokens.is_empty() {
         bail!(
@@ -53,7 +53,7 @@ async fn check_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<(
 
 async fn check_domain_via_api(
     client: &ApiClient,
-    config: &Config,
+    config: &NodeConfig,
     domain: &Domain,
 ) -> anyhow::Result<()> {
     let request = ListRequest {
@@ -75,7 +75,7 @@ async fn check_domain_via_api(
         let mut open = streams
             .iter()
             .filter(|it| it.direction == "uplink" && it.state == "open");
-        if open.all(|it| it.failure == LOSS) {
+        if open.all(|it| it.failure == LOSSY_MESSAGE) {
             let faults = Some(uplink_faults(&streams)).filter(|it| !it.is_empty());
             reasons
                 .extend(faults.unwrap_or_else(|| vec![format!("the uplink of {domain} is down")]));
@@ -173,7 +173,8 @@ fn uplink_faults(streams: &[Remote]) -> Vec<String> {
     let fault = |((own, server), nodes): (_, Vec<&Remote>)| {
         let name = format!("the uplink of {own} to {server}");
         if let Some(open) = nodes.iter().find(|it| it.state == "open") {
-            return (open.failure == LOSS).then(|| format!("{name} is open, but {LOSS}"));
+            return (open.failure == LOSSY_MESSAGE)
+                .then(|| format!("{name} is open, but {LOSSY_MESSAGE}"));
         }
         let failed = nodes
             .iter()

@@ -97,8 +97,8 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::{Response, get, parse};
-    use crate::admin::http::{Condition, HttpServer, HttpState, Readiness};
-    use crate::telemetry::metrics::Metrics;
+    use crate::admin::http::{HttpServer, HttpState, Readiness, ReadinessCheck};
+    use crate::telemetry::metrics::MetricsRegistry;
 
     #[test]
     fn only_http_is_understood() {
@@ -121,12 +121,12 @@ mod tests {
                 Arc::new(move || {
                     let joined = joined.load(std::sync::atomic::Ordering::Relaxed);
                     Readiness::new(vec![
-                        Condition::met("listening"),
-                        Condition::check("joined", joined, "waiting for node2"),
+                        ReadinessCheck::met("listening"),
+                        ReadinessCheck::check("joined", joined, "waiting for node2"),
                     ])
                 })
             },
-            metrics: Arc::new(Metrics::new()),
+            metrics: Arc::new(MetricsRegistry::new()),
         };
         let port = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let server = HttpServer::new(port);

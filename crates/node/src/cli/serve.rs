@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
 use super::exit::CommandError;
-use crate::serve::{self, Signals, Start};
+use crate::serve::{self, Signals, StartOptions};
 use crate::{allocator, config, logging};
 
 /// The number of task polls between checks for I/O. With tokio's default of 61, a stanza that
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
         tracing::warn!(event = "config_warning", "{warning}");
     }
     allocator::start_purging().context("cannot start the thread that releases memory")?;
-    let start = Start {
+    let start = StartOptions {
         config: loaded.config,
         file: args.config.clone(),
         logging,

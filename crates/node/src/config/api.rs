@@ -10,7 +10,7 @@ use super::parser::{
     socket_address, text,
 };
 use super::tls::{AcceptVersion1, PortCertificate, read_cas};
-use crate::api_access::{ApiAccess, CertificateRoles, Role};
+use crate::api_access::{ApiAccess, ApiRole, CertificateRoles};
 use crate::tls::{PortTls, ServerTrust, api_server};
 
 /// The default of `api.listen`, and the default address that the command line connects to.
@@ -84,7 +84,7 @@ const UNAUTHENTICATED_API: &str = "the API is open to other machines without aut
                          api.tls.cacertfile or [[api.tokens]], or insecure = true on a trusted network";
 
 /// Reads one entry of `[[api.tokens]]`.
-fn read_token(mut section: Section<'_>) -> Option<(Secret, Role)> {
+fn read_token(mut section: Section<'_>) -> Option<(Secret, ApiRole)> {
     let role = section.required("role", one_of);
     section.require("token_file");
     let value = section.value("token_file");

@@ -4,25 +4,25 @@ use switchyard_listener::ListenerConfig;
 
 use super::parser::FromFiles;
 use super::{
-    COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, KeyTable, NodeSection,
-    OUTGOING_KEYS, SERVER_KEYS, ServerListener, Uplink,
+    COMPONENT_KEYS, Cluster, ComponentListener, GENERAL_KEYS, KeyTable, NodeConfig, NodeSection,
+    OUTGOING_KEYS, SERVER_KEYS, ServerListener, UplinkSection,
 };
 
 /// The differences between the running configuration and a new one. Holds key names only, because
 /// values may be secrets.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Changes {
+pub(crate) struct ConfigChanges {
     /// Changes that a reload applies.
     pub(crate) live: Vec<String>,
     /// Changes that need a restart.
     pub(crate) pending: Vec<String>,
 }
 
-impl Changes {
-    pub(crate) fn between(old: &Config, new: &Config) -> Self {
+impl ConfigChanges {
+    pub(crate) fn between(old: &NodeConfig, new: &NodeConfig) -> Self {
         // No `..` here: a new section must not compile until it is classified as live or
         // restart-only.
-        let Config {
+        let NodeConfig {
             general,
             log,
             node,
@@ -100,7 +100,7 @@ impl Changes {
             |it| &it.config,
             ServerListener::changes_since,
         );
-        let domains = |uplinks: &[FromFiles<Uplink>]| -> Vec<_> {
+        let domains = |uplinks: &[FromFiles<UplinkSection>]| -> Vec<_> {
             let uplinks = uplinks.iter();
             uplinks.map(|uplink| uplink.value.domains.clone()).collect()
         };
@@ -172,7 +172,7 @@ mod tests {
         [[listen.component]]\nport = 1\npassword = \"one\"\n\
         [[listen.component]]\nport = 2\npassword = \"two\"\n";
 
-    fn config(text: &str) -> Config {
+    fn config(text: &str) -> NodeConfig {
         parse(Path::new("n.toml"), text).unwrap().config
     }
 
@@ -180,7 +180,7 @@ mod tests {
     fn replaced(what: &str, with: &str) -> (String, String) {
         assert!(OLD.contains(what), "{what}");
         let new = config(&OLD.replacen(what, with, 1));
-        let changes = Changes::between(&config(OLD), &new);
+        let changes = ConfigChanges::between(&config(OLD), &new);
         (changes.live.join("; "), changes.pending.join("; "))
     }
 

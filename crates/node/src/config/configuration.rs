@@ -7,18 +7,18 @@ use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
 use switchyard_registry::{DomainKey, Name};
 
 use super::node::WaitingLimits;
-use super::parser::{FromFiles, Snapshot};
+use super::parser::{ConfigSnapshot, FromFiles};
 use super::{
     Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, Disco, GENERAL_KEYS, General,
-    Http, Log, NodeSection, RegistrySection, ServerListener, Uplink,
+    Http, Log, NodeSection, RegistrySection, ServerListener, UplinkSection,
 };
-use crate::federation::{Reach, Settings};
+use crate::federation::{AddressScope, FederationSettings};
 use crate::tls::ClusterCa;
 use crate::tls::expiry::CertificateFile;
 
 /// A complete, validated configuration.
 #[derive(Debug, Clone)]
-pub(crate) struct Config {
+pub(crate) struct NodeConfig {
     /// `[general]`
     pub(crate) general: General,
     /// `[log]`
@@ -38,20 +38,20 @@ pub(crate) struct Config {
     /// `[[listen.component]]`
     pub(crate) listeners: Vec<ComponentListener>,
     /// `[s2s]`; `None`: no federation.
-    pub(crate) s2s: Option<FromFiles<Settings>>,
+    pub(crate) s2s: Option<FromFiles<FederationSettings>>,
     /// `[[listen.s2s]]`
     pub(crate) servers: Vec<ServerListener>,
     /// `[[uplink]]`
-    pub(crate) uplinks: Vec<FromFiles<Uplink>>,
+    pub(crate) uplinks: Vec<FromFiles<UplinkSection>>,
     /// `[modules.mod_disco]`
     pub(crate) disco: Disco,
     /// The certificate files of all sections, for expiry checks.
     pub(crate) certificates: Vec<CertificateFile>,
     /// The text and file contents that this configuration was parsed from.
-    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) snapshot: Arc<ConfigSnapshot>,
 }
 
-impl Config {
+impl NodeConfig {
     /// TLS between nodes, if they use it.
     pub(crate) fn cluster_tls(&self) -> Option<&ClusterTls> {
         self.cluster.as_ref()?.tls.as_ref()
@@ -86,20 +86,23 @@ impl Config {
     }
 
     /// The federation settings, or `None` if federation is off.
-    pub(crate) fn federation(&self) -> Option<Settings> {
+    pub(crate) fn federation(&self) -> Option<FederationSettings> {
         let settings = self.s2s.as_ref()?.value.clone();
         let own = self
             .servers
             .iter()
             .map(|listener| listener.config.address.ip());
-        let reach = Reach::of(own);
-        Some(Settings { reach, ..settings })
+        let reach = AddressScope::of(own);
+        Some(FederationSettings {
+            address_scope: reach,
+            ..settings
+        })
     }
 
     /// The component names that the configuration lists explicitly, each with its `hold` in
     /// milliseconds. Stanzas for these names are queued even before the component connects
     /// (contract P1).
-    pub(crate) fn expected(&self) -> impl Iterator<Item = (Name, u32)> {
+    pub(crate) fn expected_components(&self) -> impl Iterator<Item = (Name, u32)> {
         let hold = |hold: Duration| u32::try_from(hold.as_millis()).unwrap_or(u32::MAX);
         let uplinks = self.uplinks.iter().flat_map(|uplink| &uplink.value.domains);
         let uplinks = uplinks.map(move |(domain, _)| {

@@ -9,18 +9,19 @@ use super::listen::{AccessRules, Acl, Shapers, read_address};
 use super::mongooseim::SKIPPED;
 use super::node::read_waiting;
 use super::parser::{
-    ConfigValue, Diagnostics, EnvLookup, FileChange, Section, Snapshot, UnusedKeys, Variables,
-    boolean, check_syntax, decode, quote_variables, socket_address,
+    ConfigSnapshot, ConfigValue, Diagnostics, EnvLookup, FileChange, Section, UnusedKeys,
+    Variables, boolean, check_syntax, decode, quote_variables, socket_address,
 };
 use super::{
-    Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Log,
-    NodeSection, RegistrySection, RoutingModule, ServerListener, Uplink, mongooseim, s2s,
+    Api, Cluster, ComponentListener, ConfigChanges, ConfigError, Disco, General, Http, Log,
+    NodeConfig, NodeSection, RegistrySection, RoutingModule, ServerListener, UplinkSection,
+    mongooseim, s2s,
 };
 
 /// A valid configuration with its warnings.
 #[derive(Debug)]
 pub(crate) struct Loaded {
-    pub(crate) config: Config,
+    pub(crate) config: NodeConfig,
     /// `FILE:LINE: message`, in line order.
     pub(crate) warnings: Vec<String>,
     /// The subset of `warnings` that needs no action.
@@ -55,9 +56,12 @@ pub(crate) fn load(file: &Path) -> Result<Loaded, LoadError> {
 
 /// As [`load`], for a running node. Settings that need a restart keep their `running` values. Also
 /// returns the differences.
-pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes), LoadError> {
+pub(crate) fn reload(
+    file: &Path,
+    running: &NodeConfig,
+) -> Result<(Loaded, ConfigChanges), LoadError> {
     let mut loaded = load_for(file, Some(running))?;
-    let changes = Changes::between(running, &loaded.config);
+    let changes = ConfigChanges::between(running, &loaded.config);
     loaded.config.keep_restart_only_settings(running);
     Ok((loaded, changes))
 }
@@ -66,9 +70,9 @@ pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes),
 /// read again.
 pub(crate) fn renew(
     file: &Path,
-    running: &Config,
+    running: &NodeConfig,
     changes: &[FileChange],
-) -> Result<Config, ConfigError> {
+) -> Result<NodeConfig, ConfigError> {
     let snapshot = running.snapshot.with(changes);
     let mut loaded = parse_snapshot(file, snapshot, Some(running), &|name| {
         std::env::var_os(name)
@@ -79,7 +83,7 @@ pub(crate) fn renew(
 
 /// If `running` is given, its served hosts are used for access rules and its node name for the
 /// certificate, even if the file has changed them.
-fn load_for(file: &Path, running: Option<&Config>) -> Result<Loaded, LoadError> {
+fn load_for(file: &Path, running: Option<&NodeConfig>) -> Result<Loaded, LoadError> {
     let unreadable = |error| LoadError::Unreadable {
         file: file.to_owned(),
         error,
@@ -99,16 +103,16 @@ pub(crate) fn parse(file: &Path, text: &str) -> Result<Loaded, ConfigError> {
 pub(super) fn parse_with(
     file: &Path,
     text: &str,
-    running: Option<&Config>,
+    running: Option<&NodeConfig>,
     environment: EnvLookup<'_>,
 ) -> Result<Loaded, ConfigError> {
-    parse_snapshot(file, Snapshot::new(text), running, environment)
+    parse_snapshot(file, ConfigSnapshot::new(text), running, environment)
 }
 
 fn parse_snapshot(
     file: &Path,
-    snapshot: Snapshot,
-    running: Option<&Config>,
+    snapshot: ConfigSnapshot,
+    running: Option<&NodeConfig>,
     environment: EnvLookup<'_>,
 ) -> Result<Loaded, ConfigError> {
     let text = &*snapshot.text();
@@ -136,8 +140,8 @@ fn parse_snapshot(
 fn read(
     mut root: Section<'_>,
     diagnostics: &Diagnostics,
-    running: Option<&Config>,
-) -> Option<Config> {
+    running: Option<&NodeConfig>,
+) -> Option<NodeConfig> {
     let mut addresses = ListenAddresses::default();
     let general = root.section("general").map(General::read);
     // A file can be empty for a moment while it is rewritten. It must not be accepted then, because
@@ -195,7 +199,7 @@ fn read(
     };
     let (listeners, servers) = read_listeners(&mut root, &context, &mut addresses, diagnostics);
     let own = listeners.iter().map(|listener| listener.config.address);
-    let uplinks = Uplink::read_all(&mut root, hosts, &own.collect::<Vec<_>>());
+    let uplinks = UplinkSection::read_all(&mut root, hosts, &own.collect::<Vec<_>>());
     acl.warn_unsupported_regexps(diagnostics);
     let mut disco = mongooseim::disco_module(&mut root)
         .map(Disco::read)
@@ -208,7 +212,7 @@ fn read(
         Some(cluster) => Some(cluster?),
         None => None,
     };
-    Some(Config {
+    Some(NodeConfig {
         general: general.unwrap_or_default(),
         log: log.unwrap_or_default(),
         node: node?,

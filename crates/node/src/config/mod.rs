@@ -2,7 +2,7 @@
 //!
 //! Owns parsing and validation, the comparison of two configurations on a reload, and the settings
 //! that nodes compare with each other. Calls `api_access`, `federation` and `tls` to build their
-//! settings, and `version`. Start at [`Config`] in `configuration.rs`, then read `load.rs`.
+//! settings, and `version`. Start at [`NodeConfig`] in `configuration.rs`, then read `load.rs`.
 //!
 //! `parser` keeps the position of every key, and each other module reads its section into a
 //! validated type. All errors are reported together, with file and line. Nothing is bound or
@@ -30,9 +30,9 @@ mod uplink;
 mod tests;
 
 pub(crate) use api::{Api, DEFAULT_API_LISTEN};
-pub(crate) use changes::Changes;
-pub(crate) use cluster::{Cluster, ClusterTls, Entry, RegistrySection};
-pub(crate) use configuration::Config;
+pub(crate) use changes::ConfigChanges;
+pub(crate) use cluster::{Bootstrap, Cluster, ClusterTls, RegistrySection};
+pub(crate) use configuration::NodeConfig;
 pub(crate) use disco::{Disco, ServerInfo};
 pub(crate) use general::{GENERAL_KEYS, General, RoutingModule};
 pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
@@ -41,9 +41,9 @@ pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{NodeSection, WaitingLimits, is_name};
 pub(crate) use parser::{
-    ConfigError, FileChange, FromFiles, HostPort, KeyTable, Snapshot, UnusedKeys, list,
+    ConfigError, ConfigSnapshot, FileChange, FromFiles, HostPort, KeyTable, UnusedKeys, list,
     read_secret_file, set,
 };
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};
 pub(crate) use tls::ComponentTls;
-pub(crate) use uplink::Uplink;
+pub(crate) use uplink::UplinkSection;

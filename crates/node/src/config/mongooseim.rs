@@ -8,7 +8,7 @@ use toml::de::DeValue;
 use super::parser::{Section, boolean, misspelling_of, string};
 use super::s2s::GlobalS2s;
 use super::{Disco, ServerListener};
-use crate::federation::Settings;
+use crate::federation::FederationSettings;
 
 /// The reason given for a skipped setting.
 pub(super) const SKIPPED: &str = "Switchyard does not use this MongooseIM setting";
@@ -81,7 +81,7 @@ pub(super) fn read_host_configs(
     root: &mut Section<'_>,
     hosts: &[Domain],
     listeners: &[ServerListener],
-    federation: Option<&mut Settings>,
+    federation: Option<&mut FederationSettings>,
     disco: &mut Disco,
 ) {
     let mut global = GlobalS2s {

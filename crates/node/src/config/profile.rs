@@ -6,10 +6,10 @@ use switchyard_registry::{Findings, OnNoQuorum, Profile, Setting};
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::{
-    COMPONENT_KEYS, Cluster, Config, Disco, Entry, GENERAL_KEYS, INSTANCE_KEYS, OUTGOING_KEYS,
-    SERVER_KEYS, Uplink, list, set,
+    Bootstrap, COMPONENT_KEYS, Cluster, Disco, GENERAL_KEYS, INSTANCE_KEYS, NodeConfig,
+    OUTGOING_KEYS, SERVER_KEYS, UplinkSection, list, set,
 };
-use crate::federation::{Policy, Settings};
+use crate::federation::{FederationPolicy, FederationSettings};
 use crate::tls::expiry::{self, CertificateFile};
 use crate::version::VERSION_AND_COMMIT;
 
@@ -27,7 +27,7 @@ pub(crate) struct NodeProfile {
 impl NodeProfile {
     /// The profile of a node that has applied its file, except for the `pending` keys, which need a
     /// restart.
-    pub(crate) fn new(running: &Config, pending: &[&str]) -> Self {
+    pub(crate) fn new(running: &NodeConfig, pending: &[&str]) -> Self {
         let keys = pending.join(", ");
         Self {
             settings: cluster_wide_settings(running),
@@ -39,7 +39,7 @@ impl NodeProfile {
     }
 
     /// The profile of a node whose last reload failed.
-    pub(crate) fn not_reloaded(running: &Config) -> Self {
+    pub(crate) fn not_reloaded(running: &NodeConfig) -> Self {
         let stale =
             "its last reload was refused, so it uses the previous configuration: see its log";
         Self {
@@ -49,7 +49,7 @@ impl NodeProfile {
     }
 }
 
-fn transition(config: &Config) -> Option<&'static str> {
+fn transition(config: &NodeConfig) -> Option<&'static str> {
     let tls = config.cluster_tls()?;
     if tls.ca()?.ids().len() > 1 {
         Some("it accepts two cluster secrets: once all nodes do, remove the old one")
@@ -84,7 +84,7 @@ impl Profile for NodeProfile {
 /// excluded.
 ///
 /// Nodes of other versions compare these texts, so a key must keep its format or get a new name.
-fn cluster_wide_settings(config: &Config) -> Vec<Setting> {
+fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
     let on_no_quorum = match config.registry.on_no_quorum {
         OnNoQuorum::Refuse => "refuse",
         OnNoQuorum::AcceptLocal => "accept_local",
@@ -140,7 +140,7 @@ fn cluster(cluster: &Cluster) -> Vec<Setting> {
             settings.push(Setting::shown("the cluster secret", ids));
         }
     }
-    if let Entry::Members(members) = &cluster.entry {
+    if let Bootstrap::Members(members) = &cluster.bootstrap {
         let members = members
             .iter()
             .map(|it| format!("{}={}", it.name, it.address));
@@ -162,9 +162,9 @@ fn disco(disco: &Disco) -> [Setting; 3] {
     ]
 }
 
-fn s2s(s2s: &Settings) -> Vec<Setting> {
+fn s2s(s2s: &FederationSettings) -> Vec<Setting> {
     let access = |allows: bool| if allows { "allow" } else { "deny" };
-    let hosts = |policy: &Policy| {
+    let hosts = |policy: &FederationPolicy| {
         set(policy
             .hosts
             .iter()
@@ -185,7 +185,7 @@ fn s2s(s2s: &Settings) -> Vec<Setting> {
     settings
 }
 
-fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
+fn uplinks<'a>(uplinks: impl Iterator<Item = &'a UplinkSection>) -> Vec<Setting> {
     let (mut settings, mut names) = (Vec::new(), Vec::new());
     for uplink in uplinks {
         let server = uplink.server.to_string().to_ascii_lowercase();
@@ -224,7 +224,7 @@ mod tests {
         let key = NodeSecret::new(b"key");
         let actual: String = super::cluster_wide_settings(&config)
             .iter()
-            .map(|it| it.in_words(&key) + "\n")
+            .map(|it| it.describe(&key) + "\n")
             .collect();
         let before = String::from_utf8(golden::read("settings.txt", actual.as_bytes())).unwrap();
         for line in before.lines() {

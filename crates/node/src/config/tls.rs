@@ -214,7 +214,7 @@ pub(super) fn identity_of(
     }
     let private = key.accept(section, PrivateKey::from_pem(&key.contents, password));
     let identity = key.accept(section, Identity::new(chain?, private?))?;
-    if let Some(concern) = identity.concern() {
+    if let Some(concern) = identity.key_warning() {
         key.warn(section, &concern);
     }
     Some(identity)

@@ -22,7 +22,7 @@ use super::s2s::{LegacyTls, read_tls};
 /// One `[[uplink]]` entry (contract U1). Its [`FromFiles`] digest excludes `domains`, so that a
 /// reload keeps the connections of the domains that remain.
 #[derive(Clone)]
-pub(crate) struct Uplink {
+pub(crate) struct UplinkSection {
     /// The server's component port.
     pub(crate) server: HostPort,
     /// The domains to register upstream, one connection each, with the spelling that the server
@@ -51,7 +51,7 @@ const DEFAULT_MAX_STANZA_SIZE: u64 = 262_144;
 const DEFAULT_HOLD: u64 = 30_000;
 const MAX_HOLD: u64 = 600_000;
 
-impl Uplink {
+impl UplinkSection {
     /// Reads all `[[uplink]]` entries. An invalid entry is reported and omitted. `hosts` are the
     /// served hosts and `own` the addresses of the component listeners, neither of which an uplink
     /// may use.
@@ -174,7 +174,7 @@ fn read_client<'a>(
 }
 
 /// As `check-config` shows it.
-impl fmt::Display for Uplink {
+impl fmt::Display for UplinkSection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let domains = self.domains.iter().map(|(domain, _)| domain.as_str());
         let domains: Vec<_> = domains.collect();

@@ -31,7 +31,7 @@ pub(crate) struct Entity {
 
 /// An iq request to a served host.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Request<'a> {
+pub(crate) struct EntityRequest<'a> {
     /// The served host that the request is addressed to.
     pub(crate) host: &'a Domain,
     /// The whole stanza.
@@ -43,19 +43,19 @@ pub(crate) struct Request<'a> {
     /// The requester is not a component: its JID has a localpart, or it is on a remote server.
     pub(crate) from_user: bool,
     /// The requester is on a remote server.
-    pub(crate) from_outside: bool,
+    pub(crate) from_remote: bool,
 }
 
 /// The response to an iq request.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum EntityResponse {
     /// A complete iq result.
     Result(Bytes),
     /// The condition and text of a stanza error.
     Error(StanzaCondition, &'static str),
 }
 
-impl Answer {
+impl EntityResponse {
     const FAILED: Self = Self::Error(
         StanzaCondition::InternalServerError,
         "the answer could not be written",
@@ -78,13 +78,13 @@ impl Entity {
     }
 
     /// Responds to an iq request (contract H1). A long response waits for room in `requester`.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         &self,
-        request: Request<'_>,
+        request: EntityRequest<'_>,
         table: &Arc<impl ComponentTable>,
         requester: &Outbox,
-    ) -> Answer {
-        const UNKNOWN: Answer = Answer::Error(
+    ) -> EntityResponse {
+        const UNKNOWN: EntityResponse = EntityResponse::Error(
             StanzaCondition::ServiceUnavailable,
             "the router offers service discovery, ping, version and uptime",
         );
@@ -100,7 +100,10 @@ impl Entity {
             (info::DISCO_INFO_NS | disco_items::DISCO_ITEMS_NS, "query")
                 if query.node.is_some() =>
             {
-                return Answer::Error(StanzaCondition::ItemNotFound, "there is no such node here");
+                return EntityResponse::Error(
+                    StanzaCondition::ItemNotFound,
+                    "there is no such node here",
+                );
             }
             (info::DISCO_INFO_NS, "query") => reply.with(0, |writer| {
                 info::write_disco_info(writer, &disco.server_info)
@@ -115,40 +118,40 @@ impl Entity {
             }),
             _ => return UNKNOWN,
         };
-        written.map_or(Answer::FAILED, Answer::Result)
+        written.map_or(EntityResponse::FAILED, EntityResponse::Result)
     }
 
     /// Lists the components of the cluster (contract H2), in pages if there are many.
     async fn items(
         &self,
-        request: Request<'_>,
+        request: EntityRequest<'_>,
         reply: IqResult<'_>,
         settings: Arc<Disco>,
         table: &Arc<impl ComponentTable>,
         requester: &Outbox,
-    ) -> Answer {
+    ) -> EntityResponse {
         let paging = PageRequest::parse(request.stanza);
         if paging.is_unsupported {
-            return Answer::Error(
+            return EntityResponse::Error(
                 StanzaCondition::FeatureNotImplemented,
                 "only forward paging is supported: use <max/> and <after/>",
             );
         }
         let key = ItemListKey {
             shows_hidden: !request.from_user || settings.users_can_see_hidden_services,
-            shows_internal: !request.from_outside,
+            shows_internal: !request.from_remote,
             settings,
             host: request.host.clone(),
         };
         let Some(items) = self.item_cache.get(key, table).await else {
-            return Answer::FAILED;
+            return EntityResponse::FAILED;
         };
         let page = items.page(&paging);
         let length = items.length(&page);
         requester.wait_for_room(length).await;
         self.item_cache.throttle(length).await;
         let written = reply.with(length, |writer| items.write(&page, paging.has_set, writer));
-        written.map_or(Answer::FAILED, Answer::Result)
+        written.map_or(EntityResponse::FAILED, EntityResponse::Result)
     }
 }
 
@@ -194,18 +197,18 @@ mod tests {
         }
     }
 
-    async fn ask_as(payload: &str, from_user: bool, settings: Disco) -> Answer {
+    async fn ask_as(payload: &str, from_user: bool, settings: Disco) -> EntityResponse {
         let stanza = format!(
             "<iq type='get' id='a&amp;b' from=\"o'neil@a.example\" to='example.org'>{payload}</iq>"
         );
         let host = domain("example.org");
-        let request = Request {
+        let request = EntityRequest {
             host: &host,
             stanza: stanza.as_bytes(),
             is_get: true,
             to_bare_host: true,
             from_user,
-            from_outside: from_user,
+            from_remote: from_user,
         };
         let table = Components(vec![
             component("b.example", false, false),
@@ -219,7 +222,7 @@ mod tests {
         ]);
         let requester = Outbox::new(OutboxLimits::default());
         let entity = Entity::new(settings);
-        entity.answer(request, &Arc::new(table), &requester).await
+        entity.respond(request, &Arc::new(table), &requester).await
     }
 
     fn settings(users_can_see_hidden_services: bool) -> Disco {
@@ -236,8 +239,8 @@ mod tests {
 
     async fn ask(payload: &str) -> String {
         match ask_as(payload, false, settings(true)).await {
-            Answer::Result(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
-            Answer::Error(condition, _) => format!("{condition:?}"),
+            EntityResponse::Result(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
+            EntityResponse::Error(condition, _) => format!("{condition:?}"),
         }
     }
 
@@ -301,7 +304,7 @@ mod tests {
                 "{jid} in {all}"
             );
         }
-        let Answer::Result(seen) = ask_as(items, true, settings(false)).await else {
+        let EntityResponse::Result(seen) = ask_as(items, true, settings(false)).await else {
             panic!()
         };
         let seen = String::from_utf8(seen.to_vec()).unwrap();
@@ -311,7 +314,7 @@ mod tests {
                 && seen.contains("b.example"),
             "{seen}"
         );
-        let Answer::Result(seen) = ask_as(items, false, settings(false)).await else {
+        let EntityResponse::Result(seen) = ask_as(items, false, settings(false)).await else {
             panic!()
         };
         assert!(

@@ -8,16 +8,17 @@ use arc_swap::ArcSwapOption;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{
-    Crowd, Domain, ListenerMetrics, LogLimit, Outbox, OutboxAccount, OutboxLimits, Source,
+    ConnectionLimiter, Domain, LimiterKey, ListenerMetrics, LogLimit, Outbox, OutboxAccount,
+    OutboxLimits,
 };
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::dns::ServerResolver;
-use super::failure::{FailureKind, S2sFailure};
-use super::keys::Keys;
+use super::failure::{S2sFailure, S2sFailureKind};
+use super::keys::DialbackKeys;
 use super::outgoing::{DomainPair, PairState, RemoteStream, StreamGeneration};
-use super::settings::Settings;
+use super::settings::FederationSettings;
 use crate::telemetry::meters::Meters;
 
 /// How long a stanza waits for a stream to its server (contract F8).
@@ -28,14 +29,14 @@ const MAX_DIALING: usize = 4096;
 /// State shared by all outgoing s2s streams.
 pub(super) struct FederationContext {
     /// `None` if federation is disabled.
-    pub(super) settings: ArcSwapOption<Settings>,
-    pub(super) keys: Keys,
+    pub(super) settings: ArcSwapOption<FederationSettings>,
+    pub(super) keys: DialbackKeys,
     pub(super) resolver: ServerResolver,
     pub(super) streams: DashMap<DomainPair, PairState>,
     /// Limiters for connection attempts and for established streams. At a limit, the local domain
     /// with the most connections loses its oldest (contract F9).
-    pub(super) dialing: Arc<Crowd<LocalDomainKey>>,
-    pub(super) established: Arc<Crowd<LocalDomainKey>>,
+    pub(super) dialing: Arc<ConnectionLimiter<LocalDomainKey>>,
+    pub(super) established: Arc<ConnectionLimiter<LocalDomainKey>>,
     /// The memory budget for the streams' outboxes.
     outboxes: Arc<OutboxAccount>,
     pub(super) metrics: Arc<ListenerMetrics>,
@@ -58,7 +59,7 @@ impl fmt::Display for LocalDomainKey {
     }
 }
 
-impl Source for LocalDomainKey {
+impl LimiterKey for LocalDomainKey {
     fn site(&self) -> Self {
         self.clone()
     }
@@ -67,7 +68,7 @@ impl Source for LocalDomainKey {
 impl FederationContext {
     /// `connections` limits connection attempts and established streams together.
     pub(super) fn new(
-        keys: Keys,
+        keys: DialbackKeys,
         connections: usize,
         meters: Arc<Meters>,
         outboxes: Arc<OutboxAccount>,
@@ -80,8 +81,8 @@ impl FederationContext {
             keys,
             resolver: ServerResolver::default(),
             streams: DashMap::default(),
-            dialing: Crowd::of("outgoing s2s connection attempts", dialing),
-            established: Crowd::of("outgoing s2s streams", connections - dialing),
+            dialing: ConnectionLimiter::keyed("outgoing s2s connection attempts", dialing),
+            established: ConnectionLimiter::keyed("outgoing s2s streams", connections - dialing),
             outboxes,
             metrics: Arc::default(),
             meters,
@@ -92,8 +93,8 @@ impl FederationContext {
     }
 
     /// The current settings, or an error if federation is disabled.
-    pub(super) fn settings(&self) -> Result<Arc<Settings>, S2sFailure> {
-        let off = || S2sFailure::new(FailureKind::Refused, "federation is disabled");
+    pub(super) fn settings(&self) -> Result<Arc<FederationSettings>, S2sFailure> {
+        let off = || S2sFailure::new(S2sFailureKind::Refused, "federation is disabled");
         self.settings.load_full().ok_or_else(off)
     }
 

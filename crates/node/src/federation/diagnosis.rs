@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use switchyard_listener::tls::Wanted;
-use switchyard_listener::{CloseReason, Domain, Established, Pace};
+use switchyard_listener::tls::CertificatePolicy;
+use switchyard_listener::{CloseReason, Domain, Established, StreamTimings};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout};
 
 use super::context::{CONNECT_TIMEOUT, FederationContext};
 use super::dialer::{ConnectedSocket, ServerDialer, WRITE_TIMEOUT};
 use super::dns::{self, ServerTarget};
-use super::failure::{FailureKind, S2sFailure, connect_timed_out};
-use super::settings::Settings;
+use super::failure::{S2sFailure, S2sFailureKind, connect_timed_out};
+use super::settings::FederationSettings;
 
 /// Connects to the server of `remote` as for a stanza, and reports each step to `steps`.
 pub(super) struct S2sDiagnosis {
@@ -23,12 +23,12 @@ pub(super) struct S2sDiagnosis {
     pub(super) remote: Domain,
     /// Whether to also check that DNS leads to `own`.
     pub(super) checks_return_path: bool,
-    pub(super) steps: Sender<Step>,
+    pub(super) steps: Sender<DiagnosisStep>,
 }
 
 /// The result of one step of a diagnosis.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct DiagnosisStep {
     pub(crate) name: &'static str,
     /// What was found, or why the step failed.
     pub(crate) outcome: Result<String, S2sFailure>,
@@ -41,7 +41,7 @@ const REPORT_GRACE: Duration = Duration::from_secs(1);
 const INSTALL_ROOTS: &str = "fix this node: install CA certificates (Debian: apt-get install ca-certificates), or name a CA \
                              bundle in s2s.outgoing.tls.cacertfile or SSL_CERT_FILE";
 
-impl Step {
+impl DiagnosisStep {
     /// Advice on who has to fix what, if this step from `own` to `remote` failed.
     pub(crate) fn remedy(&self, own: &Domain, remote: &Domain) -> Option<String> {
         let failure = self.outcome.as_ref().err()?;
@@ -53,45 +53,45 @@ impl Step {
                 "fix your DNS: {remote} cannot send or reply to {own} until an SRV record _xmpp-server._tcp.{own} \
                  points to a [[listen.s2s]] port of this cluster"
             ),
-            FailureKind::Forbidden if self.name == "policy" => {
+            S2sFailureKind::Forbidden if self.name == "policy" => {
                 "fix your configuration: the [s2s] section decides which remote domains are allowed"
                     .to_owned()
             }
-            FailureKind::Forbidden => format!(
+            S2sFailureKind::Forbidden => format!(
                 "if the server of {remote} is at that address, add it to s2s.outgoing.address; otherwise the DNS records \
                  of {remote} are wrong"
             ),
-            FailureKind::Unknown => format!(
+            S2sFailureKind::Unknown => format!(
                 "check the spelling; if it is right, the operator of {remote} has to publish an SRV record \
                  _xmpp-server._tcp.{remote}, or you can add the server to s2s.outgoing.address"
             ),
-            FailureKind::Dns => format!(
+            S2sFailureKind::Dns => format!(
                 "check that the resolver in /etc/resolv.conf of this node resolves other names; if it does, the DNS \
                  servers of {remote} are failing"
             ),
-            FailureKind::Unreachable => format!(
+            S2sFailureKind::Unreachable => format!(
                 "check that your firewall allows the connection; if it does, the operator of {remote} has to start the \
                  server or open its port"
             ),
-            FailureKind::Tls => format!(
+            S2sFailureKind::Tls => format!(
                 "the operator of {remote} has to fix the certificate or the TLS settings; if a private CA issued the \
                  certificate, add that CA to s2s.outgoing.tls.cacertfile"
             ),
-            FailureKind::Refused => format!(
+            S2sFailureKind::Refused => format!(
                 "{remote} needs proof of {own}: a certificate for {own} in s2s.certfiles from a CA that it trusts, or DNS \
                  records for {own} that point to a [[listen.s2s]] port of this cluster; if both are right, its operator \
                  blocks {own}"
             ),
-            FailureKind::Timeout if self.name == "authentication" => format!(
+            S2sFailureKind::Timeout if self.name == "authentication" => format!(
                 "for dialback, {remote} connects to the addresses in the DNS records of {own}: remove those that are \
                  unreachable; if all are reachable, the operator of {remote} has to check the server"
             ),
-            FailureKind::Timeout | FailureKind::Unconfirmed | FailureKind::TooLong => {
+            S2sFailureKind::Timeout | S2sFailureKind::Unconfirmed | S2sFailureKind::TooLong => {
                 format!(
                     "try again; if it keeps failing, the operator of {remote} has to check the server"
                 )
             }
-            FailureKind::Busy => {
+            S2sFailureKind::Busy => {
                 "try again in a minute: this node is connecting to too many servers at once"
                     .to_owned()
             }
@@ -117,13 +117,13 @@ impl S2sDiagnosis {
             let why =
                 "federation is disabled: the configuration has neither [s2s] nor [[listen.s2s]]";
             return self
-                .report_failure("policy", S2sFailure::new(FailureKind::Forbidden, why))
+                .report_failure("policy", S2sFailure::new(S2sFailureKind::Forbidden, why))
                 .await;
         };
         if !settings.policy.admits_pair(&self.own, &self.remote) {
             let why = "s2s.host_policy, s2s.default_policy or host_config.s2s denies it";
             return self
-                .report_failure("policy", S2sFailure::new(FailureKind::Forbidden, why))
+                .report_failure("policy", S2sFailure::new(S2sFailureKind::Forbidden, why))
                 .await;
         }
         let dialer = ServerDialer {
@@ -189,7 +189,7 @@ impl S2sDiagnosis {
         let connected = dialer.connect_target(target).await;
         let ConnectedSocket { socket, mode } = connected.map_err(|failure| {
             let step = match failure.kind {
-                FailureKind::Unknown | FailureKind::Dns => "DNS",
+                S2sFailureKind::Unknown | S2sFailureKind::Dns => "DNS",
                 _ => "connection",
             };
             (step, at(failure))
@@ -205,15 +205,15 @@ impl S2sDiagnosis {
             .await;
         let established = opened.map_err(|error| {
             let mut failure = at(S2sFailure::from(error));
-            if let Wanted::Proof(proof) | Wanted::ProofOrSelfSigned(proof) =
+            if let CertificatePolicy::Proof(proof) | CertificatePolicy::ProofOrSelfSigned(proof) =
                 &dialer.settings.tls.wanted
                 && proof.is_empty()
-                && failure.kind == FailureKind::Tls
+                && failure.kind == S2sFailureKind::Tls
             {
                 failure.remedy = Some(INSTALL_ROOTS);
             }
             let step = match failure.kind {
-                FailureKind::Tls => "TLS",
+                S2sFailureKind::Tls => "TLS",
                 _ => "authentication",
             };
             (step, failure)
@@ -231,20 +231,20 @@ impl S2sDiagnosis {
         Ok(())
     }
 
-    fn describe_tls(&self, settings: &Settings, established: &Established) -> String {
+    fn describe_tls(&self, settings: &FederationSettings, established: &Established) -> String {
         let Some(version) = established.tls_version() else {
             return "none: the stream is not encrypted".to_owned();
         };
         let remote = &self.remote;
         let certificate = match &settings.tls.wanted {
-            Wanted::Proof(_) => format!("the certificate is valid for {remote}"),
-            Wanted::ProofOrSelfSigned(proof) => {
+            CertificatePolicy::Proof(_) => format!("the certificate is valid for {remote}"),
+            CertificatePolicy::ProofOrSelfSigned(proof) => {
                 match proof.check(&established.certificates(), remote.as_str()) {
                     Ok(()) => format!("the certificate is valid for {remote}"),
                     Err(_) => "the certificate is self-signed, which verify_mode allows".to_owned(),
                 }
             }
-            Wanted::Any => {
+            CertificatePolicy::Any => {
                 "the certificate is not verified: see s2s.outgoing.tls.verify_mode".to_owned()
             }
         };
@@ -256,7 +256,7 @@ impl S2sDiagnosis {
         let outbox = self.context.new_outbox();
         outbox.close(CloseReason::Ended);
         let metrics = Arc::clone(&self.context.metrics);
-        let timings = Pace {
+        let timings = StreamTimings {
             keepalive: CONNECT_TIMEOUT,
             write_timeout: WRITE_TIMEOUT,
             idle: CONNECT_TIMEOUT,
@@ -273,12 +273,12 @@ impl S2sDiagnosis {
 
     async fn report_success(&self, name: &'static str, found: String) {
         let outcome = Ok(found);
-        let _receiver_gone = self.steps.send(Step { name, outcome }).await;
+        let _receiver_gone = self.steps.send(DiagnosisStep { name, outcome }).await;
     }
 
     async fn report_failure(&self, name: &'static str, failure: S2sFailure) {
         let outcome = Err(failure);
-        let _receiver_gone = self.steps.send(Step { name, outcome }).await;
+        let _receiver_gone = self.steps.send(DiagnosisStep { name, outcome }).await;
     }
 }
 

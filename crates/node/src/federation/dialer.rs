@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{StreamExt, stream};
-use switchyard_listener::tls::{TlsMode, Wanted, server_name};
-use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict, ask};
+use switchyard_listener::tls::{CertificatePolicy, TlsMode, server_name};
+use switchyard_listener::{
+    Claim, Dial, DialbackSecret, Domain, Established, Verdict, verify_dialback,
+};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::dns::{self, DNS_TIMEOUT, ServerResolver, ServerTarget, TargetList};
-use super::failure::{FailureKind, S2sFailure};
-use super::settings::Settings;
+use super::failure::{S2sFailure, S2sFailureKind};
+use super::settings::FederationSettings;
 
 /// The delay before the next address is tried while an attempt is pending (RFC 8305 §5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -34,7 +36,7 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Finds the server of `remote` and negotiates a stream with it.
 pub(super) struct ServerDialer<'a> {
     pub(super) resolver: &'a ServerResolver,
-    pub(super) settings: &'a Settings,
+    pub(super) settings: &'a FederationSettings,
     pub(super) own: &'a Domain,
     pub(super) remote: &'a Domain,
     /// The deadline for the whole operation.
@@ -65,7 +67,7 @@ impl ServerDialer<'_> {
         match self.run(&DialPurpose::Send(secret)).await? {
             DialOutcome::Open(established) => Ok(*established),
             DialOutcome::Verified(_) => Err(S2sFailure::new(
-                FailureKind::Refused,
+                S2sFailureKind::Refused,
                 "the server sent an unexpected reply",
             )),
         }
@@ -77,7 +79,7 @@ impl ServerDialer<'_> {
         match self.run(&DialPurpose::Verify(claim)).await? {
             DialOutcome::Verified(verdict) => Ok(verdict),
             DialOutcome::Open(_) => Err(S2sFailure::new(
-                FailureKind::Refused,
+                S2sFailureKind::Refused,
                 "the server sent an unexpected reply",
             )),
         }
@@ -115,8 +117,8 @@ impl ServerDialer<'_> {
                 ))
             }
             DialPurpose::Verify(claim) => {
-                let options = self.dial_options(mode, &Wanted::Any)?;
-                DialOutcome::Verified(ask(socket, &options, Claim::clone(claim)).await?)
+                let options = self.dial_options(mode, &CertificatePolicy::Any)?;
+                DialOutcome::Verified(verify_dialback(socket, &options, Claim::clone(claim)).await?)
             }
         })
     }
@@ -185,10 +187,10 @@ impl ServerDialer<'_> {
             tokio::select! {
                 found = timeout_at(dns_deadline, lookups.next()), if is_resolving => match found {
                     Ok(Some(Ok(addresses))) => for ip in addresses {
-                        if !is_configured && !self.settings.reach.admits(ip) {
+                        if !is_configured && !self.settings.address_scope.admits(ip) {
                             let detail = "DNS gives a loopback, link-local or multicast address, which only \
                                           s2s.outgoing.address may name";
-                            forbidden = Some(S2sFailure::new(FailureKind::Forbidden, detail));
+                            forbidden = Some(S2sFailure::new(S2sFailureKind::Forbidden, detail));
                         } else if started < MAX_ADDRESSES {
                             let start = next_start.max(Instant::now());
                             attempts.push(self.attempt(SocketAddr::new(ip, target.port), start));
@@ -210,9 +212,9 @@ impl ServerDialer<'_> {
                         dns_deadline = dns_deadline.min(Instant::now() + LATE_ADDRESS_TIMEOUT);
                     }
                     if error.kind() == ErrorKind::TimedOut {
-                        timed_out = Some(S2sFailure::new(FailureKind::Timeout, "the connection attempt timed out"));
+                        timed_out = Some(S2sFailure::new(S2sFailureKind::Timeout, "the connection attempt timed out"));
                     } else {
-                        refused = Some(S2sFailure::new(FailureKind::Unreachable, format!("no connection: {error}")));
+                        refused = Some(S2sFailure::new(S2sFailureKind::Unreachable, format!("no connection: {error}")));
                     }
                 }
                 else => break,
@@ -232,12 +234,17 @@ impl ServerDialer<'_> {
     }
 
     /// The options for negotiating a stream on a new connection.
-    pub(super) fn dial_options(&self, mode: TlsMode, wanted: &Wanted) -> Result<Dial, S2sFailure> {
+    pub(super) fn dial_options(
+        &self,
+        mode: TlsMode,
+        wanted: &CertificatePolicy,
+    ) -> Result<Dial, S2sFailure> {
         let mode = match (mode, wanted) {
             // Without TLS there is no certificate that could prove anything.
-            (TlsMode::StartTls, Wanted::Proof(_) | Wanted::ProofOrSelfSigned(_)) => {
-                TlsMode::StartTlsRequired
-            }
+            (
+                TlsMode::StartTls,
+                CertificatePolicy::Proof(_) | CertificatePolicy::ProofOrSelfSigned(_),
+            ) => TlsMode::StartTlsRequired,
             _ => mode,
         };
         let settings = self.settings;
@@ -246,13 +253,13 @@ impl ServerDialer<'_> {
         tls.wanted = wanted.clone();
         let client = tls.client(self.remote.as_str(), identity);
         let mut client =
-            client.map_err(|error| S2sFailure::new(FailureKind::Tls, error.to_string()))?;
+            client.map_err(|error| S2sFailure::new(S2sFailureKind::Tls, error.to_string()))?;
         if mode == TlsMode::Tls {
             client.alpn_protocols = vec![b"xmpp-server".to_vec()];
         }
         let invalid_name = || {
             S2sFailure::new(
-                FailureKind::Unknown,
+                S2sFailureKind::Unknown,
                 "the domain is not a valid TLS server name",
             )
         };

@@ -15,8 +15,8 @@ use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
 use tokio::time::{sleep, timeout};
 
-use super::failure::{FailureKind, S2sFailure};
-use super::settings::Settings;
+use super::failure::{S2sFailure, S2sFailureKind};
+use super::settings::FederationSettings;
 
 /// Time limit of a lookup, retries included. It is below the delivery timeout, so that the error
 /// names DNS.
@@ -88,7 +88,7 @@ impl ServerResolver {
     pub(super) async fn targets(
         &self,
         domain: &Domain,
-        settings: &Settings,
+        settings: &FederationSettings,
     ) -> Result<TargetList, S2sFailure> {
         self.search(domain, settings, SRV_GRACE).await
     }
@@ -98,7 +98,7 @@ impl ServerResolver {
     pub(super) async fn all_targets(
         &self,
         domain: &Domain,
-        settings: &Settings,
+        settings: &FederationSettings,
     ) -> Result<TargetList, S2sFailure> {
         self.search(domain, settings, settings.dns_timeout).await
     }
@@ -106,7 +106,7 @@ impl ServerResolver {
     async fn search(
         &self,
         domain: &Domain,
-        settings: &Settings,
+        settings: &FederationSettings,
         grace: Duration,
     ) -> Result<TargetList, S2sFailure> {
         let fallback = |host: String| ServerTarget {
@@ -185,7 +185,7 @@ impl ServerResolver {
         name: &str,
         service: &str,
         is_direct: bool,
-        settings: &Settings,
+        settings: &FederationSettings,
     ) -> SrvAnswer {
         let resolver = match self.resolver(settings) {
             Ok(resolver) => resolver,
@@ -225,7 +225,7 @@ impl ServerResolver {
     pub(super) fn addresses(
         &self,
         host: &str,
-        settings: &Settings,
+        settings: &FederationSettings,
     ) -> impl Stream<Item = Result<Vec<IpAddr>, S2sFailure>> + Unpin {
         if let Ok(address) = host.parse() {
             return futures::stream::iter([Ok(vec![address])]).left_stream();
@@ -248,7 +248,11 @@ impl ServerResolver {
         lookups.right_stream()
     }
 
-    async fn has_address(&self, host: &str, settings: &Settings) -> Result<(), S2sFailure> {
+    async fn has_address(
+        &self,
+        host: &str,
+        settings: &FederationSettings,
+    ) -> Result<(), S2sFailure> {
         let mut failure = no_address(host);
         let mut lookups = self.addresses(host, settings);
         while let Some(found) = lookups.next().await {
@@ -265,7 +269,7 @@ impl ServerResolver {
         &self,
         host: &str,
         kind: RecordType,
-        settings: &Settings,
+        settings: &FederationSettings,
     ) -> Result<Vec<IpAddr>, S2sFailure> {
         let resolver = self
             .resolver(settings)
@@ -287,7 +291,7 @@ impl ServerResolver {
         self.0.store(None);
     }
 
-    fn resolver(&self, settings: &Settings) -> Result<Arc<TokioResolver>, NetError> {
+    fn resolver(&self, settings: &FederationSettings) -> Result<Arc<TokioResolver>, NetError> {
         if let Some(resolver) = self.0.load_full() {
             return Ok(resolver);
         }
@@ -303,7 +307,7 @@ impl ServerResolver {
 
 pub(super) fn timed_out() -> S2sFailure {
     let detail = "DNS lookup timed out: check the resolver in /etc/resolv.conf of this node";
-    S2sFailure::new(FailureKind::Dns, detail)
+    S2sFailure::new(S2sFailureKind::Dns, detail)
 }
 
 pub(super) fn no_address(host: &str) -> S2sFailure {
@@ -315,12 +319,12 @@ pub(super) fn not_offered() -> S2sFailure {
 }
 
 fn unknown(detail: &str) -> S2sFailure {
-    S2sFailure::new(FailureKind::Unknown, detail)
+    S2sFailure::new(S2sFailureKind::Unknown, detail)
 }
 
 fn lookup_failed(name: &str, error: &NetError) -> S2sFailure {
     S2sFailure::new(
-        FailureKind::Dns,
+        S2sFailureKind::Dns,
         format!("DNS lookup of {name} failed: {error}"),
     )
 }

@@ -17,8 +17,8 @@ use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::Reply::{Closed, Empty, Fails, Good, NotOffered, Silent, Slow};
-use super::FailureKind;
-use super::FailureKind::{Dns, Unknown, Unreachable};
+use super::S2sFailureKind;
+use super::S2sFailureKind::{Dns, Unknown, Unreachable};
 use super::dialer::ServerDialer;
 use super::dns::{DNS_TIMEOUT, ServerResolver};
 
@@ -86,7 +86,7 @@ async fn serve_dns(socket: Arc<UdpSocket>, zone: Zone, open: u16, closed: u16) {
 
 /// Connects to the server of `far.test`. Its default port is open only if the zone has no good SRV
 /// record.
-async fn connect(zone: Zone) -> Result<(), FailureKind> {
+async fn connect(zone: Zone) -> Result<(), S2sFailureKind> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let server = TcpListener::bind(any).await.unwrap();
     let reserved = TcpSocket::new_v4().unwrap();
@@ -105,7 +105,7 @@ async fn connect(zone: Zone) -> Result<(), FailureKind> {
         .unwrap()
         .config;
     let mut settings = config.federation().unwrap();
-    settings.reach.loopback = true;
+    settings.address_scope.loopback = true;
     let has_srv = zone[..2].iter().any(|reply| matches!(reply, Good | Slow));
     settings.port = if has_srv { closed } else { open };
     let dialer = ServerDialer {
@@ -127,7 +127,7 @@ async fn connect(zone: Zone) -> Result<(), FailureKind> {
 }
 
 /// No case may wait for an unanswered query to time out.
-async fn expect(outcome: Result<(), FailureKind>, zones: &[Zone]) {
+async fn expect(outcome: Result<(), S2sFailureKind>, zones: &[Zone]) {
     let cases = zones.iter().map(|&zone| async move {
         let found = timeout(DNS_TIMEOUT - Duration::from_secs(1), connect(zone)).await;
         assert_eq!(found, Ok(outcome), "{zone:?}");

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::mapref::entry::Entry;
-use switchyard_listener::{CloseReason, Delivery, Outbox, Pace, Stanza, StreamEnd, jid};
+use switchyard_listener::{CloseReason, Delivery, Outbox, Stanza, StreamEnd, StreamTimings, jid};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::{CONNECT_TIMEOUT, FederationContext, LocalDomainKey};
 use super::dialer::{ServerDialer, WRITE_TIMEOUT};
-use super::failure::{FailureKind, S2sFailure, busy, connect_timed_out, shutting_down};
+use super::failure::{S2sFailure, S2sFailureKind, busy, connect_timed_out, shutting_down};
 use super::outgoing::{DomainPair, PairState, RemoteStream};
-use crate::telemetry::meters::Kind;
+use crate::telemetry::meters::ConnectionKind;
 
 /// The delay after the first failure. It doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -22,15 +22,15 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// Receives bounces from remote servers, and stanzas that could not be sent to them.
-pub(crate) trait Answering: Send + Sync + 'static {
+pub(crate) trait BounceSink: Send + Sync + 'static {
     /// Routes a bounce that the server wrote on our stream.
     fn route_bounce(self: &Arc<Self>, bounce: Delivery);
 
     /// Bounces every stanza of `deliveries` to its sender.
-    fn answer(
+    fn bounce_undelivered(
         self: Arc<Self>,
         deliveries: Vec<Delivery>,
-        why: FailureKind,
+        why: S2sFailureKind,
     ) -> impl Future<Output = ()> + Send;
 }
 
@@ -45,7 +45,7 @@ pub(super) struct OutgoingStreamDriver<A> {
     pub(super) flapping_since: Option<Instant>,
 }
 
-impl<A: Answering> OutgoingStreamDriver<A> {
+impl<A: BounceSink> OutgoingStreamDriver<A> {
     pub(super) async fn run(mut self, mut stream: Arc<RemoteStream>) {
         loop {
             let mut end = match self.serve(&stream).await {
@@ -54,7 +54,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
             };
             // These may have arrived, so they bounce and are never resent (contract F8).
             let unacknowledged = std::mem::take(&mut end.unacknowledged);
-            self.bounce(&stream, unacknowledged, FailureKind::Unconfirmed);
+            self.bounce(&stream, unacknowledged, S2sFailureKind::Unconfirmed);
             let lasted = stream.open_since().map(|(since, _)| since.elapsed());
             let rest = MIN_RETRY_DELAY.saturating_sub(lasted.unwrap_or_default());
             self.flapping_since = match rest.is_zero() {
@@ -85,7 +85,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         }
         if end.is_stuck {
             return Some(S2sFailure::new(
-                FailureKind::Timeout,
+                S2sFailureKind::Timeout,
                 "its server stopped reading",
             ));
         }
@@ -93,11 +93,11 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         let is_flapping = |since: Instant| since.elapsed() >= CONNECT_TIMEOUT;
         if has_more && self.flapping_since.is_some_and(is_flapping) {
             let detail = "its server ends each stream at once";
-            return Some(S2sFailure::new(FailureKind::Timeout, detail));
+            return Some(S2sFailure::new(S2sFailureKind::Timeout, detail));
         }
         let made_no_progress = stream.outbox.meter().stanzas_out() == 0 && has_more;
         let detail = || format!("its server ended the stream: {}", end.reason);
-        made_no_progress.then(|| S2sFailure::new(FailureKind::Refused, detail()))
+        made_no_progress.then(|| S2sFailure::new(S2sFailureKind::Refused, detail()))
     }
 
     /// Dials the server, and writes to it until the stream ends.
@@ -105,9 +105,12 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         let DomainPair { own, remote } = &self.pair;
         let context = &self.context;
         let settings = context.settings()?;
-        context
-            .meters
-            .add(Kind::S2sOut, remote.as_str(), Some(own), &stream.outbox);
+        context.meters.add(
+            ConnectionKind::S2sOut,
+            remote.as_str(),
+            Some(own),
+            &stream.outbox,
+        );
         let permit = context.dialing.admit(LocalDomainKey(own.clone())).await;
         let dialer = ServerDialer {
             resolver: &context.resolver,
@@ -119,17 +122,17 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         let secret = context.keys.secret();
         let established = tokio::select! {
             opened = timeout(CONNECT_TIMEOUT, dialer.open(&secret)) => opened.unwrap_or_else(|_| Err(connect_timed_out()))?,
-            () = permit.sent_away() => return Err(busy()),
+            () = permit.evicted() => return Err(busy()),
             () = stream.generation.abort.cancelled() => return Err(shutting_down()),
         };
-        permit.join(&context.established);
+        permit.transfer_to(&context.established);
         stream.mark_open(established.proof());
         tracing::info!(
             event = "s2s_out_connected",
             %own, %remote,
             "Stream to a remote domain is open"
         );
-        let timings = Pace {
+        let timings = StreamTimings {
             keepalive: KEEPALIVE,
             write_timeout: WRITE_TIMEOUT,
             idle: settings.stream_timeout,
@@ -147,7 +150,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         let mut running = pin!(running);
         let end = tokio::select! {
             end = &mut running => end,
-            () = permit.sent_away() => {
+            () = permit.evicted() => {
                 stream.outbox.close(CloseReason::Ended);
                 running.await
             }
@@ -179,7 +182,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
             let bounces = Arc::clone(&bounces);
             context
                 .tasks
-                .spawn(bounces.answer(oversized, FailureKind::TooLong));
+                .spawn(bounces.bounce_undelivered(oversized, S2sFailureKind::TooLong));
         }
     }
 
@@ -242,10 +245,10 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         self.bounce(stream, rest, kind);
     }
 
-    fn bounce(&self, stream: &RemoteStream, deliveries: Vec<Delivery>, why: FailureKind) {
+    fn bounce(&self, stream: &RemoteStream, deliveries: Vec<Delivery>, why: S2sFailureKind) {
         let (bounces, generation) = (Arc::clone(&self.bounces), stream.generation.clone());
         self.context.tasks.spawn(async move {
-            bounces.answer(deliveries, why).await;
+            bounces.bounce_undelivered(deliveries, why).await;
             drop(generation);
         });
     }

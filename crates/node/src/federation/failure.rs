@@ -6,7 +6,7 @@ use switchyard_listener::DialError;
 
 /// The kind of an s2s failure, which determines the bounce that senders get (contract F8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FailureKind {
+pub(crate) enum S2sFailureKind {
     /// The domain does not exist, or does not federate.
     Unknown,
     /// The DNS lookup failed or timed out.
@@ -33,14 +33,14 @@ pub(crate) enum FailureKind {
 /// A [`FailureKind`] with details for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct S2sFailure {
-    pub(crate) kind: FailureKind,
+    pub(crate) kind: S2sFailureKind,
     pub(crate) detail: String,
     /// Replaces the usual advice for `kind` in `s2s test`.
     pub(super) remedy: Option<&'static str>,
 }
 
 impl S2sFailure {
-    pub(super) fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
+    pub(super) fn new(kind: S2sFailureKind, detail: impl Into<String>) -> Self {
         Self {
             kind,
             detail: detail.into(),
@@ -58,10 +58,10 @@ impl fmt::Display for S2sFailure {
 impl From<DialError> for S2sFailure {
     fn from(error: DialError) -> Self {
         let kind = match &error {
-            DialError::Lost(_) => FailureKind::Unreachable,
-            DialError::Tls(_) => FailureKind::Tls,
-            DialError::Refused(_) => FailureKind::Refused,
-            DialError::TimedOut => FailureKind::Timeout,
+            DialError::Lost(_) => S2sFailureKind::Unreachable,
+            DialError::Tls(_) => S2sFailureKind::Tls,
+            DialError::Refused(_) => S2sFailureKind::Refused,
+            DialError::TimedOut => S2sFailureKind::Timeout,
         };
         Self::new(kind, error.to_string())
     }
@@ -69,7 +69,7 @@ impl From<DialError> for S2sFailure {
 
 pub(super) fn connect_timed_out() -> S2sFailure {
     S2sFailure::new(
-        FailureKind::Timeout,
+        S2sFailureKind::Timeout,
         "timed out connecting to the remote server",
     )
 }
@@ -77,14 +77,14 @@ pub(super) fn connect_timed_out() -> S2sFailure {
 /// The failure of an attempt that the connection limiter cancelled to admit a newer one.
 pub(super) fn busy() -> S2sFailure {
     S2sFailure::new(
-        FailureKind::Busy,
+        S2sFailureKind::Busy,
         "too many outgoing connection attempts: the oldest was cancelled",
     )
 }
 
 pub(super) fn shutting_down() -> S2sFailure {
     S2sFailure::new(
-        FailureKind::Timeout,
+        S2sFailureKind::Timeout,
         "this node shut down before it reached the remote server",
     )
 }

@@ -8,12 +8,12 @@ use switchyard_registry::Registry;
 
 /// The dialback secrets for local domains (contract F6): `s2s.shared`, or else one that each node
 /// generates and publishes in the component table. Any node can therefore verify the keys of all.
-pub(crate) struct Keys {
+pub(crate) struct DialbackKeys {
     registry: Registry,
     shared: ArcSwapOption<DialbackSecret>,
 }
 
-impl Keys {
+impl DialbackKeys {
     pub(crate) fn new(registry: Registry) -> Self {
         Self {
             registry,

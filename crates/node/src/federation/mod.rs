@@ -2,7 +2,7 @@
 //!
 //! Owns the outgoing stream of each pair of local and remote domain, DNS lookup, dialback keys, the
 //! s2s policy, and the list of inbound sessions. Calls `telemetry`, and reaches the router only
-//! through [`Answering`]. The listener crate implements the protocol. Start at [`Federation`] in
+//! through [`BounceSink`]. The listener crate implements the protocol. Start at [`Federation`] in
 //! `streams.rs`; `driver.rs` runs one stream, and `dialer.rs` opens it.
 
 mod context;
@@ -20,10 +20,10 @@ mod streams;
 #[cfg(test)]
 mod dns_tests;
 
-pub(crate) use diagnosis::Step;
-pub(crate) use driver::Answering;
-pub(crate) use failure::FailureKind;
-pub(crate) use keys::Keys;
-pub(crate) use policy::{Policy, Reach};
-pub(crate) use settings::{Address, Settings};
+pub(crate) use diagnosis::DiagnosisStep;
+pub(crate) use driver::BounceSink;
+pub(crate) use failure::S2sFailureKind;
+pub(crate) use keys::DialbackKeys;
+pub(crate) use policy::{AddressScope, FederationPolicy};
+pub(crate) use settings::{FederationSettings, ServerAddress};
 pub(crate) use streams::Federation;

@@ -8,7 +8,7 @@ use switchyard_listener::Domain;
 
 /// Which local domains may federate with which remote domains, in both directions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Policy {
+pub(crate) struct FederationPolicy {
     /// `default_policy = "deny"`
     pub(crate) denies: bool,
     /// `host_policy`: whether each of these remote domains is allowed.
@@ -21,7 +21,7 @@ pub(crate) struct Policy {
     pub(crate) by_host_type: BTreeMap<String, Self>,
 }
 
-impl Policy {
+impl FederationPolicy {
     /// Whether some local domain may federate with `remote`.
     pub(crate) fn admits(&self, remote: &Domain) -> bool {
         self.allows(remote)
@@ -74,7 +74,7 @@ impl Policy {
 }
 
 /// As `check-config` prints it.
-impl fmt::Display for Policy {
+impl fmt::Display for FederationPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, policy) in self.overrides() {
             write!(f, "{name} (host_config.s2s): {policy}; ")?;
@@ -99,14 +99,14 @@ impl fmt::Display for Policy {
 /// The kinds of local address that DNS results may point to. They are restricted because the remote
 /// domain's owner controls its DNS (contract F9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Reach {
+pub(crate) struct AddressScope {
     /// Loopback addresses are allowed, because an s2s listener of this node is bound to one.
     pub(crate) loopback: bool,
     /// Link-local addresses are allowed, for the same reason.
     pub(crate) link_local: bool,
 }
 
-impl Reach {
+impl AddressScope {
     /// The scope that follows from the addresses of this node's s2s listeners.
     pub(crate) fn of(own: impl IntoIterator<Item = IpAddr>) -> Self {
         own.into_iter().fold(Self::default(), |reach, own| Self {
@@ -138,9 +138,9 @@ mod tests {
     #[test]
     fn contract_f9_local_addresses_are_allowed_only_if_our_listener_has_one() {
         let parse = |address: &str| -> IpAddr { address.parse().unwrap() };
-        let public = Reach::of([parse("192.0.2.1"), parse("::")]);
-        let loopback = Reach::of([parse("127.0.0.11")]);
-        let link = Reach::of([parse("fe80::1")]);
+        let public = AddressScope::of([parse("192.0.2.1"), parse("::")]);
+        let loopback = AddressScope::of([parse("127.0.0.11")]);
+        let link = AddressScope::of([parse("fe80::1")]);
         for (address, expected) in [
             ("192.0.2.7", [true, true, true]),
             ("127.0.0.1", [false, true, false]),

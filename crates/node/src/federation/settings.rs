@@ -5,21 +5,21 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use switchyard_listener::tls::{Certificates, DialTls, TlsMode, Wanted};
+use switchyard_listener::tls::{CertificatePolicy, Certificates, DialTls, TlsMode};
 use switchyard_listener::{DialbackSecret, Domain};
 
-use super::policy::{Policy, Reach};
+use super::policy::{AddressScope, FederationPolicy};
 
 /// The `[s2s]` section.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub(crate) policy: Policy,
+pub(crate) struct FederationSettings {
+    pub(crate) policy: FederationPolicy,
     /// `s2s.shared`. If `None`, each node generates its own secret.
     pub(crate) shared: Option<DialbackSecret>,
     /// Certificates for the local domains.
     pub(crate) certificates: Certificates,
     /// Configured server addresses, which override DNS.
-    pub(crate) addresses: HashMap<Domain, Address>,
+    pub(crate) addresses: HashMap<Domain, ServerAddress>,
     /// The port for domains without an SRV record.
     pub(crate) port: u16,
     /// The IP versions to use, in order of preference.
@@ -39,12 +39,12 @@ pub(crate) struct Settings {
     /// The TLS mode, unless DNS specifies direct TLS.
     pub(crate) mode: TlsMode,
     pub(crate) tls: DialTls,
-    pub(crate) reach: Reach,
+    pub(crate) address_scope: AddressScope,
 }
 
 /// `s2s.outgoing.address`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Address {
+pub(crate) struct ServerAddress {
     pub(crate) ip: IpAddr,
     pub(crate) port: u16,
     /// Whether to use direct TLS.
@@ -52,7 +52,7 @@ pub(crate) struct Address {
 }
 
 /// A summary for operators.
-impl fmt::Display for Settings {
+impl fmt::Display for FederationSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let policy = &self.policy;
         let tls = match self.mode {
@@ -60,9 +60,9 @@ impl fmt::Display for Settings {
             TlsMode::StartTlsRequired | TlsMode::Tls => "outgoing TLS required",
         };
         let proof = match self.tls.wanted {
-            Wanted::Proof(_) => "remote certificates verified",
-            Wanted::ProofOrSelfSigned(_) => "self-signed certificates accepted",
-            Wanted::Any => "remote certificates not verified",
+            CertificatePolicy::Proof(_) => "remote certificates verified",
+            CertificatePolicy::ProofOrSelfSigned(_) => "self-signed certificates accepted",
+            CertificatePolicy::Any => "remote certificates not verified",
         };
         let own = self.certificates.names().join(", ");
         let own = match own.is_empty() {

@@ -8,20 +8,21 @@ use std::time::Duration;
 use dashmap::mapref::entry::Entry;
 use parking_lot::Mutex;
 use switchyard_listener::{
-    Claim, CloseReason, Crowd, Domain, Meter, Outbox, OutboxAccount, Verdict, Visit,
+    Claim, CloseReason, ConnectionLimiter, Domain, InboundSession, Meter, Outbox, OutboxAccount,
+    Verdict,
 };
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::{CONNECT_TIMEOUT, FederationContext};
-use super::diagnosis::{S2sDiagnosis, Step};
+use super::diagnosis::{DiagnosisStep, S2sDiagnosis};
 use super::dialer::ServerDialer;
-use super::driver::{Answering, OutgoingStreamDriver};
-use super::failure::{FailureKind, S2sFailure, busy, connect_timed_out};
-use super::keys::Keys;
+use super::driver::{BounceSink, OutgoingStreamDriver};
+use super::failure::{S2sFailure, S2sFailureKind, busy, connect_timed_out};
+use super::keys::DialbackKeys;
 use super::outgoing::{DomainPair, PairState};
-use super::settings::Settings;
-use crate::telemetry::meters::{Endpoints, Kind, Meters, Phase, StreamStatus};
+use super::settings::FederationSettings;
+use crate::telemetry::meters::{ConnectionKind, Endpoints, Meters, StreamPhase, StreamStatus};
 
 /// Maximum concurrent dialback verifications.
 const MAX_VERIFICATIONS: usize = 256;
@@ -38,35 +39,35 @@ const PRUNE_THRESHOLD: usize = 4096;
 pub(crate) struct Federation {
     context: Arc<FederationContext>,
     /// Limits dialback verifications by the source address of the claim.
-    verifying: Arc<Crowd>,
+    verifying: Arc<ConnectionLimiter>,
     /// Authenticated inbound sessions.
-    inbound: Mutex<Vec<Weak<Visit>>>,
+    inbound: Mutex<Vec<Weak<InboundSession>>>,
 }
 
 impl Federation {
     /// `connections` limits the outgoing connections.
     pub(crate) fn new(
-        settings: Option<Settings>,
-        keys: Keys,
+        settings: Option<FederationSettings>,
+        keys: DialbackKeys,
         connections: usize,
         meters: Arc<Meters>,
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
         let federation = Self {
             context: Arc::new(FederationContext::new(keys, connections, meters, outboxes)),
-            verifying: Crowd::new(
+            verifying: ConnectionLimiter::new(
                 "servers whose dialback keys are verified",
                 MAX_VERIFICATIONS,
             ),
             inbound: Mutex::default(),
         };
-        federation.set(settings);
+        federation.set_settings(settings);
         Arc::new(federation)
     }
 
     /// Applies new settings. Inbound sessions from domains that are no longer allowed end. Other
     /// streams continue, and stanzas already queued for those domains are still sent.
-    pub(crate) fn set(&self, settings: Option<Settings>) {
+    pub(crate) fn set_settings(&self, settings: Option<FederationSettings>) {
         let shared = settings
             .as_ref()
             .and_then(|settings| settings.shared.as_ref());
@@ -78,7 +79,7 @@ impl Federation {
         }
     }
 
-    fn inbound(&self) -> Vec<Arc<Visit>> {
+    fn inbound(&self) -> Vec<Arc<InboundSession>> {
         self.inbound
             .lock()
             .iter()
@@ -87,7 +88,7 @@ impl Federation {
     }
 
     /// Whether federation is enabled.
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.context.settings.load().is_some()
     }
 
@@ -121,11 +122,11 @@ impl Federation {
     }
 
     /// Registers an inbound session once its server has authenticated.
-    pub(crate) fn welcome(&self, session: &Arc<Visit>) {
+    pub(crate) fn add_inbound(&self, session: &Arc<InboundSession>) {
         if let Some(name) = session.name() {
             self.context
                 .meters
-                .add(Kind::S2sIn, name.as_str(), None, session.outbox());
+                .add(ConnectionKind::S2sIn, name.as_str(), None, session.outbox());
         }
         let mut inbound = self.inbound.lock();
         if inbound.len() == inbound.capacity() {
@@ -135,7 +136,7 @@ impl Federation {
     }
 
     /// The local domain that the inbound stream with this `meter` was opened for.
-    pub(crate) fn dialled_by(&self, meter: &Arc<Meter>) -> Option<Domain> {
+    pub(crate) fn inbound_local_domain(&self, meter: &Arc<Meter>) -> Option<Domain> {
         let mut inbound = self.inbound().into_iter();
         inbound
             .find(|it| Arc::ptr_eq(it.outbox().meter(), meter))?
@@ -162,12 +163,12 @@ impl Federation {
     ///
     /// The last step is a failure or the authentication of `own`. With `checks_return_path`, a DNS
     /// check of `own` follows it.
-    pub(crate) async fn test(
+    pub(crate) async fn diagnose(
         &self,
         own: Domain,
         remote: Domain,
         checks_return_path: bool,
-        steps: Sender<Step>,
+        steps: Sender<DiagnosisStep>,
     ) {
         let context = Arc::clone(&self.context);
         let diagnosis = S2sDiagnosis {
@@ -193,7 +194,7 @@ impl Federation {
         };
         tokio::select! {
             verdict = timeout(CONNECT_TIMEOUT / 2, dialer.verify(claim)) => verdict.unwrap_or_else(|_| Err(connect_timed_out())),
-            () = permit.sent_away() => Err(busy()),
+            () = permit.evicted() => Err(busy()),
         }
     }
 
@@ -207,8 +208,8 @@ impl Federation {
         self: &Arc<Self>,
         own: &Domain,
         remote: &Domain,
-        bounces: &Arc<impl Answering>,
-    ) -> Result<Arc<Outbox>, FailureKind> {
+        bounces: &Arc<impl BounceSink>,
+    ) -> Result<Arc<Outbox>, S2sFailureKind> {
         let pair = DomainPair {
             own: own.clone(),
             remote: remote.clone(),
@@ -270,7 +271,7 @@ impl Federation {
 
     /// Flushes and closes the current streams while the node stops, and bounces what is left at
     /// `deadline`. Later stanzas open new streams.
-    pub(crate) async fn settle(&self, deadline: Instant) {
+    pub(crate) async fn drain(&self, deadline: Instant) {
         let current = self.context.next_generation();
         self.close_all();
         current.end(deadline, BOUNCE_TIMEOUT).await;
@@ -320,12 +321,12 @@ fn outgoing_status(pair: &DomainPair, state: &PairState) -> StreamStatus {
             StreamStatus {
                 failure: Some(why.to_string()),
                 retry_in: Some(until.saturating_duration_since(now)),
-                ..StreamStatus::new(endpoints, Phase::Failed, duration, None)
+                ..StreamStatus::new(endpoints, StreamPhase::Failed, duration, None)
             }
         }
         PairState::Open(stream) => {
             let opened = stream.open_since();
-            let phase = opened.map_or(Phase::Connecting, |_| Phase::Open);
+            let phase = opened.map_or(StreamPhase::Connecting, |_| StreamPhase::Open);
             let duration = now - opened.map_or(stream.since, |(since, _)| since);
             StreamStatus {
                 proof: opened.map(|(_, proof)| proof),
@@ -337,14 +338,14 @@ fn outgoing_status(pair: &DomainPair, state: &PairState) -> StreamStatus {
 }
 
 /// One status for each domain that is authenticated on the connection.
-fn incoming_status(session: &Visit) -> impl Iterator<Item = StreamStatus> {
+fn incoming_status(session: &InboundSession) -> impl Iterator<Item = StreamStatus> {
     let duration = session.since().elapsed();
     session.proven().into_iter().map(move |(remote, proof)| {
         let address = session.peer().to_string();
         let endpoints = Endpoints::Incoming { remote, address };
         StreamStatus {
             proof: Some(proof),
-            ..StreamStatus::new(endpoints, Phase::Open, duration, None)
+            ..StreamStatus::new(endpoints, StreamPhase::Open, duration, None)
         }
     })
 }

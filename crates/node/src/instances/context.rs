@@ -9,8 +9,8 @@ use switchyard_listener::{
     Balance, Component, ConflictBehaviour, ConflictScope, Delivery, Domain, RegisterRequest,
 };
 use switchyard_registry::{
-    Claim, DomainKey, InstanceId, Name, NewRegistration, Placement, Policy, RegistrationError,
-    Registry, SeatRequest,
+    Claim, DomainKey, InstanceId, InstanceRequest, Name, NewRegistration, Placement, Policy,
+    RegistrationError, Registry,
 };
 use tokio::time::{Instant, timeout};
 
@@ -75,7 +75,7 @@ impl InstanceContext {
         &self,
         name: &Name,
         request: &RegisterRequest,
-        record: Option<&SeatRequest>,
+        record: Option<&InstanceRequest>,
     ) -> Arc<LocalInstance> {
         let (id, outbox) = (
             self.locals().next_registration(),
@@ -99,7 +99,7 @@ impl InstanceContext {
         instance: &LocalInstance,
         request: &RegisterRequest,
         claim: Claim,
-        record: Option<SeatRequest>,
+        record: Option<InstanceRequest>,
     ) -> Result<(), RegistrationError> {
         let new = NewRegistration {
             name: instance.name.clone(),
@@ -111,9 +111,9 @@ impl InstanceContext {
         };
         let registry = &self.registry;
         registry
-            .register_seated(new, instance.placement, record)
+            .register_with_record(new, instance.placement, record)
             .await?;
-        let record = registry.seat(&instance.name, instance.registration);
+        let record = registry.instance_record(&instance.name, instance.registration);
         if let Some(record) = record.filter(|it| it.resumptions > 0) {
             self.expect_tags(instance, record.instance);
             instance.state.lock().continued(Instant::now());

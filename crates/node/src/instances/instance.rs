@@ -280,7 +280,7 @@ impl InstanceState {
     }
 
     /// Records that new traffic now goes to `active`. This instance is `own`.
-    pub(crate) fn note_active(
+    pub(crate) fn record_active(
         &mut self,
         own: InstanceId,
         active: &ActiveSet,

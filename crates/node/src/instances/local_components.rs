@@ -16,7 +16,7 @@ use crate::signal::Signal;
 
 /// The result of looking up a domain among this node's components.
 #[derive(Debug, Clone)]
-pub(crate) struct Local {
+pub(crate) struct LocalComponent {
     pub(crate) outbox: Arc<Outbox>,
     /// It is reached by a prefix (contract R4).
     pub(crate) is_subdomain: bool,
@@ -152,7 +152,7 @@ impl LocalComponents {
     }
 
     /// The instance that receives a peer's stanzas for `to`.
-    pub(crate) fn holder(&self, to: &Destination) -> Option<Arc<LocalInstance>> {
+    pub(crate) fn instance_for(&self, to: &Destination) -> Option<Arc<LocalInstance>> {
         match to.registration {
             RegistrationId(0) => self.names.get(&to.name)?.last().cloned(),
             id => self
@@ -162,9 +162,9 @@ impl LocalComponents {
         }
     }
 
-    /// The outbox of [`Self::holder`].
+    /// The outbox of [`Self::instance_for`].
     pub(crate) fn outbox(&self, to: &Destination) -> Option<Arc<Outbox>> {
-        Some(Arc::clone(&self.holder(to)?.outbox))
+        Some(Arc::clone(&self.instance_for(to)?.outbox))
     }
 
     /// A new registration id, higher than all earlier ones.
@@ -222,11 +222,14 @@ impl LocalComponents {
     }
 
     /// The newest instance that is reached at `domain`.
-    pub(crate) fn at(&self, domain: &str) -> Option<Local> {
-        self.domains.get(domain)?.last().map(|instance| Local {
-            outbox: Arc::clone(&instance.outbox),
-            is_subdomain: instance.name.is_subdomain,
-        })
+    pub(crate) fn at(&self, domain: &str) -> Option<LocalComponent> {
+        self.domains
+            .get(domain)?
+            .last()
+            .map(|instance| LocalComponent {
+                outbox: Arc::clone(&instance.outbox),
+                is_subdomain: instance.name.is_subdomain,
+            })
     }
 
     /// Every instance that is reached at `domain`.

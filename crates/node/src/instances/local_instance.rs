@@ -99,16 +99,16 @@ pub(crate) enum StreamKey {
 
 /// A [`StreamKey`] in the form that all nodes agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct StreamId(pub(crate) u64, pub(crate) u64);
+pub(crate) struct InstanceStreamId(pub(crate) u64, pub(crate) u64);
 
 impl StreamKey {
     /// `node` is the one that has the connection.
-    pub(crate) fn id(self, node: NodeId) -> StreamId {
+    pub(crate) fn id(self, node: NodeId) -> InstanceStreamId {
         match self {
-            Self::Plain((_, registration)) => StreamId(node.0, registration.0),
+            Self::Plain((_, registration)) => InstanceStreamId(node.0, registration.0),
             Self::Resumable(digest) => {
                 let (words, _) = digest.as_chunks();
-                StreamId(u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1]))
+                InstanceStreamId(u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1]))
             }
         }
     }

@@ -10,7 +10,7 @@ use switchyard_listener::{
     RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::{
-    Claim, Loss, Name, Policy, Registration, RegistrationError, RegistrationId, SeatRequest,
+    Claim, InstanceRequest, Loss, Name, Policy, Registration, RegistrationError, RegistrationId,
     Succession,
 };
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -23,7 +23,7 @@ use super::local_instance::LocalInstance;
 use super::silence::SilenceCheck;
 use super::supervision::{self, CommandLeases};
 use super::{drain, resumption, succession};
-use crate::telemetry::meters::{Kind, Meters};
+use crate::telemetry::meters::{ConnectionKind, Meters};
 use crate::telemetry::metrics::Count;
 
 /// Registers this node's component connections as instances, and ends them.
@@ -79,7 +79,7 @@ impl Instances {
 
     /// Closes the connections that lose their names to other nodes, until the registry ends. Also
     /// refreshes routes when the lease ends or returns, because `standby` depends on it.
-    pub(crate) async fn follow_losses(self: Arc<Self>, mut losses: UnboundedReceiver<Loss>) {
+    pub(crate) async fn handle_name_losses(self: Arc<Self>, mut losses: UnboundedReceiver<Loss>) {
         let mut incarnation = self.cx.registry.incarnation();
         loop {
             tokio::select! {
@@ -180,14 +180,14 @@ impl Instances {
                 };
                 let record = match source {
                     Some(source) if placement(request).policy != Policy::Local => {
-                        Some(SeatRequest::new(
+                        Some(InstanceRequest::new(
                             source,
                             token,
                             succession::find(&self.cx, &name, source).await,
                         ))
                     }
                     Some(source) if token.is_some() => {
-                        Some(SeatRequest::new(source, token, Succession::Any))
+                        Some(InstanceRequest::new(source, token, Succession::Any))
                     }
                     _ => None,
                 };
@@ -200,8 +200,11 @@ impl Instances {
         }
         let domain = request.component.domain.as_str();
         self.meters
-            .add(Kind::Component, domain, None, &request.outbox);
-        let record = self.cx.registry.seat(&name, instance.registration);
+            .add(ConnectionKind::Component, domain, None, &request.outbox);
+        let record = self
+            .cx
+            .registry
+            .instance_record(&name, instance.registration);
         if record.is_some_and(|it| it.heir_to.is_some()) {
             succession::watch_predecessor(&self.cx, instance);
         }
@@ -215,7 +218,7 @@ impl Instances {
         &self,
         name: Name,
         request: &RegisterRequest,
-        record: Option<SeatRequest>,
+        record: Option<InstanceRequest>,
     ) -> Result<Arc<LocalInstance>, RegisterError> {
         // The row of a dead node does not conflict with its own successor.
         if !record.is_some_and(|it| matches!(it.succession, Succession::Replaces(_))) {
@@ -325,7 +328,7 @@ impl Instances {
         &self,
         instance: &LocalInstance,
         request: &RegisterRequest,
-        record: Option<SeatRequest>,
+        record: Option<InstanceRequest>,
     ) -> Result<(), RegisterError> {
         let committed = self
             .cx
@@ -349,7 +352,7 @@ impl Instances {
         &self,
         name: &Name,
         request: &RegisterRequest,
-        record: Option<SeatRequest>,
+        record: Option<InstanceRequest>,
     ) -> Result<Arc<LocalInstance>, RegisterError> {
         let instance = self.cx.local_instance(name, request, record.as_ref());
         self.cx.locals().announce(&instance);

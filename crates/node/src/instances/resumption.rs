@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::{CloseReason, ConnectionId, RegisterError, RegisterRequest, Suspension};
-use switchyard_registry::{Name, RegistrationError, SeatRequest, Succession, TokenDigest, Vacancy};
+use switchyard_registry::{
+    Hold, InstanceRequest, Name, RegistrationError, Succession, TokenDigest,
+};
 
 use super::context::{InstanceContext, claim, millis};
 use super::local_instance::LocalInstance;
@@ -42,12 +44,8 @@ pub(super) async fn suspend(
         cx.cluster.fenced.insert(&instance.outbox);
         hold = hold.min(BROKEN_HOLD).max(lease);
     }
-    registry.vacate(
-        name,
-        id,
-        Vacancy::new(millis(hold), why != Suspension::Reset),
-    );
-    cx.until_committed(|| registry.seat(name, id).is_none())
+    registry.unregister_with_hold(name, id, Hold::new(millis(hold), why != Suspension::Reset));
+    cx.until_committed(|| registry.instance_record(name, id).is_none())
         .await;
 }
 
@@ -81,7 +79,7 @@ pub(super) async fn resume_instance(
             continue;
         };
         fence(cx, name, &token);
-        let record = SeatRequest::new(source, Some(token), Succession::Resumes(previous));
+        let record = InstanceRequest::new(source, Some(token), Succession::Resumes(previous));
         let instance = cx.local_instance(name, request, Some(&record));
         // A resumption never replaces another instance. Another node may still accept it.
         if cx.locals().take(&instance).is_err() {
@@ -91,9 +89,18 @@ pub(super) async fn resume_instance(
             )));
         }
         let committed = cx
-            .register_row(&instance, request, claim(request).again(), Some(record))
+            .register_row(
+                &instance,
+                request,
+                claim(request).for_reregistration(),
+                Some(record),
+            )
             .await;
-        if committed.is_ok() && registry.seat(name, instance.registration).is_some() {
+        if committed.is_ok()
+            && registry
+                .instance_record(name, instance.registration)
+                .is_some()
+        {
             return Ok(instance);
         }
         cx.locals().release(name, request.connection);
@@ -117,8 +124,9 @@ fn fence(cx: &InstanceContext, name: &Name, token: &TokenDigest) {
             && cx.locals().release(&old.name, old.connection).is_some()
         {
             cx.cluster.fenced.insert(&old.outbox);
-            let vacancy = Vacancy::new(millis(old.hold), true);
-            cx.registry.vacate(&old.name, old.registration, vacancy);
+            let vacancy = Hold::new(millis(old.hold), true);
+            cx.registry
+                .unregister_with_hold(&old.name, old.registration, vacancy);
             old.outbox.close(CloseReason::Replaced);
         }
     }

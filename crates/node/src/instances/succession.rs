@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use switchyard_registry::{Name, Registration, Seated, Succession};
+use switchyard_registry::{Name, RegisteredInstance, Registration, Succession};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
@@ -56,7 +56,7 @@ pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstan
         let (registry, name) = (&cx.registry, &successor.name);
         let mut was_alive = false;
         while let Some(key) = registry
-            .seat(name, successor.registration)
+            .instance_record(name, successor.registration)
             .and_then(|it| it.heir_to)
         {
             let records = records_of(&cx, name);
@@ -66,7 +66,7 @@ pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstan
             };
             // Between two probes, the node has had time to notice if the old connection is closed.
             if is_alive && was_alive {
-                return registry.disinherit(name, successor.registration);
+                return registry.cancel_succession(name, successor.registration);
             }
             was_alive = is_alive;
             sleep(PROBE_INTERVAL).await;
@@ -74,7 +74,7 @@ pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstan
     });
 }
 
-fn records_of(cx: &InstanceContext, name: &Name) -> Vec<Seated> {
+fn records_of(cx: &InstanceContext, name: &Name) -> Vec<RegisteredInstance> {
     let Some(domain) = name.domains(cx.hosts()).into_iter().next() else {
         return Vec::new();
     };

@@ -14,7 +14,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::line::{LogLine, OWN_TARGET_PREFIX};
 use self::output::LineLayer;
-use crate::config::{Config, LogLevel};
+use crate::config::{LogLevel, NodeConfig};
 use crate::version::{COMMIT, VERSION};
 
 /// The target of the startup line, which is logged at every level so that warnings can be
@@ -31,7 +31,7 @@ pub(crate) struct Logging {
 /// # Errors
 ///
 /// Fails if a subscriber is already installed.
-pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
+pub(crate) fn init(config: &NodeConfig) -> Result<Logging, TryInitError> {
     output::set_format(config.log.format);
     let (layer, filter) = reload::Layer::new(filter(config.general.loglevel));
     Registry::default().with(layer).with(LineLayer).try_init()?;
@@ -55,7 +55,7 @@ pub(crate) fn init_default() -> Result<(), TryInitError> {
 
 /// Reports why the program exits, regardless of the log level. If a machine reads the log, the
 /// message is formatted as log lines.
-pub(crate) fn last_words(message: &str) {
+pub(crate) fn log_fatal(message: &str) {
     if !output::is_machine_read() {
         return eprintln!("{message}");
     }
@@ -83,7 +83,7 @@ fn log_panics() {
 
 impl Logging {
     /// Applies the level and format of `config`.
-    pub(crate) fn set(&self, config: &Config) {
+    pub(crate) fn set(&self, config: &NodeConfig) {
         output::set_format(config.log.format);
         if let Err(error) = self.filter.reload(filter(config.general.loglevel)) {
             tracing::error!(

@@ -6,17 +6,17 @@ use strum::{Display, IntoStaticStr, VariantArray};
 use switchyard_listener::{Delivery, Domain};
 use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
 
-use super::Peer;
+use super::LinkPeer;
 
 /// A run of stanzas for one destination, which a link sends, acknowledges and rejects as a unit.
 #[derive(Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct LinkBatch {
     pub(crate) to: Destination,
     /// The domain that the stanzas are addressed to, used to reroute a returned batch. Not sent to
     /// the peer.
     pub(crate) domain: Domain,
     /// The instances of `domain` when the batch was sent.
-    pub(super) instance_set: Lineup,
+    pub(super) instance_set: InstanceSetHash,
     /// The stanzas. `origin` is not sent to the peer.
     pub(crate) delivery: Delivery,
     /// Newer stanzas for the same domain took another route. If this batch is returned it must
@@ -26,12 +26,12 @@ pub(crate) struct Parcel {
     pub(super) flow: usize,
 }
 
-impl Parcel {
+impl LinkBatch {
     /// Creates a batch that is not queued on any link yet.
     pub(crate) fn new(
         to: Destination,
         domain: Domain,
-        instance_set: Lineup,
+        instance_set: InstanceSetHash,
         delivery: Delivery,
     ) -> Self {
         Self {
@@ -89,9 +89,9 @@ impl Destination {
 /// When the set changes, conversations move between instances, so batches in flight must arrive
 /// before newer ones are sent (contract D2, R2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Lineup(u64);
+pub(crate) struct InstanceSetHash(u64);
 
-impl<I: Hash> FromIterator<I> for Lineup {
+impl<I: Hash> FromIterator<I> for InstanceSetHash {
     /// The order does not matter. All single instances hash alike, because a lone instance has
     /// every conversation.
     fn from_iter<T: IntoIterator<Item = I>>(instances: T) -> Self {
@@ -110,11 +110,11 @@ impl<I: Hash> FromIterator<I> for Lineup {
 }
 
 /// Receives the batches that a link could not deliver, to reroute or bounce them.
-pub(crate) trait Returns: Send + Sync + 'static {
+pub(crate) trait ReturnSink: Send + Sync + 'static {
     /// Takes responsibility for `batches`, which `peer` will not deliver, in sending order.
     ///
     /// Called with no locks held, so it may send on any link. Must not block.
-    fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason);
+    fn returned(&self, peer: &LinkPeer, batches: Vec<LinkBatch>, reason: ReturnReason);
 }
 
 /// Why a batch was returned. The `Display` form is a metric label.

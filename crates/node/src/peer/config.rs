@@ -36,7 +36,7 @@ pub(crate) struct PeersConfig {
     pub(crate) outboxes: Arc<OutboxAccount>,
     /// Stanza bytes per frame. A larger batch is sent in a frame of its own.
     pub(crate) frame_bytes: usize,
-    pub(crate) timings: Timings,
+    pub(crate) timings: LinkTimings,
     /// How to connect to peers.
     pub(crate) dialer: Arc<dyn Dialer>,
     /// Authorises incoming links. `None` admits any caller.
@@ -47,7 +47,7 @@ pub(crate) struct PeersConfig {
 
 /// Timeouts and retry delays of links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Timings {
+pub(crate) struct LinkTimings {
     /// Timeout for the TCP connection.
     pub(crate) connect: Duration,
     /// Timeout for hello and welcome, once connected.
@@ -87,7 +87,7 @@ impl PeersConfig {
             window: WindowLimits::default(),
             outboxes: Arc::default(),
             frame_bytes: 256 * 1024,
-            timings: Timings::default(),
+            timings: LinkTimings::default(),
             dialer: Arc::new(TcpDialer),
             gate: None,
             meters: Arc::default(),
@@ -107,7 +107,7 @@ impl Default for WindowLimits {
     }
 }
 
-impl Default for Timings {
+impl Default for LinkTimings {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(1),
@@ -122,7 +122,7 @@ impl Default for Timings {
 }
 
 /// The client endpoint for `address` (`host:port`), or `None` if the address is invalid.
-pub(super) fn endpoint(address: &str, timings: &Timings) -> Option<Endpoint> {
+pub(super) fn endpoint(address: &str, timings: &LinkTimings) -> Option<Endpoint> {
     let (interval, timeout) = timings.keepalive;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
@@ -137,7 +137,7 @@ pub(super) fn endpoint(address: &str, timings: &Timings) -> Option<Endpoint> {
 }
 
 /// Configures the server on `cluster.listen` for link throughput, and to detect vanished peers.
-pub(crate) fn tune(server: Server, timings: &Timings) -> Server {
+pub(crate) fn configure_server(server: Server, timings: &LinkTimings) -> Server {
     let (interval, timeout) = timings.keepalive;
     server
         .tcp_nodelay(true)

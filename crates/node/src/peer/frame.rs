@@ -1,16 +1,16 @@
-//! Wire encoding of frames (`proto::Batch`) and their destinations.
+//! Wire encoding of frames (`proto::CommandBatch`) and their destinations.
 
 use std::collections::HashMap;
 
 use switchyard_registry::{DomainKey, Name, RegistrationId};
 
-use super::{Destination, Parcel, proto};
+use super::{Destination, LinkBatch, proto};
 
 /// Encodes `batches`, numbered from `first_seq`, as one frame. Each destination is listed once.
 pub(super) fn encode<'a>(
     first_seq: u64,
     rejects_seen: u64,
-    batches: impl Iterator<Item = &'a Parcel>,
+    batches: impl Iterator<Item = &'a LinkBatch>,
 ) -> proto::Batch {
     let mut table = DestinationTable::default();
     let batches = batches

@@ -13,7 +13,7 @@ const MAX_SEQ: u64 = u64::MAX / 2;
 
 /// This node's current incarnation, and the cluster that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Life {
+pub(crate) struct LocalIncarnation {
     /// Chosen when the cluster was formed. Nodes of different clusters refuse each other.
     pub(crate) cluster_id: String,
     pub(crate) incarnation: Incarnation,
@@ -21,7 +21,7 @@ pub(crate) struct Life {
 
 /// The other end of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Peer {
+pub(crate) struct LinkPeer {
     pub(crate) node: NodeId,
     /// The incarnation that the link leads to.
     pub(crate) incarnation: Incarnation,
@@ -29,7 +29,7 @@ pub(crate) struct Peer {
     pub(crate) name: String,
 }
 
-impl Peer {
+impl LinkPeer {
     /// The node `id` as the registry describes it.
     pub(crate) fn new(id: NodeId, info: &NodeInfo) -> Self {
         Self {
@@ -103,7 +103,7 @@ pub(crate) struct WindowPosition {
 /// Builds the hello for a stream from this node to `receiver`.
 pub(crate) fn build(
     config: &PeersConfig,
-    own: &Life,
+    own: &LocalIncarnation,
     process: u64,
     attempt: u64,
     position: WindowPosition,
@@ -137,7 +137,7 @@ pub(crate) fn build(
 pub(crate) fn check(
     hello: &proto::Hello,
     config: &PeersConfig,
-    own: Option<&Life>,
+    own: Option<&LocalIncarnation>,
 ) -> Result<AcceptedHello, HelloError> {
     let version = hello.version.min(*VERSIONS.end());
     if version < hello.oldest_version || !VERSIONS.contains(&version) {
@@ -170,7 +170,7 @@ pub(crate) fn check(
 fn check_receiver(
     hello: &proto::Hello,
     config: &PeersConfig,
-    own: Option<&Life>,
+    own: Option<&LocalIncarnation>,
 ) -> Result<(), HelloError> {
     let expected = Incarnation(hello.receiver_incarnation);
     if hello.cluster != config.cluster {

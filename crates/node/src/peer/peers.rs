@@ -10,23 +10,23 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::hello::Peer;
+use super::hello::LinkPeer;
 use super::proto::link_server::LinkServer;
 use super::receiving::{LinkReceivers, LinkService};
-use super::sending::{Link, LinkDriver, LinkEvents, LinkStatus, Links};
-use super::{Life, LinkCounters, LocalDelivery, PeersConfig, Returns};
-use crate::telemetry::meters::Kind;
+use super::sending::{LinkDriver, LinkEvents, LinkStatus, Links, PeerLink};
+use super::{LinkCounters, LocalDelivery, LocalIncarnation, PeersConfig, ReturnSink};
+use crate::telemetry::meters::ConnectionKind;
 
 /// The links from this node to all others, and the receiving ends of theirs.
 pub(crate) struct Peers {
     config: Arc<PeersConfig>,
-    incarnation: watch::Sender<Option<Life>>,
+    incarnation: watch::Sender<Option<LocalIncarnation>>,
     links: Arc<Links>,
     /// Links to incarnations that newer ones have replaced. Some are still returning batches.
-    superseded: Mutex<Vec<Arc<Link>>>,
+    superseded: Mutex<Vec<Arc<PeerLink>>>,
     receivers: Arc<LinkReceivers>,
     local: Arc<dyn LocalDelivery>,
-    returns: Arc<dyn Returns>,
+    returns: Arc<dyn ReturnSink>,
     counters: Arc<LinkCounters>,
     events: Arc<LinkEvents>,
     process: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Starts without links. Nothing is sent or received before [`Self::set_life`].
+    /// Starts without links. Nothing is sent or received before [`Self::set_incarnation`].
     ///
     /// # Errors
     ///
@@ -44,7 +44,7 @@ impl Peers {
     pub(crate) fn new(
         config: PeersConfig,
         local: Arc<dyn LocalDelivery>,
-        returns: Arc<dyn Returns>,
+        returns: Arc<dyn ReturnSink>,
     ) -> Result<Self, getrandom::Error> {
         Ok(Self {
             config: Arc::new(config),
@@ -68,7 +68,7 @@ impl Peers {
     ///
     /// Outgoing links reconnect and resume in the new incarnation. Incoming links to the old one
     /// end.
-    pub(crate) fn set_life(&self, incarnation: Option<Life>) {
+    pub(crate) fn set_incarnation(&self, incarnation: Option<LocalIncarnation>) {
         self.incarnation.send_if_modified(|current| {
             let modified = *current != incarnation;
             *current = incarnation;
@@ -80,7 +80,7 @@ impl Peers {
     /// incarnation of it.
     ///
     /// Must be called within a tokio runtime.
-    pub(crate) fn node_joined(&self, peer: Peer, address: String) {
+    pub(crate) fn node_joined(&self, peer: LinkPeer, address: String) {
         if peer.node == self.config.node {
             return;
         }
@@ -97,7 +97,7 @@ impl Peers {
                 return link.set_address(address);
             }
         }
-        let link = Arc::new(Link::new(
+        let link = Arc::new(PeerLink::new(
             peer,
             address,
             &self.config,
@@ -122,10 +122,10 @@ impl Peers {
     /// Retires the link to an incarnation that the registry reports as ended: the peer left,
     /// rejoined, or its lease expired. The link returns its remaining batches.
     pub(crate) fn node_gone(&self, node: NodeId, incarnation: Incarnation) {
-        let is_over = |link: &&Arc<Link>| link.peer().incarnation <= incarnation;
+        let is_over = |link: &&Arc<PeerLink>| link.peer().incarnation <= incarnation;
         let link = self.links.read().get(&node).filter(is_over).cloned();
         if let Some(link) = link {
-            // The link stays in the map while it returns batches ([`Link::make_way`]).
+            // The link stays in the map while it returns batches ([`Link::prepare_reroute`]).
             link.retire();
             let mut links = self.links.write();
             if links
@@ -139,7 +139,7 @@ impl Peers {
     }
 
     /// The link to an incarnation of a peer, unless it has ended.
-    pub(crate) fn link(&self, node: NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
+    pub(crate) fn link(&self, node: NodeId, incarnation: Incarnation) -> Option<Arc<PeerLink>> {
         let links = self.links.read();
         links
             .get(&node)
@@ -148,7 +148,7 @@ impl Peers {
     }
 
     /// The links that have batches in flight or are returning some.
-    pub(crate) fn busy_links(&self) -> Vec<Arc<Link>> {
+    pub(crate) fn busy_links(&self) -> Vec<Arc<PeerLink>> {
         let links = self.links.read();
         let superseded = self.superseded.lock();
         let busy = links.values().chain(superseded.iter());
@@ -179,7 +179,7 @@ impl Peers {
     }
 
     /// The gRPC service that accepts links, for the server on `cluster.listen`. That server should
-    /// be configured with [`super::tune`].
+    /// be configured with [`super::configure_server`].
     pub(crate) fn service(&self) -> LinkServer<LinkService> {
         let service = LinkService {
             config: Arc::clone(&self.config),
@@ -216,10 +216,10 @@ impl Peers {
         self.tasks.wait().await;
     }
 
-    fn drive(&self, link: Arc<Link>) {
+    fn drive(&self, link: Arc<PeerLink>) {
         self.config
             .meters
-            .add(Kind::Link, &link.peer().name, None, &link);
+            .add(ConnectionKind::Link, &link.peer().name, None, &link);
         let driver = LinkDriver {
             link,
             links: Arc::clone(&self.links),

@@ -7,8 +7,8 @@ use switchyard_listener::{Delivery, Domain, Stanza};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use super::{JoinLocation, Member, RoomNotice, Rooms, UserRequest, View};
-use crate::instances::StreamId;
+use super::{DomainView, JoinLocation, RoomInstance, RoomNotice, Rooms, UserRequest};
+use crate::instances::InstanceStreamId;
 
 const OWN: NodeId = NodeId(1);
 const HOLD: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ impl RoomsDriver {
     /// Lets `time` pass. Returns the stanzas that the record sends, to the service and to users.
     pub fn wait(&mut self, time: Duration) -> Vec<Bytes> {
         self.now += time;
-        let view = View {
+        let view = DomainView {
             members: Vec::from_iter(self.is_connected.then(|| self.member())),
             policy: Policy::Standby,
             serving: &|_| Some(0),
@@ -105,9 +105,9 @@ impl RoomsDriver {
         [self.rooms.len(), self.copy.len()]
     }
 
-    const fn member(&self) -> Member {
-        Member {
-            stream: StreamId(self.connection, 0),
+    const fn member(&self) -> RoomInstance {
+        RoomInstance {
+            stream: InstanceStreamId(self.connection, 0),
             connection: (OWN, RegistrationId(self.connection)),
             is_connected: true,
             is_active: true,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::join::{Join, JoinId};
 use super::usage::JoinUsage;
-use crate::instances::StreamId;
+use crate::instances::InstanceStreamId;
 
 /// How long stanzas wait if the instance has sent their user nothing.
 const SILENT_WAIT: Duration = Duration::from_secs(3);
@@ -32,14 +32,14 @@ pub(crate) struct Gates {
     /// The bare JIDs that instances have written to while any gate was closed.
     addressed: HashSet<Box<str>>,
     held: JoinUsage,
-    released: Vec<Released>,
+    released: Vec<ReleasedDelivery>,
 }
 
 /// Stanzas that have left a gate.
-pub(crate) struct Released {
+pub(crate) struct ReleasedDelivery {
     pub(crate) domain: Domain,
     /// `None` if they must be routed again.
-    pub(crate) stream: Option<StreamId>,
+    pub(crate) stream: Option<InstanceStreamId>,
     pub(crate) delivery: Delivery,
 }
 
@@ -67,11 +67,11 @@ impl Gates {
     }
 
     /// Releases the stanzas of `join` to `stream`.
-    pub(super) fn open(&mut self, join: &Join, stream: Option<StreamId>) {
+    pub(super) fn open(&mut self, join: &Join, stream: Option<InstanceStreamId>) {
         let held = self.closed.remove(&join.id).into_iter().flat_map(|it| it.1);
         self.held.remove(join.id);
         for delivery in held {
-            self.released.push(Released {
+            self.released.push(ReleasedDelivery {
                 domain: join.occupant.domain.clone(),
                 stream,
                 delivery,
@@ -107,11 +107,11 @@ impl Gates {
     }
 
     /// Queues `released` behind the stanzas that were released before.
-    pub(crate) fn pass(&mut self, released: Released) {
+    pub(crate) fn pass(&mut self, released: ReleasedDelivery) {
         self.released.push(released);
     }
 
-    pub(crate) fn take_released(&mut self) -> Vec<Released> {
+    pub(crate) fn take_released(&mut self) -> Vec<ReleasedDelivery> {
         std::mem::take(&mut self.released)
     }
 }

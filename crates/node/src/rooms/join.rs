@@ -6,7 +6,7 @@ use std::time::Duration;
 use switchyard_registry::{ConnectionKey, NodeId};
 
 use super::presence::{Occupant, Presence};
-use crate::instances::StreamId;
+use crate::instances::InstanceStreamId;
 
 /// The bytes charged for a join in addition to its stanza and addresses.
 const OVERHEAD: usize = 512;
@@ -36,7 +36,7 @@ pub(crate) enum JoinPhase {
 pub(crate) struct JoinLocation {
     /// How often the join has moved. In a merge, the location with more moves wins.
     pub(crate) moves: u32,
-    pub(crate) stream: StreamId,
+    pub(crate) stream: InstanceStreamId,
     /// The connection that received the join.
     pub(crate) connection: ConnectionKey,
     /// The registry revision at that time. A node with an older table leaves the join where it is.
@@ -61,7 +61,7 @@ pub(crate) struct Join {
 pub(crate) enum JoinChange {
     Put(Join),
     /// Ends a join. The given stream needs no `unavailable`.
-    End(JoinId, StreamId),
+    End(JoinId, InstanceStreamId),
 }
 
 impl Join {

@@ -26,10 +26,10 @@ mod usage;
 mod view;
 
 pub use fuzzing::RoomsDriver;
-pub(crate) use gates::Released;
+pub(crate) use gates::ReleasedDelivery;
 pub(crate) use join::{Join, JoinChange, JoinId, JoinLocation, JoinPhase};
 pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest};
 pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use state::Rooms;
-pub(crate) use view::{Member, View};
+pub(crate) use view::{DomainView, RoomInstance};

@@ -10,9 +10,10 @@ use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
 use super::{
-    JoinChange, JoinLocation, Member, Occupant, Released, RoomNotice, Rooms, UserRequest, View,
+    DomainView, JoinChange, JoinLocation, Occupant, ReleasedDelivery, RoomInstance, RoomNotice,
+    Rooms, UserRequest,
 };
-use crate::instances::StreamId;
+use crate::instances::InstanceStreamId;
 use crate::stanzas::stanzas_in;
 
 const NODES: usize = 3;
@@ -100,18 +101,21 @@ impl World {
         }
     }
 
-    fn with_view(&mut self, node: usize, act: impl FnOnce(&mut Rooms, &View<'_>, Instant)) {
+    fn with_view(&mut self, node: usize, act: impl FnOnce(&mut Rooms, &DomainView<'_>, Instant)) {
         let (table, policy) = (&self.tables[self.revisions[node]], self.policy);
-        let members = table.iter().enumerate().map(|(index, (id, at))| Member {
-            stream: StreamId(*id, 0),
-            connection: (NodeId(*at as u64), RegistrationId(*id)),
-            is_connected: *at != node || self.copies.iter().any(|it| it.id == *id),
-            is_active: policy != Policy::Standby || index == 0,
-            is_local: *at == node,
-            runs_command: false,
-            rejoin: (*at == node).then_some(HOLD),
-        });
-        let view = View {
+        let members = table
+            .iter()
+            .enumerate()
+            .map(|(index, (id, at))| RoomInstance {
+                stream: InstanceStreamId(*id, 0),
+                connection: (NodeId(*at as u64), RegistrationId(*id)),
+                is_connected: *at != node || self.copies.iter().any(|it| it.id == *id),
+                is_active: policy != Policy::Standby || index == 0,
+                is_local: *at == node,
+                runs_command: false,
+                rejoin: (*at == node).then_some(HOLD),
+            });
+        let view = DomainView {
             members: members.collect(),
             policy,
             serving: &|it: &Occupant| serving(policy, table, (&it.user, &it.room)),
@@ -135,7 +139,7 @@ impl World {
         for (_, stream, stanza) in self.nodes[node].take_for_instances() {
             self.unhandled.push_back((stream.0, stanza));
         }
-        for Released {
+        for ReleasedDelivery {
             stream, delivery, ..
         } in self.nodes[node].gates.take_released()
         {
@@ -197,7 +201,7 @@ impl World {
     fn emit(&mut self, id: u64, xml: &str) {
         let (node, xml) = (self.copy(id).node, xml.as_bytes());
         let notice = RoomNotice::parse(xml, &stanzas_in(xml)[0]).unwrap();
-        if self.nodes[node].notice(StreamId(id, 0), notice, self.now) {
+        if self.nodes[node].notice(InstanceStreamId(id, 0), notice, self.now) {
             self.deliver_to_client(xml);
         }
     }
@@ -242,7 +246,7 @@ impl World {
             });
         }
         if matches!(request, UserRequest::Other)
-            && self.nodes[node].must_wait(&occupant, StreamId(id, 0))
+            && self.nodes[node].must_wait(&occupant, InstanceStreamId(id, 0))
         {
             self.held += 1;
             let delivery = Delivery::reply(Bytes::copy_from_slice(xml), 1);
@@ -254,7 +258,7 @@ impl World {
         self.with_view(node, |rooms, view, now| {
             let location = JoinLocation {
                 moves: 0,
-                stream: StreamId(id, 0),
+                stream: InstanceStreamId(id, 0),
                 connection: (NodeId(node as u64), RegistrationId(id)),
                 revision: view.revision,
                 hold: HOLD,
@@ -513,7 +517,7 @@ fn contract_j1_j2_j3_users_are_in_the_rooms_that_they_believe_they_are_in() {
 
 /// Delivers a join with `padding` bytes of status, and the room's `response` unless that is empty.
 fn request_join(rooms: &mut Rooms, pair: &Pair, padding: usize, response: &str) -> Occupant {
-    let (stream, now, (user, room)) = (StreamId(1, 0), Instant::now(), pair);
+    let (stream, now, (user, room)) = (InstanceStreamId(1, 0), Instant::now(), pair);
     let location = JoinLocation {
         moves: 0,
         stream,
@@ -587,7 +591,7 @@ fn contract_j4_g3_a_full_record_keeps_and_takes_the_joins_of_others() {
         assert!(
             [before, after]
                 .iter()
-                .all(|it| copy.is_on_other_stream(it, StreamId(2, 0)))
+                .all(|it| copy.is_on_other_stream(it, InstanceStreamId(2, 0)))
         );
     }
 }
@@ -606,7 +610,7 @@ fn contract_j2_g3_a_flood_behind_one_gate_opens_no_other() {
         rooms.hold(occupant, Delivery::reply(vec![b' '; size].into(), 1), now);
         rooms.trim(now);
     }
-    let waits = [&flooder, &other].map(|it| rooms.must_wait(it, StreamId(1, 0)));
+    let waits = [&flooder, &other].map(|it| rooms.must_wait(it, InstanceStreamId(1, 0)));
     assert_eq!(waits, [false, true]);
 }
 

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::join::{Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
-use super::view::{Member, View};
-use crate::instances::StreamId;
+use super::view::{DomainView, RoomInstance};
+use crate::instances::InstanceStreamId;
 
 /// How long a join stays in the record without the room's confirmation.
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(300);
@@ -32,7 +32,7 @@ const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Rooms {
     /// Checks the joins of `domain` that are due, or all of them if its instances have changed.
-    pub(crate) fn reconcile(&mut self, domain: &Domain, view: &View<'_>, now: Instant) {
+    pub(crate) fn reconcile(&mut self, domain: &Domain, view: &DomainView<'_>, now: Instant) {
         self.expire_injected_leaves(now);
         let Some(state) = self.domains.get_mut(domain) else {
             return;
@@ -57,7 +57,7 @@ impl Rooms {
     }
 
     /// Whether `occupant` has a join on another stream that was not refused.
-    pub(crate) fn is_on_other_stream(&self, occupant: &Occupant, stream: StreamId) -> bool {
+    pub(crate) fn is_on_other_stream(&self, occupant: &Occupant, stream: InstanceStreamId) -> bool {
         let join = self.record.find(occupant);
         join.is_some_and(|it| it.location.stream != stream && it.phase != JoinPhase::Refused)
     }
@@ -68,8 +68,8 @@ impl Rooms {
     pub(crate) fn catch_up(
         &mut self,
         occupant: &Arc<Occupant>,
-        member: &Member,
-        view: &View<'_>,
+        member: &RoomInstance,
+        view: &DomainView<'_>,
         now: Instant,
     ) {
         // A stanza that was in flight must not move a join back to the old instance.
@@ -111,7 +111,7 @@ impl Rooms {
     }
 
     /// Acts on `join`, and returns when it needs the next check.
-    fn check(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
+    fn check(&mut self, join: &Join, view: &DomainView<'_>, now: Instant) -> Option<Instant> {
         let is_connected = view
             .current_instance(&join.location)
             .is_some_and(|it| it.is_connected);
@@ -151,12 +151,17 @@ impl Rooms {
         deadline.into_iter().chain(next).chain(gate).min()
     }
 
-    fn check_location(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
+    fn check_location(
+        &mut self,
+        join: &Join,
+        view: &DomainView<'_>,
+        now: Instant,
+    ) -> Option<Instant> {
         let current_instance = view.current_instance(&join.location);
         // Under `local`, the route depends on the sender's node, so a join stays while its instance
         // can take traffic.
         let stays =
-            |it: &&Member| view.policy == Policy::Local && (it.is_active || !it.is_connected);
+            |it: &&RoomInstance| view.policy == Policy::Local && (it.is_active || !it.is_connected);
         let wanted = current_instance
             .filter(stays)
             .or_else(|| view.target_instance(&join.occupant));
@@ -199,8 +204,8 @@ impl Rooms {
     fn check_in_place(
         &mut self,
         join: &Join,
-        member: &Member,
-        view: &View<'_>,
+        member: &RoomInstance,
+        view: &DomainView<'_>,
         now: Instant,
     ) -> Option<Instant> {
         let (is_retry_due, retry) = self.update_progress(join.id, |it| {
@@ -217,7 +222,13 @@ impl Rooms {
     }
 
     /// Replays `join` to an instance of this node.
-    fn replay_to(&mut self, join: &Join, member: &Member, view: &View<'_>, now: Instant) {
+    fn replay_to(
+        &mut self,
+        join: &Join,
+        member: &RoomInstance,
+        view: &DomainView<'_>,
+        now: Instant,
+    ) {
         let Some(hold) = member.rejoin else {
             // Without `rejoin`, the instance's traffic would not update the record.
             return self.end(join, now);
@@ -255,7 +266,7 @@ impl Rooms {
     }
 
     /// How long this node lets others act first. The node that received the join does not wait.
-    fn stagger(&self, join: &Join, view: &View<'_>) -> Duration {
+    fn stagger(&self, join: &Join, view: &DomainView<'_>) -> Duration {
         match join.location.connection.0 == self.own {
             true => Duration::ZERO,
             false => STAGGER * (view.node_rank + 1),

@@ -9,7 +9,7 @@ use switchyard_registry::NodeId;
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::presence::Occupant;
 use super::usage::JoinUsage;
-use crate::instances::StreamId;
+use crate::instances::InstanceStreamId;
 
 /// Bound on the joins, by [`Join::size`].
 const MAX_BYTES: usize = 32 * 1024 * 1024;
@@ -31,7 +31,7 @@ pub(super) enum MergeResult {
 pub(super) struct JoinRecord {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
-    ended: HashMap<JoinId, (StreamId, u64)>,
+    ended: HashMap<JoinId, (InstanceStreamId, u64)>,
     ended_order: VecDeque<JoinId>,
     by_occupant: HashMap<Arc<Occupant>, JoinId>,
     /// The latest change of each join.
@@ -137,7 +137,7 @@ impl JoinRecord {
         MergeResult::Stored(earlier)
     }
 
-    fn end(&mut self, id: JoinId, stream: StreamId) -> Option<Join> {
+    fn end(&mut self, id: JoinId, stream: InstanceStreamId) -> Option<Join> {
         self.latest = self.latest.max(id.time);
         if self.ended.contains_key(&id) {
             return None;

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Outbox, Stanza, StanzaKind, jid};
 use tokio::time::{Instant, sleep_until};
 
-use super::gates::Released;
+use super::gates::ReleasedDelivery;
 use super::join::JoinLocation;
 use super::presence::{RoomNotice, UserRequest};
 use super::state::Rooms;
-use super::view::View;
-use crate::instances::{ClusterView, LocalInstance, RouteGeneration, StreamId};
+use super::view::DomainView;
+use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
 use crate::signal::Signal;
 use crate::stanzas::{split, stanzas_in};
 use crate::telemetry::metrics::Count;
@@ -29,19 +29,19 @@ const MAX_BATCH: usize = 128;
 /// What rooms need from the router.
 pub(crate) trait RoomRouter: Send + Sync {
     /// Calls `read` with the instances of `domain`.
-    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&View<'_>));
+    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&DomainView<'_>));
 
     /// Queues batches of stanzas, each with its count, for the instance on this node that has
     /// `stream`. They are never rerouted or bounced.
     fn announce(
         &self,
         domain: &Domain,
-        stream: StreamId,
+        stream: InstanceStreamId,
         batches: &mut dyn Iterator<Item = (Bytes, u32)>,
     );
 
     /// Sends stanzas that waited at a gate. Returns them if their stream cannot take them.
-    fn release(&self, released: Released, rejected: &mut Rejections) -> Option<Delivery>;
+    fn release(&self, released: ReleasedDelivery, rejected: &mut Rejections) -> Option<Delivery>;
 
     /// Routes stanzas again, ahead of newer ones.
     fn reroute(&self, delivery: Delivery);
@@ -279,7 +279,7 @@ impl Rejoin {
     /// `taken` holds the result to return if a gate keeps the stanzas, and a predicate that tells
     /// whether a result means that they were accepted.
     #[inline]
-    pub(crate) fn behind_joins<T>(
+    pub(crate) fn deliver_after_joins<T>(
         &self,
         router: &dyn RoomRouter,
         instance: Option<&LocalInstance>,
@@ -386,7 +386,7 @@ impl Rejoin {
 fn hold(
     router: &dyn RoomRouter,
     rooms: &mut Rooms,
-    (domain, stream): (&Domain, StreamId),
+    (domain, stream): (&Domain, InstanceStreamId),
     mut delivery: Delivery,
 ) {
     // A link cannot report on stanzas that are written out of order.
@@ -406,7 +406,7 @@ fn hold(
                 delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
                 rooms.hold(&occupant, delivery, Instant::now());
             }
-            None => rooms.gates.pass(Released {
+            None => rooms.gates.pass(ReleasedDelivery {
                 domain: domain.clone(),
                 stream: Some(stream),
                 delivery,

@@ -17,7 +17,7 @@ use super::proto::joins_server::{Joins, JoinsServer};
 use super::proto::{MergeRequest, MergeResponse, join};
 use super::rejoin::{Rejoin, RoomRouter};
 use super::{Join, JoinChange, JoinId, JoinLocation, JoinPhase, Occupant, Presence, proto};
-use crate::instances::{StreamId, millis};
+use crate::instances::{InstanceStreamId, millis};
 
 /// Changes are added to a request until it reaches this size.
 const REQUEST_BYTES: usize = 128 * 1024;
@@ -197,7 +197,7 @@ fn decode(change: proto::Change) -> Option<JoinChange> {
         time: change.time,
         node: NodeId(change.first_node),
     };
-    let stream = StreamId(change.stream_high, change.stream_low);
+    let stream = InstanceStreamId(change.stream_high, change.stream_low);
     let Some(it) = change.join else {
         return Some(JoinChange::End(id, stream));
     };

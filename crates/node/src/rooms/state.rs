@@ -14,8 +14,8 @@ use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::presence::{Occupant, Presence};
 use super::record::{JoinRecord, MergeResult};
 use super::usage::JoinUsage;
-use super::view::Member;
-use crate::instances::StreamId;
+use super::view::RoomInstance;
+use crate::instances::InstanceStreamId;
 
 /// How long an instance may take to respond to the `unavailable` for a join that has moved away.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,13 +31,13 @@ pub(crate) struct Rooms {
     pub(super) progress: HashMap<JoinId, JoinProgress>,
     pub(super) domains: HashMap<Domain, DomainState>,
     /// The `unavailable` presence sent to this node's streams for joins that have moved away.
-    pub(super) injected_leaves: HashMap<(StreamId, Arc<Occupant>), InjectedLeave>,
-    injected_order: VecDeque<(Instant, (StreamId, Arc<Occupant>))>,
+    pub(super) injected_leaves: HashMap<(InstanceStreamId, Arc<Occupant>), InjectedLeave>,
+    injected_order: VecDeque<(Instant, (InstanceStreamId, Arc<Occupant>))>,
     /// The size of the presence stanzas in `progress`.
     waiting: JoinUsage,
     /// Counts the calls of [`Self::check_soon`].
     wakeups: u64,
-    to_instances: Vec<(Domain, StreamId, Bytes)>,
+    to_instances: Vec<(Domain, InstanceStreamId, Bytes)>,
     pub(super) output: RoomOutput,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct DomainState {
     /// When each join needs its next check.
     pub(super) due: BTreeSet<(Instant, JoinId)>,
     /// From the last view.
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<RoomInstance>,
     pub(super) is_settled: bool,
 }
 
@@ -146,7 +146,7 @@ impl Rooms {
 
     /// Takes the stanzas for instances. The caller must send them before anything else can reach
     /// those instances.
-    pub(crate) fn take_for_instances(&mut self) -> Vec<(Domain, StreamId, Bytes)> {
+    pub(crate) fn take_for_instances(&mut self) -> Vec<(Domain, InstanceStreamId, Bytes)> {
         std::mem::take(&mut self.to_instances)
     }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use switchyard_listener::Delivery;
 use tokio::time::Instant;
 
-use super::gates::Released;
+use super::gates::ReleasedDelivery;
 use super::join::{Join, JoinChange, JoinLocation, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
-use crate::instances::StreamId;
+use crate::instances::InstanceStreamId;
 
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this
 /// time.
@@ -37,7 +37,7 @@ impl Rooms {
     }
 
     /// Whether the stanzas of `occupant` for `stream` must wait for a replayed join.
-    pub(crate) fn must_wait(&self, occupant: &Occupant, stream: StreamId) -> bool {
+    pub(crate) fn must_wait(&self, occupant: &Occupant, stream: InstanceStreamId) -> bool {
         let join = self.record.find(occupant);
         join.is_some_and(|it| it.location.stream == stream && self.gates.is_closed(it.id))
     }
@@ -46,7 +46,7 @@ impl Rooms {
     pub(crate) fn hold(&mut self, occupant: &Occupant, delivery: Delivery, now: Instant) {
         match self.record.find(occupant) {
             Some(join) => self.gates.hold(join, delivery, now),
-            None => self.gates.pass(Released {
+            None => self.gates.pass(ReleasedDelivery {
                 domain: occupant.domain.clone(),
                 stream: None,
                 delivery,
@@ -95,7 +95,7 @@ impl Rooms {
     /// The instance with `stream` has sent `notice`. False if the user must not get it.
     pub(crate) fn notice(
         &mut self,
-        stream: StreamId,
+        stream: InstanceStreamId,
         (occupant, notice): (Arc<Occupant>, RoomNotice),
         now: Instant,
     ) -> bool {

@@ -6,11 +6,11 @@ use switchyard_registry::{ConnectionKey, Policy};
 
 use super::join::JoinLocation;
 use super::presence::Occupant;
-use crate::instances::StreamId;
+use crate::instances::InstanceStreamId;
 
 /// The router's snapshot of a domain's instances, against which joins are checked.
-pub(crate) struct View<'a> {
-    pub(crate) members: Vec<Member>,
+pub(crate) struct DomainView<'a> {
+    pub(crate) members: Vec<RoomInstance>,
     pub(crate) policy: Policy,
     /// The index of the member that takes an occupant's traffic. All nodes with the same table
     /// agree on it.
@@ -25,8 +25,8 @@ pub(crate) struct View<'a> {
 
 /// A connected or awaited instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Member {
-    pub(crate) stream: StreamId,
+pub(crate) struct RoomInstance {
+    pub(crate) stream: InstanceStreamId,
     pub(crate) connection: ConnectionKey,
     pub(crate) is_connected: bool,
     pub(crate) is_active: bool,
@@ -37,19 +37,19 @@ pub(crate) struct Member {
     pub(crate) rejoin: Option<Duration>,
 }
 
-impl Member {
+impl RoomInstance {
     /// Below cluster version 4, other nodes know a resumable stream only by its connection.
     pub(super) fn is_at(&self, location: &JoinLocation) -> bool {
         self.stream == location.stream || self.connection == location.connection
     }
 }
 
-impl View<'_> {
-    pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&Member> {
+impl DomainView<'_> {
+    pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&RoomInstance> {
         self.members.iter().find(|it| it.is_at(location))
     }
 
-    pub(super) fn target_instance(&self, occupant: &Occupant) -> Option<&Member> {
+    pub(super) fn target_instance(&self, occupant: &Occupant) -> Option<&RoomInstance> {
         self.members.get((self.serving)(occupant)?)
     }
 }

@@ -1,6 +1,6 @@
 //! Selects the stanzas of a delivery that a component must not receive (contract L2, G2, B2).
 
-use switchyard_listener::{AccessRule, Decision, Delivery, Portion, Progress, Span, Stanza};
+use switchyard_listener::{AccessRule, Decision, Delivery, DeliveryPart, Progress, Span, Stanza};
 use tokio::time::Instant;
 
 use crate::instances::LocalInstance;
@@ -10,7 +10,7 @@ use crate::stanzas::stanzas_in;
 pub(super) fn select(
     delivery: &Delivery,
     is_rejected: impl FnMut(&Stanza) -> bool,
-) -> Vec<Portion> {
+) -> Vec<DeliveryPart> {
     parts(
         stanzas_in(&delivery.bytes)
             .into_iter()
@@ -20,7 +20,7 @@ pub(super) fn select(
 }
 
 /// The stanzas whose sender `rule` denies. Consecutive stanzas of one sender share one decision.
-pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<Portion> {
+pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<DeliveryPart> {
     let mut last = None;
     select(delivery, |stanza| {
         let from = stanza.sender_in(&delivery.bytes);
@@ -30,7 +30,7 @@ pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<Portion> {
 }
 
 /// The responses to requests of an instance that has left.
-pub(super) fn orphans(delivery: &Delivery, instance: &LocalInstance) -> Vec<Portion> {
+pub(super) fn orphans(delivery: &Delivery, instance: &LocalInstance) -> Vec<DeliveryPart> {
     let mut state = instance.state.lock();
     if !state.may_have_strays(&delivery.bytes, Instant::now) {
         return Vec::new();
@@ -39,8 +39,8 @@ pub(super) fn orphans(delivery: &Delivery, instance: &LocalInstance) -> Vec<Port
 }
 
 /// Merges adjacent spans into parts.
-fn parts(stanzas: impl Iterator<Item = Span>) -> Vec<Portion> {
-    let mut parts: Vec<Portion> = Vec::new();
+fn parts(stanzas: impl Iterator<Item = Span>) -> Vec<DeliveryPart> {
+    let mut parts: Vec<DeliveryPart> = Vec::new();
     for stanza in stanzas {
         let (offset, bytes) = (stanza.start as usize, (stanza.end - stanza.start) as usize);
         let last = parts.last_mut();
@@ -49,7 +49,7 @@ fn parts(stanzas: impl Iterator<Item = Span>) -> Vec<Portion> {
                 last.size.stanzas += 1;
                 last.size.bytes += bytes;
             }
-            None => parts.push(Portion {
+            None => parts.push(DeliveryPart {
                 offset,
                 size: Progress { stanzas: 1, bytes },
             }),

@@ -8,7 +8,7 @@ use switchyard_listener::jid::{self, strict};
 use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter};
 
 use crate::stanzas::rewrite_addresses;
-use crate::telemetry::trace::{Event, Step, Tracer};
+use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 use crate::undeliverable::Undeliverable;
 
 const MUC_USER: &[u8] = b"http://jabber.org/protocol/muc#user";
@@ -54,10 +54,12 @@ pub(super) fn errors(
             _ => false,
         };
         if would_kick {
-            tracer.note_framed(buffer, traced, || Event::new(Step::Dropped, &*text));
+            tracer.record_framed(buffer, traced, || {
+                TraceEvent::new(TraceAction::Dropped, &*text)
+            });
             continue;
         }
-        tracer.note_framed(buffer, traced, || Event::refused(condition, &text));
+        tracer.record_framed(buffer, traced, || TraceEvent::refused(condition, &text));
         if error_reply(buffer, stanza, condition, Some(&text), &mut bounces) {
             bounced += 1;
         } else if why.spares_recipient()

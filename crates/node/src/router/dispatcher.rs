@@ -17,14 +17,14 @@ use super::bounce::{self, BounceErrors};
 use super::egress::{Blocked, Egress};
 use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{Resolver, RouteRequest};
-use super::route::{Route, RouteTarget, Sink, Targets, Wait};
-use crate::federation::{Answering, FailureKind};
+use super::route::{Route, RouteSink, RouteTarget, Targets, Wait};
+use crate::federation::{BounceSink, S2sFailureKind};
 use crate::instances::{ClusterView, LocalInstance, RouteGeneration, Tag};
-use crate::peer::{ConnectionRef, Parcel, ReturnReason};
+use crate::peer::{ConnectionRef, LinkBatch, ReturnReason};
 use crate::rooms::Rejoin;
 use crate::stanzas::{rewrite_addresses, stanzas_in};
 use crate::telemetry::meters::Meters;
-use crate::telemetry::trace::{Event, Step};
+use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::{Rejections, Undeliverable};
 
 /// The routing state that all sessions and queue workers of a node share.
@@ -201,13 +201,13 @@ impl Dispatcher {
     ) -> Result<(), (Delivery, Blocked)> {
         if let RouteTarget::Uplink {
             uplink,
-            sink: Some(Sink::Outbox(_)),
+            sink: Some(RouteSink::Outbox(_)),
             ..
         } = target
         {
             self.resolver
                 .uplinks
-                .note_sent(uplink.domain.as_str(), &delivery.bytes);
+                .record_sent(uplink.domain.as_str(), &delivery.bytes);
         }
         let is_active = target.component().is_none_or(|it| it.is_active);
         if is_active
@@ -222,10 +222,13 @@ impl Dispatcher {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
         };
-        match self
-            .rejoin
-            .behind_joins(self, instance, delivery, send, (Ok(()), Result::is_ok))
-        {
+        match self.rejoin.deliver_after_joins(
+            self,
+            instance,
+            delivery,
+            send,
+            (Ok(()), Result::is_ok),
+        ) {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone)) if !is_active && !is_held => {
                 self.egress.discard(
@@ -269,8 +272,12 @@ impl Dispatcher {
         let attempt = self.egress.tracer.attempt(&batch.delivery);
         let refused = self.pending.push_below(ceiling, key, batch);
         if refused.is_none() {
-            attempt
-                .note(|| Event::new(Step::Waiting, self.resolver.domains.why_queued(&key.domain)));
+            attempt.record(|| {
+                TraceEvent::new(
+                    TraceAction::Waiting,
+                    self.resolver.domains.why_queued(&key.domain),
+                )
+            });
         }
         refused
     }
@@ -293,10 +300,15 @@ impl Dispatcher {
         mut delivery: Delivery,
         outbox: Option<&Outbox>,
     ) {
-        let returned = || Event::new(Step::Returned, "the connection ended before it was written");
+        let returned = || {
+            TraceEvent::new(
+                TraceAction::Returned,
+                "the connection ended before it was written",
+            )
+        };
         self.egress
             .tracer
-            .note(&delivery.bytes, delivery.count, returned);
+            .record(&delivery.bytes, delivery.count, returned);
         match delivery.receipt.take().map(Receipt::lost) {
             // The sending node still has them.
             Some(true) => return,
@@ -391,7 +403,7 @@ impl Dispatcher {
                     .cluster
                     .topology
                     .federation()
-                    .and_then(|it| it.dialled_by(&server.meter));
+                    .and_then(|it| it.inbound_local_domain(&server.meter));
                 bounces.bytes = rewrite_addresses(
                     &bounces.bytes,
                     |_| Some(dialled.as_ref()?.to_string().into()),
@@ -491,12 +503,12 @@ impl Dispatcher {
             for other in targets.components() {
                 match (&other.local, &other.sink) {
                     (Some(local), _) => local.state.lock().avoid_ids(&ids),
-                    (None, Some(Sink::Link(link, to)))
+                    (None, Some(RouteSink::Link(link, to)))
                         if self.cluster.topology.supports_continuity() =>
                     {
                         let report = self.egress.announcement(ids.to_xml().into(), 1);
                         let batch =
-                            Parcel::new(to.clone(), domain.clone(), targets.set_hash, report);
+                            LinkBatch::new(to.clone(), domain.clone(), targets.set_hash, report);
                         // Without the report, only a request that repeats an open id can get the
                         // wrong response.
                         let _unsent = link.try_send(batch);
@@ -508,12 +520,12 @@ impl Dispatcher {
     }
 }
 
-impl Answering for Dispatcher {
+impl BounceSink for Dispatcher {
     fn route_bounce(self: &Arc<Self>, bounce: Delivery) {
         self.reply(None, bounce);
     }
 
-    async fn answer(self: Arc<Self>, deliveries: Vec<Delivery>, why: FailureKind) {
+    async fn bounce_undelivered(self: Arc<Self>, deliveries: Vec<Delivery>, why: S2sFailureKind) {
         self.bounce_all(deliveries, why.into()).await;
     }
 }

@@ -7,20 +7,20 @@ use bytes::Bytes;
 use strum::VariantArray;
 use switchyard_listener::jid::domain_of;
 use switchyard_listener::{
-    Delivery, Domain, LogLimit, Origin, Outbox, Portion, PushError, Sender, filter, for_servers,
-    jid,
+    Delivery, DeliveryPart, Domain, LogLimit, Origin, Outbox, PushError, Sender, filter,
+    for_servers, jid,
 };
 use switchyard_registry::Policy;
 
 use super::admission;
 use super::batch::Envelope;
-use super::route::{ComponentTarget, RouteTarget, Sink, Targets};
-use crate::federation::{Answering, Federation};
+use super::route::{ComponentTarget, RouteSink, RouteTarget, Targets};
+use crate::federation::{BounceSink, Federation};
 use crate::instances::LocalInstance;
-use crate::peer::{Lineup, Outcome, Parcel, SendError};
+use crate::peer::{DeliveryOutcome, InstanceSetHash, LinkBatch, SendError};
 use crate::stanzas::{canonical_sender, rewrite_addresses};
 use crate::telemetry::metrics::Count;
-use crate::telemetry::trace::{Event, Step, Tracer};
+use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::units;
 use crate::uplink::Uplink;
@@ -36,7 +36,7 @@ pub(crate) struct Egress {
 
 /// Why a target did not take a batch.
 pub(crate) enum Blocked {
-    Full(Box<Sink>),
+    Full(Box<RouteSink>),
     /// The connection has ended, or its node is unreachable.
     Gone,
     /// The s2s stream is closing. A new one can start when this outbox has settled.
@@ -63,7 +63,7 @@ impl Egress {
         (targets, target): (&Targets, &RouteTarget),
         envelope: &Envelope,
         delivery: Delivery,
-        returns: &Arc<impl Answering>,
+        returns: &Arc<impl BounceSink>,
         rejected: &mut Rejections,
     ) -> Sent {
         match target {
@@ -140,7 +140,7 @@ impl Egress {
         stanzas: Bytes,
         count: u32,
     ) {
-        let Some(Sink::Outbox(outbox)) = &component.sink else {
+        let Some(RouteSink::Outbox(outbox)) = &component.sink else {
             return;
         };
         // The replay task retries those that do not fit.
@@ -172,7 +172,7 @@ impl Egress {
     fn send_to_component(
         &self,
         component: &ComponentTarget,
-        set_hash: Lineup,
+        set_hash: InstanceSetHash,
         envelope: &Envelope,
         mut delivery: Delivery,
         rejected: &mut Rejections,
@@ -200,7 +200,7 @@ impl Egress {
             );
         }
         // For a component on another node, that node applies the listener's rules.
-        if let Sink::Outbox(outbox) = sink {
+        if let RouteSink::Outbox(outbox) = sink {
             self.apply_rules(outbox, &mut delivery, rejected);
         }
         let push = |it| self.push(sink, set_hash, &envelope.to, it, &self.metrics.to_local);
@@ -246,7 +246,7 @@ impl Egress {
     fn send_to_uplink(
         &self,
         uplink: &Uplink,
-        sink: &Sink,
+        sink: &RouteSink,
         envelope: &Envelope,
         mut delivery: Delivery,
         rejected: &mut Rejections,
@@ -266,7 +266,7 @@ impl Egress {
         );
         self.push(
             sink,
-            Lineup::default(),
+            InstanceSetHash::default(),
             &envelope.to,
             delivery,
             &self.metrics.to_remote,
@@ -278,7 +278,7 @@ impl Egress {
         federation: &Arc<Federation>,
         envelope: &Envelope,
         mut delivery: Delivery,
-        returns: &Arc<impl Answering>,
+        returns: &Arc<impl BounceSink>,
         rejected: &mut Rejections,
     ) -> Sent {
         let to = &envelope.to;
@@ -317,27 +317,31 @@ impl Egress {
     /// `local` counts the stanzas if the sink is on this node.
     fn push(
         &self,
-        sink: &Sink,
-        set_hash: Lineup,
+        sink: &RouteSink,
+        set_hash: InstanceSetHash,
         to: &Domain,
         delivery: Delivery,
         local: &Count,
     ) -> Sent {
         let (link, destination) = match sink {
             _ if delivery.count == 0 => return Ok(()),
-            Sink::Outbox(outbox) => return self.push_to_outbox(outbox, delivery, local),
-            Sink::Link(link, destination) => (link, destination),
+            RouteSink::Outbox(outbox) => return self.push_to_outbox(outbox, delivery, local),
+            RouteSink::Link(link, destination) => (link, destination),
         };
         let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
-        match link.try_send(Parcel::new(
+        match link.try_send(LinkBatch::new(
             destination.clone(),
             to.clone(),
             set_hash,
             delivery,
         )) {
             Ok(()) => {
-                attempt
-                    .note(|| Event::new(Step::Forwarded, format!("to node {}", link.peer().name)));
+                attempt.record(|| {
+                    TraceEvent::new(
+                        TraceAction::Forwarded,
+                        format!("to node {}", link.peer().name),
+                    )
+                });
                 self.metrics.to_peer.add(count.into());
                 Ok(())
             }
@@ -352,13 +356,13 @@ impl Egress {
         let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
         match outbox.push(delivery) {
             Ok(()) => {
-                attempt.note(|| queued_event(outbox));
+                attempt.record(|| queued_event(outbox));
                 counter.add(count.into());
                 Ok(())
             }
             Err(PushError::Full(delivery)) => Err((
                 delivery,
-                Blocked::Full(Box::new(Sink::Outbox(Arc::clone(outbox)))),
+                Blocked::Full(Box::new(RouteSink::Outbox(Arc::clone(outbox)))),
             )),
             Err(PushError::Closed(delivery)) => Err((delivery, Blocked::Gone)),
         }
@@ -370,10 +374,10 @@ impl Egress {
         &self,
         instance: &LocalInstance,
         mut delivery: Delivery,
-    ) -> Outcome {
+    ) -> DeliveryOutcome {
         let outbox = &*instance.outbox;
-        for outcome in [Outcome::Denied, Outcome::Filtered] {
-            let is_filter = outcome == Outcome::Filtered;
+        for outcome in [DeliveryOutcome::Denied, DeliveryOutcome::Filtered] {
+            let is_filter = outcome == DeliveryOutcome::Filtered;
             let parts = if is_filter {
                 self.filtered(outbox, &delivery)
             } else {
@@ -401,16 +405,16 @@ impl Egress {
         };
         let (delivery, outcome) = match pushed {
             Ok(()) => {
-                attempt.note(|| queued_event(outbox));
+                attempt.record(|| queued_event(outbox));
                 self.metrics.from_peer.add(count.into());
                 return if outbox.is_congested() {
-                    Outcome::Congested
+                    DeliveryOutcome::Congested
                 } else {
-                    Outcome::Accepted
+                    DeliveryOutcome::Accepted
                 };
             }
-            Err(PushError::Full(delivery)) => (delivery, Outcome::Overloaded),
-            Err(PushError::Closed(delivery)) => (delivery, Outcome::NotHere),
+            Err(PushError::Full(delivery)) => (delivery, DeliveryOutcome::Overloaded),
+            Err(PushError::Closed(delivery)) => (delivery, DeliveryOutcome::NotHere),
         };
         delivery.refuse();
         outcome
@@ -438,13 +442,13 @@ impl Egress {
     /// Counts stanzas that are neither delivered nor bounced.
     pub(crate) fn discard(&self, delivery: &Delivery, why: &str) {
         self.metrics.dropped.add(delivery.count.into());
-        self.tracer.note(&delivery.bytes, delivery.count, || {
-            Event::new(Step::Dropped, why)
+        self.tracer.record(&delivery.bytes, delivery.count, || {
+            TraceEvent::new(TraceAction::Dropped, why)
         });
     }
 
     /// The stanzas that a `strict` listener filters. Counts and logs them.
-    fn filtered(&self, outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
+    fn filtered(&self, outbox: &Outbox, delivery: &Delivery) -> Vec<DeliveryPart> {
         if !outbox.is_strict() {
             return Vec::new();
         }
@@ -468,7 +472,7 @@ impl Egress {
 
 fn reject(
     delivery: &mut Delivery,
-    parts: &[Portion],
+    parts: &[DeliveryPart],
     why: Undeliverable,
     rejected: &mut Rejections,
 ) {
@@ -477,19 +481,19 @@ fn reject(
     }
 }
 
-fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
+fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<DeliveryPart> {
     outbox
         .access()
         .map_or_else(Vec::new, |rule| admission::denied(delivery, &rule))
 }
 
-fn denied_or_orphaned(instance: &LocalInstance, delivery: &Delivery) -> Vec<Portion> {
+fn denied_or_orphaned(instance: &LocalInstance, delivery: &Delivery) -> Vec<DeliveryPart> {
     let denied = denied(&instance.outbox, delivery);
     let orphans = admission::orphans(delivery, instance);
     if denied.is_empty() || orphans.is_empty() {
         return [denied, orphans].concat();
     }
-    let covers = |it: &Portion, at| (it.offset..it.offset + it.size.bytes).contains(&at);
+    let covers = |it: &DeliveryPart, at| (it.offset..it.offset + it.size.bytes).contains(&at);
     admission::select(delivery, |stanza| {
         let mut parts = denied.iter().chain(&orphans);
         parts.any(|it| covers(it, stanza.span.start as usize))
@@ -497,14 +501,14 @@ fn denied_or_orphaned(instance: &LocalInstance, delivery: &Delivery) -> Vec<Port
 }
 
 /// The trace event for stanzas that `outbox` has accepted.
-fn queued_event(outbox: &Outbox) -> Event {
+fn queued_event(outbox: &Outbox) -> TraceEvent {
     const MIN_REPORTED_BYTES: u64 = 64 * 1024;
     let detail = match (outbox.meter().endpoint(), outbox.queued_bytes() as u64) {
         (None, _) => "for a server that is being dialled".to_owned(),
         (Some(to), ..MIN_REPORTED_BYTES) => format!("for {}", to.address),
         (Some(to), bytes) => format!("for {}, where {} wait", to.address, units::bytes(bytes)),
     };
-    Event::new(Step::Queued, detail)
+    TraceEvent::new(TraceAction::Queued, detail)
 }
 
 /// Spells the domains in `stanzas` as their s2s stream does. Servers end a stream when a domain

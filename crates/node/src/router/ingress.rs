@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use switchyard_listener::{
-    Claim, Delivery, Domain, Meter, Outbox, Router, Sender, ServerRouter, StanzaCondition, Verdict,
-    Visit,
+    Claim, Delivery, Domain, InboundSession, Meter, Outbox, Router, Sender, ServerRouter,
+    StanzaCondition, Verdict,
 };
 use switchyard_registry::Incarnation;
 
@@ -18,8 +18,10 @@ use super::switch::Switch;
 use crate::instances::{
     LocalInstance, OpenIds, StreamKey, withdraw_unacknowledged, withdraw_unwritten,
 };
-use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
-use crate::telemetry::trace::{Event, Step};
+use crate::peer::{
+    DeliveryOutcome, Destination, LinkBatch, LinkPeer, LocalDelivery, ReturnReason, ReturnSink,
+};
+use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplink;
 
@@ -80,11 +82,11 @@ impl ServerRouter for Switch {
         self.topology.federation.admits_pair(local, remote)
     }
 
-    fn welcome(&self, visit: &Arc<Visit>) {
+    fn welcome(&self, visit: &Arc<InboundSession>) {
         for (remote, _) in visit.proven() {
             self.dispatcher.resolver.note_remote(&remote);
         }
-        self.topology.federation.welcome(visit);
+        self.topology.federation.add_inbound(visit);
     }
 
     async fn verify(&self, claim: &Claim, peer: IpAddr) -> Verdict {
@@ -104,41 +106,43 @@ impl ServerRouter for Switch {
 }
 
 impl LocalDelivery for Switch {
-    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> Outcome {
-        let Some(instance) = self.locals().holder(to) else {
+    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> DeliveryOutcome {
+        let Some(instance) = self.locals().instance_for(to) else {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
         };
         if accept_open_ids(&instance, &mut delivery) {
-            return Outcome::Accepted;
+            return DeliveryOutcome::Accepted;
         }
         if let Some(domain) = Uplink::domain_in(&to.name) {
             self.dispatcher
                 .resolver
                 .uplinks
-                .note_sent(domain, &delivery.bytes);
+                .record_sent(domain, &delivery.bytes);
         }
         if to.is_from_version_1() {
             return accept_from_version_1(&self.dispatcher, &instance, delivery);
         }
         let accept = |it| self.dispatcher.egress.accept_from_peer(&instance, it);
-        let is_taken = |it: &Outcome| matches!(it, Outcome::Accepted | Outcome::Congested);
-        self.dispatcher.rejoin.behind_joins(
+        let is_taken = |it: &DeliveryOutcome| {
+            matches!(it, DeliveryOutcome::Accepted | DeliveryOutcome::Congested)
+        };
+        self.dispatcher.rejoin.deliver_after_joins(
             &self.dispatcher,
             Some(&instance),
             delivery,
             accept,
-            (Outcome::Accepted, is_taken),
+            (DeliveryOutcome::Accepted, is_taken),
         )
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {
         // After the process was suspended, the lease is correct before the published incarnation
         // is.
-        self.registry().lease_runs() && *self.incarnation.borrow() == Some(incarnation)
+        self.registry().has_valid_lease() && *self.incarnation.borrow() == Some(incarnation)
     }
 
-    fn relieved(&self, to: &Destination) -> BoxFuture<'static, ()> {
+    fn until_uncongested(&self, to: &Destination) -> BoxFuture<'static, ()> {
         let outbox = self.locals().outbox(to);
         Box::pin(async move {
             if let Some(outbox) = outbox {
@@ -166,7 +170,7 @@ fn accept_from_version_1(
     dispatcher: &Arc<Dispatcher>,
     instance: &LocalInstance,
     mut delivery: Delivery,
-) -> Outcome {
+) -> DeliveryOutcome {
     let mut rejected = Vec::new();
     dispatcher
         .egress
@@ -175,19 +179,24 @@ fn accept_from_version_1(
         [] => return dispatcher.egress.accept_from_peer(instance, delivery),
         [(_, Undeliverable::Denied)] if delivery.count == 0 => {
             delivery.refuse();
-            return Outcome::Denied;
+            return DeliveryOutcome::Denied;
         }
         _ => {}
     }
     let receipt = delivery.receipt.take();
     dispatcher.adopt(&mut delivery);
     let outcome = if delivery.count == 0 {
-        Outcome::Accepted
+        DeliveryOutcome::Accepted
     } else {
         dispatcher.egress.accept_from_peer(instance, delivery)
     };
     match receipt {
-        Some(receipt) if matches!(outcome, Outcome::Accepted | Outcome::Congested) => {
+        Some(receipt)
+            if matches!(
+                outcome,
+                DeliveryOutcome::Accepted | DeliveryOutcome::Congested
+            ) =>
+        {
             receipt.written();
             rejected
                 .iter()
@@ -202,22 +211,22 @@ fn accept_from_version_1(
     outcome
 }
 
-impl Returns for Switch {
-    fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
+impl ReturnSink for Switch {
+    fn returned(&self, peer: &LinkPeer, batches: Vec<LinkBatch>, reason: ReturnReason) {
         self.dispatcher.returned(peer, batches, reason);
     }
 }
 
-impl Returns for Arc<Dispatcher> {
+impl ReturnSink for Arc<Dispatcher> {
     /// Reroutes batches that provably were not delivered and that nothing has overtaken. Bounces
     /// the others.
-    fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
+    fn returned(&self, peer: &LinkPeer, batches: Vec<LinkBatch>, reason: ReturnReason) {
         let may_retry = matches!(
             reason,
             ReturnReason::Lost | ReturnReason::NotHere | ReturnReason::Unreachable
         );
         let mut failed = Vec::new();
-        for Parcel {
+        for LinkBatch {
             to,
             domain,
             delivery,
@@ -237,14 +246,14 @@ impl Returns for Arc<Dispatcher> {
                 continue;
             }
             let event = || {
-                Event::new(
-                    Step::Returned,
+                TraceEvent::new(
+                    TraceAction::Returned,
                     format!("by the link to node {}: {reason}", peer.name),
                 )
             };
             self.egress
                 .tracer
-                .note(&delivery.bytes, delivery.count, event);
+                .record(&delivery.bytes, delivery.count, event);
             let ended = (reason != ReturnReason::Unreachable).then_some(instance);
             if Uplink::domain_in(&to.name).is_some() {
                 self.recover(delivery)

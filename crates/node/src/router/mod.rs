@@ -30,7 +30,7 @@ mod subsystems;
 mod switch;
 mod worker;
 
-pub(crate) use pending::Waiting;
+pub(crate) use pending::QueueStatus;
 pub(crate) use resolver::Chain;
-pub(crate) use route::Sink;
+pub(crate) use route::RouteSink;
 pub(crate) use switch::{Switch, SwitchConfig};

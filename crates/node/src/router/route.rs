@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::balance::Selector;
 use crate::federation::Federation;
 use crate::instances::{ActiveSet, LocalInstance, StreamKey, Tag};
-use crate::peer::{ConnectionRef, Destination, Lineup, Link};
+use crate::peer::{ConnectionRef, Destination, InstanceSetHash, PeerLink};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Announcements, Uplink};
 
@@ -43,7 +43,7 @@ pub(crate) enum Wait {
 pub(crate) struct Targets {
     pub(crate) all: Vec<RouteTarget>,
     pub(crate) selector: Selector,
-    pub(crate) set_hash: Lineup,
+    pub(crate) set_hash: InstanceSetHash,
     /// How long batches wait for a target that cannot be reached.
     pub(crate) hold: Duration,
     /// What uplink servers announced to the domain. Each instance receives it before any other
@@ -56,7 +56,7 @@ pub(crate) enum RouteTarget {
     Uplink {
         uplink: Arc<Uplink>,
         connection: ConnectionRef,
-        sink: Option<Sink>,
+        sink: Option<RouteSink>,
     },
     /// The s2s stream for the batch's pair of domains.
     Server(Arc<Federation>),
@@ -77,7 +77,7 @@ pub(crate) struct ComponentTarget {
     /// Its listener has `s2s = false`.
     pub(crate) is_internal: bool,
     /// `None` if the connection or the link has ended.
-    pub(crate) sink: Option<Sink>,
+    pub(crate) sink: Option<RouteSink>,
 }
 
 /// Why stanzas wait for an instance instead of going to another (contract C1).
@@ -91,9 +91,9 @@ pub(crate) enum HoldReason {
 
 /// A bounded queue that leads to one connection.
 #[derive(Clone)]
-pub(crate) enum Sink {
+pub(crate) enum RouteSink {
     Outbox(Arc<Outbox>),
-    Link(Arc<Link>, Destination),
+    Link(Arc<PeerLink>, Destination),
 }
 
 impl Targets {
@@ -101,7 +101,7 @@ impl Targets {
         Arc::new(Self {
             all: vec![target],
             selector: Selector::default(),
-            set_hash: Lineup::default(),
+            set_hash: InstanceSetHash::default(),
             hold,
             announcements: Vec::new(),
         })
@@ -137,7 +137,7 @@ impl Targets {
                 local
                     .state
                     .lock()
-                    .note_active(target.id, &active, has_backlog, now);
+                    .record_active(target.id, &active, has_backlog, now);
             }
         }
     }
@@ -169,7 +169,7 @@ impl Route {
     }
 }
 
-impl Sink {
+impl RouteSink {
     /// Waits until a batch of `bytes` is worth another try.
     pub(crate) async fn wait_for_room(&self, bytes: usize) {
         match self {

@@ -12,11 +12,11 @@ use switchyard_registry::Name;
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
 use super::egress::Blocked;
-use super::route::{ComponentTarget, Sink};
+use super::route::{ComponentTarget, RouteSink};
 use super::session::RouterSession;
 use super::switch::Switch;
-use crate::instances::{InstanceRouter, LocalInstance, StreamId, StreamKey};
-use crate::rooms::{Member, Occupant, Released, RoomRouter, View};
+use crate::instances::{InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
+use crate::rooms::{DomainView, Occupant, ReleasedDelivery, RoomInstance, RoomRouter};
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::UplinkRouter;
 
@@ -48,7 +48,7 @@ impl UplinkRouter for Switch {
         self.domains().contains(domain)
     }
 
-    fn note_remote(&self, domain: &Domain) {
+    fn mark_remote(&self, domain: &Domain) {
         self.dispatcher.resolver.note_remote(domain);
     }
 
@@ -72,7 +72,7 @@ impl UplinkRouter for Switch {
 
     fn streams(&self, domain: &Domain) -> Vec<(StreamKey, Option<Arc<Outbox>>)> {
         let stream = |it: &ComponentTarget| match &it.sink {
-            Some(Sink::Outbox(outbox)) => (it.stream, Some(Arc::clone(outbox))),
+            Some(RouteSink::Outbox(outbox)) => (it.stream, Some(Arc::clone(outbox))),
             _ => (it.stream, None),
         };
         let targets = self.dispatcher.resolver.instances(domain);
@@ -92,7 +92,7 @@ impl UplinkRouter for Switch {
 }
 
 impl RoomRouter for Arc<Dispatcher> {
-    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&View<'_>)) {
+    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&DomainView<'_>)) {
         let topology = &self.cluster.topology;
         let revision = topology.revision();
         let targets = self.resolver.instances_for_any_node(domain);
@@ -110,7 +110,7 @@ impl RoomRouter for Arc<Dispatcher> {
             let found = targets.serving(domain, it.bare_user().as_bytes(), it.room.as_bytes())?;
             targets.components().position(|it| std::ptr::eq(it, found))
         };
-        read(&View {
+        read(&DomainView {
             members,
             policy: targets.selector.policy,
             serving: &serving,
@@ -123,7 +123,7 @@ impl RoomRouter for Arc<Dispatcher> {
     fn announce(
         &self,
         domain: &Domain,
-        stream: StreamId,
+        stream: InstanceStreamId,
         batches: &mut dyn Iterator<Item = (Bytes, u32)>,
     ) {
         let targets = self.resolver.instances(domain);
@@ -135,8 +135,8 @@ impl RoomRouter for Arc<Dispatcher> {
         }
     }
 
-    fn release(&self, released: Released, rejected: &mut Rejections) -> Option<Delivery> {
-        let Released {
+    fn release(&self, released: ReleasedDelivery, rejected: &mut Rejections) -> Option<Delivery> {
+        let ReleasedDelivery {
             domain,
             stream,
             delivery,
@@ -181,14 +181,14 @@ impl RoomRouter for Arc<Dispatcher> {
     }
 }
 
-fn member(target: &ComponentTarget) -> Member {
+fn member(target: &ComponentTarget) -> RoomInstance {
     let local = target.local.as_ref();
-    Member {
+    RoomInstance {
         stream: target.stream.id(target.node),
         connection: (target.node, target.connection.1),
         is_connected: match &target.sink {
-            Some(Sink::Outbox(outbox)) => outbox.close_reason().is_none(),
-            Some(Sink::Link(link, _)) => !link.is_down(),
+            Some(RouteSink::Outbox(outbox)) => outbox.close_reason().is_none(),
+            Some(RouteSink::Link(link, _)) => !link.is_down(),
             None => false,
         },
         is_active: target.is_active,

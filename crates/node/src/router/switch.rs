@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
 use super::egress::RouterMetrics;
-use super::pending::{QueueTotals, Waiting};
+use super::pending::{QueueStatus, QueueTotals};
 use super::resolver::{Chain, Domains, Resolver};
 use super::session::{RouterSession, SessionContext};
 use super::worker;
@@ -180,12 +180,12 @@ impl Switch {
     }
 
     /// The totals of the pending queues.
-    pub(crate) fn waiting(&self) -> QueueTotals {
+    pub(crate) fn queue_totals(&self) -> QueueTotals {
         self.dispatcher.pending.total()
     }
 
     /// The pending queues by domain, the largest first.
-    pub(crate) fn queues(&self) -> Vec<Waiting> {
+    pub(crate) fn queues(&self) -> Vec<QueueStatus> {
         self.dispatcher.pending.queues()
     }
 
@@ -213,7 +213,7 @@ impl Switch {
     /// # Errors
     ///
     /// A message for the operator if there is none.
-    pub(crate) fn writer(&self, wanted: Option<Domain>) -> Result<Domain, String> {
+    pub(crate) fn federated_source(&self, wanted: Option<Domain>) -> Result<Domain, String> {
         if let Some(wanted) = wanted {
             return match self.domains().is_federated(&wanted) {
                 true => Ok(wanted),

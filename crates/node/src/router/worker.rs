@@ -18,7 +18,7 @@ use super::dispatcher::{DispatchGeneration, Dispatcher, SendRefusal};
 use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{REPLY_HOLD, Resolver, RouteRequest};
-use super::route::{HoldReason, Route, RouteTarget, Sink, Targets, Wait};
+use super::route::{HoldReason, Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::config::WaitingLimits;
 use crate::instances::{DEPARTURE_TIMEOUT, RouteGeneration};
 use crate::telemetry::meters::Meters;
@@ -380,7 +380,7 @@ const GRACE_CHECK: Duration = Duration::from_millis(250);
 /// Why one sender's next batch cannot leave the queue.
 enum Blocker {
     /// The sink has no room for this many bytes.
-    Full(Box<Sink>, usize),
+    Full(Box<RouteSink>, usize),
     /// The sender has not read its earlier bounces.
     UnreadBounces(Arc<Outbox>),
     /// The outbox of an ended connection can still return stanzas.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::StreamExt;
-use switchyard_registry::{API_DESCRIPTOR_SET, API_SERVICES, LONGEST_QUESTION};
+use switchyard_registry::{API_DESCRIPTOR_SET, API_SERVICES, MAX_REQUEST_BYTES};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
@@ -20,8 +20,10 @@ use tonic_health::server::{HealthReporter, health_reporter};
 use super::readiness::ServiceState;
 use crate::admin::traffic::proto::DESCRIPTOR_SET;
 use crate::admin::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
-use crate::api_access::{CALLS_OF_CONNECTION, Gate, guard};
-use crate::tls::{LiveServer, MostConnections, incoming, let_in, welcome};
+use crate::api_access::{ApiGate, MAX_CALLS_PER_CONNECTION, guard};
+use crate::tls::{
+    GrpcPortLimits, LivePortTls, authenticate_on_entry, authenticate_on_success, incoming,
+};
 
 /// An idle client gets an HTTP/2 ping after this long. A `Watch` may be idle indefinitely.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -30,7 +32,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The HTTP/2 stream limit per connection. It exceeds the call limit, so that an excess call fails
 /// with an error. At the HTTP/2 limit a client would wait silently.
-const MAX_STREAMS: u32 = 2 * CALLS_OF_CONNECTION as u32;
+const MAX_STREAMS: u32 = 2 * MAX_CALLS_PER_CONNECTION as u32;
 /// The flow-control window in bytes. Requests are short, so HTTP/2's initial size is enough.
 const WINDOW: u32 = 65_535;
 
@@ -42,9 +44,9 @@ const WINDOW: u32 = 65_535;
 /// When the server ends for another reason.
 pub(super) async fn serve(
     listener: TcpListener,
-    tls: Option<LiveServer>,
-    limits: MostConnections,
-    gate: Arc<Gate>,
+    tls: Option<LivePortTls>,
+    limits: GrpcPortLimits,
+    gate: Arc<ApiGate>,
     mut services: RoutesBuilder,
     state: ServiceState,
     stop: CancellationToken,
@@ -64,9 +66,9 @@ pub(super) async fn serve(
     // grpcurl and other clients still use the older version.
     let reflection_v1alpha = reflection().build_v1alpha().context(reflection_error)?;
     services
-        .add_service(health_service.max_decoding_message_size(LONGEST_QUESTION))
-        .add_service(reflection_v1.max_decoding_message_size(LONGEST_QUESTION))
-        .add_service(reflection_v1alpha.max_decoding_message_size(LONGEST_QUESTION));
+        .add_service(health_service.max_decoding_message_size(MAX_REQUEST_BYTES))
+        .add_service(reflection_v1.max_decoding_message_size(MAX_REQUEST_BYTES))
+        .add_service(reflection_v1alpha.max_decoding_message_size(MAX_REQUEST_BYTES));
     let incoming = incoming(listener, tls, limits, "API");
     let serving = Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
@@ -74,7 +76,10 @@ pub(super) async fn serve(
         .initial_connection_window_size(WINDOW)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .add_routes(welcome(guard(let_in(services.routes()), gate)))
+        .add_routes(authenticate_on_success(guard(
+            authenticate_on_entry(services.routes()),
+            gate,
+        )))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     tokio::select! {
         served = serving => served.context("the API server failed"),

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use anyhow::bail;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use switchyard_listener::Crowd;
+use switchyard_listener::ConnectionLimiter;
 use tokio::sync::Semaphore;
 
-use crate::config::Config;
-use crate::tls::MostConnections;
+use crate::config::NodeConfig;
+use crate::tls::GrpcPortLimits;
 
 /// The most descriptors reserved for the data directory, links, and the peer, API and HTTP ports.
 const MAX_RESERVE: u64 = 4096;
@@ -31,14 +31,14 @@ pub(super) struct DescriptorBudget {
     /// Components, on all listeners together.
     pub(super) components: Arc<Semaphore>,
     /// Authenticated inbound s2s streams. `dialled` limits outbound ones. See [`ServerReserve`].
-    pub(super) servers: Arc<Crowd>,
+    pub(super) servers: Arc<ConnectionLimiter>,
     pub(super) dialled: usize,
     /// Unauthenticated connections on component and s2s listeners.
-    pub(super) unauthenticated: Arc<Crowd>,
+    pub(super) unauthenticated: Arc<ConnectionLimiter>,
     /// On `cluster.listen`.
-    pub(super) peers: MostConnections,
+    pub(super) peers: GrpcPortLimits,
     /// On `api.listen`.
-    pub(super) api: MostConnections,
+    pub(super) api: GrpcPortLimits,
     /// On `http.listen`.
     pub(super) http: usize,
 }
@@ -65,7 +65,7 @@ pub(super) struct ServerReserve {
 
 impl DescriptorBudget {
     /// Raises the limit of open files to the hard limit, and divides it.
-    pub(super) fn new(config: &Config) -> anyhow::Result<(Self, ServerReserve)> {
+    pub(super) fn new(config: &NodeConfig) -> anyhow::Result<(Self, ServerReserve)> {
         let limit = raise();
         let ports = OptionalPorts {
             has_peers: config.cluster.is_some(),
@@ -88,17 +88,17 @@ impl DescriptorBudget {
         let servers = count((connections - unauthenticated) / SERVERS_DIVISOR);
         let part = |divisor| count(reserve / divisor).max(1);
         // Three sixteenths are left for the data directory and the links that this node opens.
-        let port = MostConnections {
-            known: part(4),
-            strangers: part(8),
+        let port = GrpcPortLimits {
+            authenticated: part(4),
+            unauthenticated: part(8),
         };
         let http = part(16);
-        let unused = usize::from(!ports.has_peers) * (port.known + port.strangers)
+        let unused = usize::from(!ports.has_peers) * (port.authenticated + port.unauthenticated)
             + usize::from(!ports.has_http) * http;
         let components = count((connections - unauthenticated).saturating_add(unused as u64));
         let components = Arc::new(Semaphore::new(components));
         let unauthenticated = count(unauthenticated);
-        let unauthenticated = Crowd::sharing(
+        let unauthenticated = ConnectionLimiter::with_spare(
             "components",
             unauthenticated,
             &components,
@@ -106,7 +106,7 @@ impl DescriptorBudget {
         );
         Self {
             components,
-            servers: Crowd::new("servers", servers),
+            servers: ConnectionLimiter::new("servers", servers),
             dialled: servers,
             unauthenticated,
             peers: port,
@@ -133,7 +133,7 @@ impl ServerReserve {
 
     /// Reserves what a reload to `config` needs. Fails, and changes nothing, if components are
     /// using it.
-    pub(super) fn reload(&mut self, config: &Config) -> anyhow::Result<()> {
+    pub(super) fn reload(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
         if self.take(directions(config))? {
             self.report(config);
         }
@@ -158,7 +158,7 @@ impl ServerReserve {
     }
 
     /// Logs the limit for components, with a warning if the configuration allows more.
-    fn report(&self, config: &Config) {
+    fn report(&self, config: &NodeConfig) {
         let connections = self.connections;
         tracing::info!(
             event = "connection_limit",
@@ -182,7 +182,7 @@ impl ServerReserve {
 }
 
 /// Whether `config` has inbound and outbound s2s.
-fn directions(config: &Config) -> [bool; 2] {
+fn directions(config: &NodeConfig) -> [bool; 2] {
     [!config.servers.is_empty(), config.s2s.is_some()]
 }
 
@@ -263,11 +263,11 @@ mod tests {
             let DescriptorBudget {
                 peers, api, http, ..
             } = DescriptorBudget::within(Some(limit), ALL);
-            let of = |port: MostConnections| port.known + port.strangers;
+            let of = |port: GrpcPortLimits| port.authenticated + port.unauthenticated;
             let all = of(peers) + of(api) + http;
             assert_eq!(all, reserve / 16 * 13, "{limit}");
         }
         let unlimited = DescriptorBudget::within(None, ALL);
-        assert_eq!((unlimited.api.known, unlimited.http), (1024, 256));
+        assert_eq!((unlimited.api.authenticated, unlimited.http), (1024, 256));
     }
 }

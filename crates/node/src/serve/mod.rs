@@ -23,18 +23,18 @@ use anyhow::Context;
 use switchyard_registry::{NodeSecret, Registry};
 
 pub(crate) use self::descriptors::raise as raise_file_limit;
-pub(crate) use self::node::Removed;
+pub(crate) use self::node::NodeRemoved;
 use self::node::RunningNode;
 use self::ports::BoundPorts;
 use self::readiness::ServiceManager;
 use self::security::PortSecurity;
 pub(crate) use self::signals::Signals;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::logging::Logging;
 
 /// The arguments of [`run`].
-pub(crate) struct Start {
-    pub(crate) config: Config,
+pub(crate) struct StartOptions {
+    pub(crate) config: NodeConfig,
     /// The configuration file, which is read again on SIGHUP.
     pub(crate) file: PathBuf,
     /// Follows `general.loglevel` and `[log]`.
@@ -49,8 +49,8 @@ pub(crate) struct Start {
 ///
 /// When a port or the data directory is unavailable, the cluster refuses the node, or its storage
 /// fails. Nothing has been written if a port was in use.
-pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
-    let Start {
+pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
+    let StartOptions {
         config,
         file,
         logging,
@@ -87,7 +87,7 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
 }
 
 /// The registry's settings for commands that work on a stopped node.
-pub(crate) fn registry_settings(config: &Config) -> switchyard_registry::Config {
+pub(crate) fn registry_settings(config: &NodeConfig) -> switchyard_registry::Config {
     let dialer = PortSecurity::new(config).dialer();
     settings::registry(config, dialer, NodeSecret::default())
 }

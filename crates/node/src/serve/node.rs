@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use switchyard_listener::{Domain, OutboxAccount};
 use switchyard_registry::{
-    DomainKey, Incarnation, LONGEST_QUESTION, NodeEvent, PeerServices, Registry,
+    DomainKey, Incarnation, MAX_REQUEST_BYTES, NodeEvent, PeerServices, Registry,
 };
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
@@ -26,19 +26,19 @@ use super::security::PortSecurity;
 use super::{api_server, node_metrics, peer_server, settings};
 use crate::admin::domains::DomainMonitor;
 use crate::admin::http::{HttpServer, HttpState};
-use crate::admin::page::{self, Recorder, Reporter};
-use crate::admin::traffic::{Scope, TrafficService};
+use crate::admin::page::{self, HistoryRecorder, PageReporter};
+use crate::admin::traffic::{TrafficScope, TrafficService};
 use crate::config::profile::NodeProfile;
-use crate::config::{Config, Http, PageAccess};
+use crate::config::{Http, NodeConfig, PageAccess};
 use crate::entity::Entity;
-use crate::federation::{Federation, Keys};
+use crate::federation::{DialbackKeys, Federation};
 use crate::instances::{InstanceContext, Instances};
 use crate::logging::Logging;
-use crate::peer::{Life, Peer, Peers};
+use crate::peer::{LinkPeer, LocalIncarnation, Peers};
 use crate::rooms::Replication;
 use crate::router::Switch;
-use crate::telemetry::metrics::Metrics;
-use crate::uplink::Connections;
+use crate::telemetry::metrics::MetricsRegistry;
+use crate::uplink::UplinkManager;
 
 /// How long the components of a stopping node may take to be flushed and closed (contract S12). It
 /// covers the wait for a last ping reply, and then that of a sender which a slow destination
@@ -61,7 +61,7 @@ pub(super) struct RunningNode {
     peers: Arc<Peers>,
     joins: Replication,
     components: Arc<ComponentPorts>,
-    uplinks: Arc<Connections>,
+    uplinks: Arc<UplinkManager>,
     domains: Arc<DomainMonitor>,
     tasks: ServerTasks,
     state: ServiceState,
@@ -70,7 +70,7 @@ pub(super) struct RunningNode {
 /// The node stopped because it was removed from its cluster. A restart would fail the same way.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub(crate) struct Removed(anyhow::Error);
+pub(crate) struct NodeRemoved(anyhow::Error);
 
 /// The node's long-running tasks, and the token that stops its servers.
 #[derive(Default)]
@@ -85,7 +85,7 @@ impl RunningNode {
     /// with a stream error until the node has joined. Also returns the reloader for `config`, which
     /// was read from `file`.
     pub(super) fn start(
-        config: Config,
+        config: NodeConfig,
         file: &Path,
         logging: Logging,
         security: PortSecurity,
@@ -96,7 +96,7 @@ impl RunningNode {
         registry.set_profile(Arc::new(NodeProfile::new(&config, &[])));
         let entity = Entity::new(config.disco.clone());
         let (budget, descriptors) = DescriptorBudget::new(&config)?;
-        let keys = Keys::new(registry.clone());
+        let keys = DialbackKeys::new(registry.clone());
         let meters = Arc::default();
         let outboxes = Arc::new(OutboxAccount::new(config.node.max_outbox_bytes));
         let federation = Federation::new(
@@ -113,7 +113,7 @@ impl RunningNode {
             Arc::clone(&outboxes),
         );
         let switch = Switch::new(switch_config, registry.clone(), entity);
-        switch.expect(config.expected());
+        switch.expect(config.expected_components());
         let routing = Arc::new(switch.clone());
         let context = InstanceContext {
             registry: registry.clone(),
@@ -142,7 +142,7 @@ impl RunningNode {
             Arc::clone(&outboxes),
         );
         let components = Arc::new(components);
-        let uplinks = Connections::new(switch.uplinks.clone(), routing, outboxes);
+        let uplinks = UplinkManager::new(switch.uplinks.clone(), routing, outboxes);
         uplinks.set(&config.uplinks);
         let domains = DomainMonitor::new(switch.clone(), Arc::clone(&uplinks), &config);
         let reloader = Reloader {
@@ -207,12 +207,15 @@ impl RunningNode {
             uplinks,
             self.registry.clone(),
         );
-        let (for_peers, for_all) = (traffic.server(Scope::Node), traffic.server(Scope::Cluster));
-        let recorder = Recorder::new(self.registry.clone(), traffic.clone());
+        let (for_peers, for_all) = (
+            traffic.server(TrafficScope::Node),
+            traffic.server(TrafficScope::Cluster),
+        );
+        let recorder = HistoryRecorder::new(self.registry.clone(), traffic.clone());
         let history = recorder.service();
         let http = ports
             .http
-            .map(|server| server.with(self.domains.routes()))
+            .map(|server| server.with_routes(self.domains.routes()))
             .zip(http)
             .map(|(server, http)| self.add_page(server, http, traffic, recorder));
         let stop = &self.tasks.stop_servers;
@@ -238,7 +241,7 @@ impl RunningNode {
             .api_services(prepare)
             .with_balancer(Arc::new(self.switch.clone()))
             .add_to(&mut api);
-        api.add_service(for_all.max_decoding_message_size(LONGEST_QUESTION));
+        api.add_service(for_all.max_decoding_message_size(MAX_REQUEST_BYTES));
         let api = api_server::serve(
             ports.api,
             security.api_server(),
@@ -249,14 +252,14 @@ impl RunningNode {
             stop.clone(),
         );
         servers.spawn(run_on_own_thread("API", || api));
-        let reminding = security.certificates().clone().remind();
+        let reminding = security.certificates().clone().log_reminders();
         servers.spawn(async { match reminding.await {} });
         let dispatcher = Arc::clone(&self.switch.dispatcher);
         servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} });
         let replicating = self.joins.clone().run();
         servers.spawn(async { match replicating.await {} });
         let follow_links = follow_nodes(self.registry.clone(), self.peers.clone());
-        let follow_losses = Arc::clone(&self.instances).follow_losses(self.registry.losses());
+        let follow_losses = Arc::clone(&self.instances).handle_name_losses(self.registry.losses());
         let sample = Arc::clone(self.switch.meters()).run();
         servers.spawn(async {
             tokio::select! {
@@ -285,9 +288,10 @@ impl RunningNode {
         server: HttpServer,
         http: &Http,
         traffic: TrafficService,
-        recorder: Recorder,
+        recorder: HistoryRecorder,
     ) -> HttpServer {
-        let (reporter, requests) = Reporter::new(self.registry.clone(), traffic, recorder.clone());
+        let (reporter, requests) =
+            PageReporter::new(self.registry.clone(), traffic, recorder.clone());
         if http.page != PageAccess::Off {
             let servers = &mut self.tasks.servers;
             servers.spawn(async { match recorder.run().await {} });
@@ -297,11 +301,11 @@ impl RunningNode {
                 std::future::pending().await
             }));
         }
-        server.with(page::routes(http.clone(), requests))
+        server.with_routes(page::routes(http.clone(), requests))
     }
 
     fn http_state(&self, reloads: &Arc<ReloadCounters>, security: &PortSecurity) -> HttpState {
-        let mut metrics = Metrics::new();
+        let mut metrics = MetricsRegistry::new();
         node_metrics::add_registry(&mut metrics, &self.registry);
         self.switch.meters().export(&mut metrics);
         reloads.add_to(&mut metrics);
@@ -353,7 +357,7 @@ impl RunningNode {
             }
         };
         outcome.map_err(|error| match registry.was_removed() {
-            true => Removed(error).into(),
+            true => NodeRemoved(error).into(),
             false => error,
         })
     }
@@ -366,7 +370,7 @@ impl RunningNode {
         self.switch.stop();
         let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
         let closed = timeout(COMPONENT_DRAIN, closed);
-        let written = async { self.federation.settle(Instant::now() + LINK_DRAIN).await };
+        let written = async { self.federation.drain(Instant::now() + LINK_DRAIN).await };
         // Stanzas that remote servers do not accept are bounced. Their senders have moved to other
         // nodes by then, but the last node must bounce while they are still connected.
         let closed = match self.switch.is_last_node() {
@@ -404,7 +408,7 @@ async fn follow_drain(
     registry: Registry,
     switch: Switch,
     components: Arc<ComponentPorts>,
-    uplinks: Arc<Connections>,
+    uplinks: Arc<UplinkManager>,
 ) {
     let open = || {
         components.resume().map_err(|error| {
@@ -427,7 +431,7 @@ async fn follow_drain(
 /// Closes components and uplinks. Uplinks move first, so that only one node queues the server's
 /// stanzas while a component reconnects. The last node closes components first, so that its uplinks
 /// carry their final stanzas.
-async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks: &Connections) {
+async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks: &UplinkManager) {
     if switch.is_last_node() {
         components.stop().await;
     } else {
@@ -446,7 +450,7 @@ fn prepare(domain: &str) -> Result<DomainKey, String> {
 async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
     let mut nodes = registry.routes().subscribe_nodes();
     let mut incarnation = registry.incarnation();
-    peers.set_life(local_incarnation(
+    peers.set_incarnation(local_incarnation(
         &registry,
         *incarnation.borrow_and_update(),
     ));
@@ -454,7 +458,7 @@ async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
         tokio::select! {
             event = nodes.recv() => match event {
                 Some(NodeEvent::Joined { id, info }) => {
-                    peers.node_joined(Peer::new(id, &info), info.address.to_string());
+                    peers.node_joined(LinkPeer::new(id, &info), info.address.to_string());
                 }
                 Some(NodeEvent::Gone { id, incarnation }) => peers.node_gone(id, incarnation),
                 None => return,
@@ -464,16 +468,19 @@ async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
                     return;
                 }
                 let incarnation = *incarnation.borrow_and_update();
-                peers.set_life(local_incarnation(&registry, incarnation));
+                peers.set_incarnation(local_incarnation(&registry, incarnation));
             }
         }
     }
 }
 
 /// The incarnation with the cluster id, which a node knows once it has joined.
-fn local_incarnation(registry: &Registry, incarnation: Option<Incarnation>) -> Option<Life> {
+fn local_incarnation(
+    registry: &Registry,
+    incarnation: Option<Incarnation>,
+) -> Option<LocalIncarnation> {
     let (cluster, incarnation) = registry.cluster_id().zip(incarnation)?;
-    Some(Life {
+    Some(LocalIncarnation {
         cluster_id: cluster.to_string(),
         incarnation,
     })

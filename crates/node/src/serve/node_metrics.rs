@@ -10,20 +10,20 @@ use switchyard_registry::Registry;
 
 use super::ports::ComponentPorts;
 use super::readiness::ServiceState;
-use crate::api_access::Gate;
+use crate::api_access::ApiGate;
 use crate::federation::Federation;
 use crate::instances::Instances;
 use crate::peer::{LinkStatus, Peers, ReturnReason};
 use crate::router::Switch;
-use crate::telemetry::meters::{Phase, StreamStatus};
-use crate::telemetry::metrics::{Metrics, Scrape, add_raft, scrape_listeners};
+use crate::telemetry::meters::{StreamPhase, StreamStatus};
+use crate::telemetry::metrics::{MetricsRegistry, Scrape, add_raft, scrape_listeners};
 use crate::tls::expiry::{CertificateFile, CertificateFiles};
-use crate::uplink::Connections;
+use crate::uplink::UplinkManager;
 
 /// Per-domain gauges list only this many of the largest queues.
 const MAX_LABELLED_DOMAINS: usize = 20;
 
-pub(super) fn add_registry(metrics: &mut Metrics, registry: &Registry) {
+pub(super) fn add_registry(metrics: &mut MetricsRegistry, registry: &Registry) {
     let node = Info::new([("name", registry.name().to_owned())]);
     metrics.register("node", "Name of this node", node);
     add_raft(metrics, registry);
@@ -52,7 +52,12 @@ pub(super) fn listeners(ports: &Arc<ComponentPorts>, scrape: &mut Scrape<'_>) {
 pub(super) fn remotes(federation: &Arc<Federation>, scrape: &mut Scrape<'_>) {
     let streams = federation.status();
     let help = "Streams to and from remote servers: open, connecting or recently failed";
-    let counts = [Phase::Open, Phase::Connecting, Phase::Failed].map(counter(&streams));
+    let counts = [
+        StreamPhase::Open,
+        StreamPhase::Connecting,
+        StreamPhase::Failed,
+    ]
+    .map(counter(&streams));
     scrape.gauges("remote_streams", help, "state", counts);
     let mut queues = HashMap::<_, u64>::new();
     for stream in streams.iter().filter(|it| it.waiting_bytes > 0) {
@@ -65,15 +70,15 @@ pub(super) fn remotes(federation: &Arc<Federation>, scrape: &mut Scrape<'_>) {
     scrape.gauges("remote_waiting_bytes", help, "domain", queues);
 }
 
-pub(super) fn uplinks(uplinks: &Arc<Connections>, scrape: &mut Scrape<'_>) {
-    use Phase::{Connecting, Failed, Open, Standby};
+pub(super) fn uplinks(uplinks: &Arc<UplinkManager>, scrape: &mut Scrape<'_>) {
+    use StreamPhase::{Connecting, Failed, Open, Standby};
     let help = "Uplinks by their state on this node; each should be open on exactly one node";
     let counts = [Standby, Connecting, Open, Failed].map(counter(&uplinks.status()));
     scrape.gauges("uplinks", help, "state", counts);
 }
 
 /// Counts the `streams` in a phase.
-fn counter(streams: &[StreamStatus]) -> impl Fn(Phase) -> (Phase, u64) {
+fn counter(streams: &[StreamStatus]) -> impl Fn(StreamPhase) -> (StreamPhase, u64) {
     |phase| {
         (
             phase,
@@ -105,7 +110,7 @@ pub(super) fn certificates(certificates: &CertificateFiles, scrape: &mut Scrape<
     export("certificate_lifetime_seconds", help, |it| it.lifetime);
 }
 
-pub(super) fn api(gate: &Arc<Gate>, scrape: &mut Scrape<'_>) {
+pub(super) fn api(gate: &Arc<ApiGate>, scrape: &mut Scrape<'_>) {
     let help = "API calls refused by access control or by a quota";
     scrape.counters("api_refused", help, "reason", gate.refused());
     let help = "API calls in progress, including watches and unread responses";
@@ -145,7 +150,7 @@ pub(super) fn router((switch, instances): &(Switch, Arc<Instances>), scrape: &mu
     let joins = rejoin.recorded_joins();
     scrape.gauge("room_joins", help, joins as u64);
 
-    let waiting = switch.waiting();
+    let waiting = switch.queue_totals();
     let help = "Stanzas in pending queues for absent or slow components";
     scrape.gauge("waiting_stanzas", help, waiting.stanzas);
     let help = "Bytes in pending queues";
@@ -174,11 +179,11 @@ pub(super) fn links(peers: &Arc<Peers>, scrape: &mut Scrape<'_>) {
     let help = "1 while the link to a peer is connected";
     by_peer("link_open", help, |it| it.open.into());
     let help = "Stanza batches that a peer has not accepted yet";
-    by_peer("link_parcels", help, |it| it.parcels);
+    by_peer("link_parcels", help, |it| it.batches);
     let help = "Bytes that a peer has not accepted yet";
     by_peer("link_bytes", help, |it| it.bytes);
     let help = "Stanza batches that a peer has accepted and not written to components yet";
-    by_peer("link_held_parcels", help, |it| it.held_parcels);
+    by_peer("link_held_parcels", help, |it| it.held_batches);
     let help = "Bytes that a peer has accepted and not written to components yet, kept in case the peer fails";
     by_peer("link_held_bytes", help, |it| it.held_bytes);
 

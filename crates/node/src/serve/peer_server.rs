@@ -15,8 +15,10 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::peer::{self, Timings};
-use crate::tls::{LiveServer, MostConnections, Stranger, incoming, welcome};
+use crate::peer::{self, LinkTimings};
+use crate::tls::{
+    GrpcPortLimits, LivePortTls, StayUnauthenticated, authenticate_on_success, incoming,
+};
 
 /// Serves peers (Raft, leases, links) until `stop`, over TLS if configured.
 ///
@@ -25,15 +27,15 @@ use crate::tls::{LiveServer, MostConnections, Stranger, incoming, welcome};
 /// When the server ends for another reason.
 pub(super) async fn serve(
     listener: TcpListener,
-    tls: Option<LiveServer>,
-    limits: MostConnections,
+    tls: Option<LivePortTls>,
+    limits: GrpcPortLimits,
     services: Routes,
     gate: PeerGate,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let incoming = incoming(listener, tls, limits, "peers");
-    peer::tune(Server::builder(), &Timings::default())
-        .add_routes(welcome(guard(services, gate)))
+    peer::configure_server(Server::builder(), &LinkTimings::default())
+        .add_routes(authenticate_on_success(guard(services, gate)))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await
         .context("the server for peers failed")
@@ -66,7 +68,7 @@ async fn limit_non_members(State(gate): State<PeerGate>, request: Request, next:
         .iter()
         .any(|service| path.starts_with(service))
     {
-        return match gate.comes_to_know(&caller).await {
+        return match gate.knows_after_discovery(&caller).await {
             true => next.run(request).await,
             false => Status::unavailable("the certificate belongs to no member known to this node")
                 .into_http(),
@@ -78,6 +80,6 @@ async fn limit_non_members(State(gate): State<PeerGate>, request: Request, next:
         Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
         _ => Status::resource_exhausted("non-member request too large or too slow").into_http(),
     };
-    response.extensions_mut().insert(Stranger);
+    response.extensions_mut().insert(StayUnauthenticated);
     response
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use switchyard_listener::{BindError, Crowd, Listener, ListenerHandle, OutboxAccount};
+use switchyard_listener::{BindError, ConnectionLimiter, Listener, ListenerHandle, OutboxAccount};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 
 use super::descriptors::DescriptorBudget;
 use crate::admin::http::HttpServer;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::instances::Instances;
 use crate::router::Switch;
 
@@ -39,7 +39,7 @@ impl BoundPorts {
     /// # Errors
     ///
     /// When a port cannot be bound. The error names its address and configuration key.
-    pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
+    pub(super) fn bind(config: &NodeConfig) -> anyhow::Result<Self> {
         let peers = config
             .cluster
             .as_ref()
@@ -121,9 +121,9 @@ pub(super) struct ComponentPorts {
     /// One permit for each component connection, shared by all listeners.
     components: Arc<Semaphore>,
     /// Limits authenticated inbound s2s streams.
-    servers: Arc<Crowd>,
+    servers: Arc<ConnectionLimiter>,
     /// Limits unauthenticated connections on all listeners together.
-    unauthenticated: Arc<Crowd>,
+    unauthenticated: Arc<ConnectionLimiter>,
     /// The node's outbox budget.
     outboxes: Arc<OutboxAccount>,
     /// The configured listeners. They accept connections unless the node is drained.
@@ -155,15 +155,15 @@ impl ComponentPorts {
     pub(super) fn serve(&self, listener: Listener) {
         self.open.lock().push(listener.handle());
         let listener = listener
-            .beside(Arc::clone(&self.unauthenticated))
-            .accounted(Arc::clone(&self.outboxes));
+            .with_unauthenticated_limiter(Arc::clone(&self.unauthenticated))
+            .with_outbox_account(Arc::clone(&self.outboxes));
         let (switch, stop) = (Arc::clone(&self.switch), self.stop.lock().clone());
         if listener.handle().config().load().servers.is_some() {
-            let listener = listener.knowing(Arc::clone(&self.servers));
+            let listener = listener.with_server_limiter(Arc::clone(&self.servers));
             self.serving.spawn(listener.serve_servers(switch, stop));
             return;
         }
-        let listener = listener.within(Arc::clone(&self.components));
+        let listener = listener.with_budget(Arc::clone(&self.components));
         self.serving
             .spawn(listener.serve(Arc::clone(&self.instances), switch, stop));
     }

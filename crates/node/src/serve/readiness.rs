@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::http::{Condition, Readiness};
+use crate::admin::http::{Readiness, ReadinessCheck};
 
 /// The node's readiness (contract A4): the one source for `/readyz`, gRPC health, metrics and
 /// systemd.
@@ -41,14 +41,14 @@ impl ServiceState {
         let stopping = self.stopping.is_cancelled();
         let drained = self.registry.is_drained();
         Readiness::new(vec![
-            Condition::check(
+            ReadinessCheck::check(
                 "joined",
                 joined,
                 "the node has not joined, or its lease has expired",
             ),
-            Condition::check("quorum", has_quorum, "no majority of the voters answers"),
-            Condition::check("serving", !stopping, "the node is stopping"),
-            Condition::check("in service", !drained, "the node is drained"),
+            ReadinessCheck::check("quorum", has_quorum, "no majority of the voters answers"),
+            ReadinessCheck::check("serving", !stopping, "the node is stopping"),
+            ReadinessCheck::check("in service", !drained, "the node is drained"),
         ])
     }
 
@@ -129,7 +129,7 @@ impl ServiceManager {
         let readiness = self.state.readiness();
         let mut status = match readiness.is_ready() {
             true => "ready".to_owned(),
-            false => format!("not ready: {}", readiness.why_not()),
+            false => format!("not ready: {}", readiness.unmet_reasons()),
         };
         if self.reload_failed.load(Ordering::Relaxed) {
             status.push_str("; the last reload failed: see the log");

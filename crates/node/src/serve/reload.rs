@@ -20,25 +20,25 @@ use super::renewal::{CertificateRenewal, CertificateWatcher};
 use super::security::PortSecurity;
 use crate::admin::domains::DomainMonitor;
 use crate::config::profile::NodeProfile;
-use crate::config::{self, Changes, Config, FileChange};
+use crate::config::{self, ConfigChanges, FileChange, NodeConfig};
 use crate::federation::Federation;
 use crate::logging::Logging;
 use crate::router::Switch;
-use crate::telemetry::metrics::Metrics;
-use crate::uplink::Connections;
+use crate::telemetry::metrics::MetricsRegistry;
+use crate::uplink::UplinkManager;
 
 /// Reloads a running node's configuration. It applies all reloadable settings, or none on an error.
 pub(super) struct Reloader {
     /// The configuration file.
     pub(super) file: PathBuf,
     /// The configuration in force.
-    pub(super) running: Config,
+    pub(super) running: NodeConfig,
     pub(super) ports: Arc<ComponentPorts>,
     pub(super) descriptors: ServerReserve,
     pub(super) registry: Registry,
     pub(super) switch: Switch,
     pub(super) federation: Arc<Federation>,
-    pub(super) uplinks: Arc<Connections>,
+    pub(super) uplinks: Arc<UplinkManager>,
     pub(super) domains: Arc<DomainMonitor>,
     pub(super) logging: Logging,
     pub(super) security: PortSecurity,
@@ -157,7 +157,7 @@ impl Reloader {
     }
 
     /// Binds every new address before anything changes.
-    fn bind_added(&self, new: &Config) -> anyhow::Result<Vec<Listener>> {
+    fn bind_added(&self, new: &NodeConfig) -> anyhow::Result<Vec<Listener>> {
         for config in new.listener_configs() {
             let mut running = self.running.ports();
             let same = running.find(|running| running.address == config.address);
@@ -192,12 +192,12 @@ impl Reloader {
         })
     }
 
-    async fn apply(&self, new: &Config, added: Vec<Listener>) {
+    async fn apply(&self, new: &NodeConfig, added: Vec<Listener>) {
         self.logging.set(new);
         self.security.reload(new);
         self.switch.set_disco(new.disco.clone());
-        self.switch.expect(new.expected());
-        self.federation.set(new.federation());
+        self.switch.expect(new.expected_components());
+        self.federation.set_settings(new.federation());
         self.uplinks.set(&new.uplinks);
         self.domains.configure(new);
         for handle in self.ports.handles() {
@@ -228,7 +228,7 @@ impl Reloader {
         }
     }
 
-    fn report(&self, changes: &Changes) {
+    fn report(&self, changes: &ConfigChanges) {
         let file = self.file.display();
         for key in &changes.pending {
             tracing::warn!(
@@ -299,7 +299,7 @@ impl ReloadCounters {
         self.rejected_certificates.set(count as u64);
     }
 
-    pub(super) fn add_to(&self, metrics: &mut Metrics) {
+    pub(super) fn add_to(&self, metrics: &mut MetricsRegistry) {
         let help =
             "Sets of changed TLS files that cannot be loaded; their previous contents stay in use";
         metrics.register(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use crate::config::{self, Config, FileChange, Snapshot};
+use crate::config::{self, ConfigSnapshot, FileChange, NodeConfig};
 
 /// How often the files are compared with those in use.
 const POLL: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(super) struct CertificateWatcher {
 /// The result of trying a set of changes.
 pub(super) struct CertificateRenewal {
     /// The running configuration with the usable changes.
-    pub(super) config: Config,
+    pub(super) config: NodeConfig,
     pub(super) applied: Vec<FileChange>,
     /// The other changes, each with the reason.
     pub(super) rejected: Vec<(FileChange, String)>,
@@ -39,7 +39,7 @@ pub(super) struct CertificateRenewal {
 impl CertificateWatcher {
     /// Waits until the files differ from `snapshot` in a way that has not been tried. The result is
     /// empty when rejected files have been restored. Cancel-safe.
-    pub(super) async fn changed(&mut self, snapshot: &Arc<Snapshot>) -> Vec<FileChange> {
+    pub(super) async fn changed(&mut self, snapshot: &Arc<ConfigSnapshot>) -> Vec<FileChange> {
         loop {
             sleep(POLL).await;
             let with_roots = self
@@ -68,7 +68,7 @@ impl CertificateWatcher {
     }
 }
 
-async fn scan(snapshot: &Arc<Snapshot>, with_system_roots: bool) -> Vec<FileChange> {
+async fn scan(snapshot: &Arc<ConfigSnapshot>, with_system_roots: bool) -> Vec<FileChange> {
     let snapshot = Arc::clone(snapshot);
     let scanning = spawn_blocking(move || snapshot.changes(with_system_roots));
     scanning.await.unwrap_or_default()
@@ -76,7 +76,7 @@ async fn scan(snapshot: &Arc<Snapshot>, with_system_roots: bool) -> Vec<FileChan
 
 impl CertificateRenewal {
     /// Applies as many of `changes` as possible to `running`, which was loaded from `file`.
-    pub(super) fn new(file: &Path, running: Config, changes: &[FileChange]) -> Self {
+    pub(super) fn new(file: &Path, running: NodeConfig, changes: &[FileChange]) -> Self {
         let mut renewal = Self {
             config: running,
             applied: Vec::new(),
@@ -88,7 +88,7 @@ impl CertificateRenewal {
         renewal
     }
 
-    fn renewed(&self, file: &Path, changes: &[FileChange]) -> Result<Config, String> {
+    fn renewed(&self, file: &Path, changes: &[FileChange]) -> Result<NodeConfig, String> {
         let config =
             config::renew(file, &self.config, changes).map_err(|error| error.to_string())?;
         // A missing `domain_certfile` is only a warning, and an s2s port without a certificate is

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use switchyard_registry::{Dialer, TcpDialer};
 use tokio::sync::watch;
 
-use crate::api_access::Gate;
-use crate::config::Config;
+use crate::api_access::ApiGate;
+use crate::config::NodeConfig;
 use crate::tls::expiry::CertificateFiles;
-use crate::tls::{LiveServer, PeerTls, PortTls, TlsDialer};
+use crate::tls::{LivePortTls, PeerTls, PortTls, TlsDialer};
 
 /// The reloadable certificates and access rules of the peer and API ports (contract A2). An open
 /// connection survives a reload unless the other side's certificate is no longer trusted.
@@ -16,7 +16,7 @@ use crate::tls::{LiveServer, PeerTls, PortTls, TlsDialer};
 pub(super) struct PortSecurity {
     peers: Option<LivePeerTls>,
     api: Option<watch::Sender<PortTls>>,
-    gate: Arc<Gate>,
+    gate: Arc<ApiGate>,
     certificates: CertificateFiles,
 }
 
@@ -27,7 +27,7 @@ struct LivePeerTls {
 }
 
 impl PortSecurity {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &NodeConfig) -> Self {
         let peers = peer_tls(config).map(|tls| LivePeerTls {
             tls: watch::Sender::new(tls.clone()),
             port: watch::Sender::new(tls.port().clone()),
@@ -36,7 +36,7 @@ impl PortSecurity {
         Self {
             peers,
             api: api.map(|tls| watch::Sender::new(tls.value.port.clone())),
-            gate: Arc::new(Gate::new(config.api.access.clone())),
+            gate: Arc::new(ApiGate::new(config.api.access.clone())),
             certificates: CertificateFiles::new(config.certificates.clone()),
         }
     }
@@ -53,17 +53,17 @@ impl PortSecurity {
     }
 
     /// The TLS configuration of `cluster.listen`, if any.
-    pub(super) fn peer_server(&self) -> Option<LiveServer> {
+    pub(super) fn peer_server(&self) -> Option<LivePortTls> {
         Some(self.peers.as_ref()?.port.subscribe())
     }
 
     /// The TLS configuration of `api.listen`, if any.
-    pub(super) fn api_server(&self) -> Option<LiveServer> {
+    pub(super) fn api_server(&self) -> Option<LivePortTls> {
         Some(self.api.as_ref()?.subscribe())
     }
 
     /// The API's access control.
-    pub(super) fn gate(&self) -> &Arc<Gate> {
+    pub(super) fn gate(&self) -> &Arc<ApiGate> {
         &self.gate
     }
 
@@ -73,7 +73,7 @@ impl PortSecurity {
     }
 
     /// Takes certificates, keys and tokens from `config`.
-    pub(super) fn reload(&self, config: &Config) {
+    pub(super) fn reload(&self, config: &NodeConfig) {
         if let (Some(peers), Some(tls)) = (&self.peers, peer_tls(config)) {
             // The order matters: the old configuration must not accept a peer that the port now
             // rejects.
@@ -88,6 +88,6 @@ impl PortSecurity {
     }
 }
 
-fn peer_tls(config: &Config) -> Option<&PeerTls> {
+fn peer_tls(config: &NodeConfig) -> Option<&PeerTls> {
     Some(&config.cluster_tls()?.peers)
 }

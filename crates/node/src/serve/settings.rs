@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use switchyard_listener::OutboxAccount;
 use switchyard_registry::{
-    DEFAULT_VOTERS, Dialer, DomainKey, Founder, NodeSecret, Registry, Timings,
+    DEFAULT_VOTERS, Dialer, DomainKey, InitialMember, NodeSecret, Registry, Timings,
 };
 
-use crate::config::{Config, Entry};
+use crate::config::{Bootstrap, NodeConfig};
 use crate::federation::Federation;
 use crate::peer::PeersConfig;
 use crate::router::{Chain, SwitchConfig};
@@ -21,15 +21,15 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(10);
 const STANDALONE_NAME: &str = "standalone";
 
 pub(super) fn registry(
-    config: &Config,
+    config: &NodeConfig,
     dialer: Arc<dyn Dialer>,
     secret: NodeSecret,
 ) -> switchyard_registry::Config {
     let cluster = config.cluster.as_ref();
-    let (members, seeds) = match cluster.map(|cluster| &cluster.entry) {
+    let (members, seeds) = match cluster.map(|cluster| &cluster.bootstrap) {
         None => (&[][..], None),
-        Some(Entry::Members(members)) => (&members[..], None),
-        Some(Entry::Seeds(seeds)) => (&[][..], Some(seeds)),
+        Some(Bootstrap::Members(members)) => (&members[..], None),
+        Some(Bootstrap::Seeds(seeds)) => (&[][..], Some(seeds)),
     };
     switchyard_registry::Config {
         cluster: cluster_name(config),
@@ -47,7 +47,7 @@ pub(super) fn registry(
         secret,
         members: members
             .iter()
-            .map(|member| Founder {
+            .map(|member| InitialMember {
                 name: member.name.clone(),
                 address: member.address.to_string(),
             })
@@ -62,7 +62,7 @@ pub(super) fn registry(
 }
 
 pub(super) fn switch(
-    config: &Config,
+    config: &NodeConfig,
     federation: Arc<Federation>,
     meters: Arc<Meters>,
     outboxes: Arc<OutboxAccount>,
@@ -81,7 +81,7 @@ pub(super) fn switch(
 }
 
 pub(super) fn peers(
-    config: &Config,
+    config: &NodeConfig,
     registry: &Registry,
     dialer: Arc<dyn Dialer>,
     meters: Arc<Meters>,
@@ -101,7 +101,7 @@ pub(super) fn peers(
     peers
 }
 
-fn cluster_name(config: &Config) -> String {
+fn cluster_name(config: &NodeConfig) -> String {
     config.cluster.as_ref().map_or_else(
         || STANDALONE_NAME.to_owned(),
         |cluster| cluster.name.clone(),

@@ -59,7 +59,7 @@ pub(crate) fn api_server(
 #[derive(Clone)]
 pub(crate) enum ServerTrust {
     /// One of these CAs must have issued the certificate, for the requested host.
-    Authorities(TrustAnchors),
+    TrustedCas(TrustAnchors),
     /// The server must present exactly this certificate, read from the server's own file.
     Certificate(CertificateDer<'static>),
     /// The CAs derived from the cluster secret. Any node is accepted, at any host.
@@ -90,7 +90,7 @@ impl ApiDialer {
         // Every certificate from the secret has this name.
         let host = if trusts_secret { "localhost" } else { host };
         let verifier: Arc<dyn ServerCertVerifier> = match trust {
-            ServerTrust::Authorities(anchors) | ServerTrust::Cluster(anchors) => {
+            ServerTrust::TrustedCas(anchors) | ServerTrust::Cluster(anchors) => {
                 WebPkiServerVerifier::builder_with_provider(
                     Arc::clone(anchors.roots()),
                     Arc::clone(&provider),

@@ -20,7 +20,7 @@ const BACKDATE: Duration = Duration::from_secs(3600);
 const CA_VALIDITY_DAYS: u32 = 3650;
 
 /// A CA. Its name and parameters are derived from its key.
-pub(crate) struct Authority(Issuer<'static, KeyPair>);
+pub(crate) struct CertificateAuthority(Issuer<'static, KeyPair>);
 
 /// The subject of a certificate.
 pub(crate) enum Subject<'a> {
@@ -30,7 +30,7 @@ pub(crate) enum Subject<'a> {
     Operator(&'a str),
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub(crate) fn new(key: KeyPair) -> Self {
         Self(Issuer::new(ca_params(&key), key))
     }

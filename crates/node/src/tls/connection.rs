@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
-use switchyard_listener::{Crowd, Guest};
+use switchyard_listener::{ConnectionLimiter, ConnectionPermit};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -33,7 +33,7 @@ pub(crate) struct GrpcConnection {
     preface: Option<Preface>,
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     /// The only lasting strong reference, so that requests do not keep the slot occupied.
-    _permit: Arc<Guest>,
+    _permit: Arc<ConnectionPermit>,
 }
 
 /// The part of the HTTP/2 preface that has not arrived yet.
@@ -47,8 +47,8 @@ impl GrpcConnection {
     pub(super) fn new(
         stream: impl PeerStream + 'static,
         caller: Caller,
-        permit: Guest,
-        authenticated: Arc<Crowd>,
+        permit: ConnectionPermit,
+        authenticated: Arc<ConnectionLimiter>,
     ) -> Self {
         let evicted = Box::pin(permit.token().cancelled_owned());
         let permit = Arc::new(permit);
@@ -158,28 +158,28 @@ impl AsyncWrite for GrpcConnection {
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
     caller: Caller,
-    permit: Weak<Guest>,
+    permit: Weak<ConnectionPermit>,
     /// The limiter for authenticated connections.
-    authenticated: Arc<Crowd>,
+    authenticated: Arc<ConnectionLimiter>,
 }
 
 impl ConnectionInfo {
     /// Moves the connection to the limiter where unauthenticated clients cannot evict it.
     fn mark_authenticated(&self) {
         if let Some(permit) = self.permit.upgrade() {
-            permit.join(&self.authenticated);
+            permit.transfer_to(&self.authenticated);
         }
     }
 }
 
 /// A response extension: this response does not authenticate the connection, even if it succeeds.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stranger;
+pub(crate) struct StayUnauthenticated;
 
 /// Wraps `routes` for connections from [`incoming`](super::incoming()). Adds the [`Caller`] to each
 /// request's extensions, and marks a connection as authenticated when a call succeeds. Must be
 /// outside every layer that can refuse a call.
-pub(crate) fn welcome(routes: Routes) -> Routes {
+pub(crate) fn authenticate_on_success(routes: Routes) -> Routes {
     routes
         .into_axum_router()
         .layer(from_fn(track_authentication))
@@ -188,7 +188,7 @@ pub(crate) fn welcome(routes: Routes) -> Routes {
 
 /// Marks a connection as authenticated as soon as a request reaches `routes`, however long the
 /// response takes. Must be inside every layer that can refuse a call.
-pub(crate) fn let_in(routes: Routes) -> Routes {
+pub(crate) fn authenticate_on_entry(routes: Routes) -> Routes {
     let mark = |request: Request, next: Next| {
         if let Some(info) = request.extensions().get::<ConnectionInfo>() {
             info.mark_authenticated();
@@ -207,7 +207,7 @@ async fn track_authentication(mut request: Request, next: Next) -> Response {
     // An immediate failure has its status in the headers; a response that has started does not.
     let refused = Status::from_header_map(response.headers());
     let has_succeeded = refused.is_none_or(|status| status.code() == tonic::Code::Ok)
-        && response.extensions().get::<Stranger>().is_none();
+        && response.extensions().get::<StayUnauthenticated>().is_none();
     if let Some(info) = info.filter(|_| has_succeeded && response.status().is_success()) {
         info.mark_authenticated();
     }
@@ -229,8 +229,8 @@ mod tests {
     const ADDRESS: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
     async fn connection(
-        unauthenticated: &Arc<Crowd>,
-        authenticated: &Arc<Crowd>,
+        unauthenticated: &Arc<ConnectionLimiter>,
+        authenticated: &Arc<ConnectionLimiter>,
     ) -> (DuplexStream, GrpcConnection) {
         let (client, server) = duplex(64);
         let permit = unauthenticated.admit(ADDRESS).await;
@@ -241,7 +241,7 @@ mod tests {
 
     #[tokio::test]
     async fn contract_a1_only_the_preface_has_a_deadline() {
-        let limiter = Crowd::new("test", 2);
+        let limiter = ConnectionLimiter::new("test", 2);
         let (mut client, mut connection) = connection(&limiter, &limiter).await;
         let preface = connection.preface.as_mut().unwrap();
         preface.deadline = Box::pin(sleep(Duration::ZERO));
@@ -260,7 +260,7 @@ mod tests {
 
     #[tokio::test]
     async fn contract_g4_an_evicted_connection_fails_once_it_would_block() {
-        let limiter = Crowd::new("test", 2);
+        let limiter = ConnectionLimiter::new("test", 2);
         let (mut client, mut connection) = connection(&limiter, &limiter).await;
         client.write_all(&[b'x'; PREFACE_LEN]).await.unwrap();
         let _another = limiter.admit(ADDRESS).await;
@@ -279,14 +279,14 @@ mod tests {
             let response = move || async move {
                 let mut response = Response::new(Body::empty());
                 if is_unauthenticated {
-                    response.extensions_mut().insert(Stranger);
+                    response.extensions_mut().insert(StayUnauthenticated);
                 }
                 response
             };
             let routes = Router::new()
                 .route("/", get(response))
                 .layer(from_fn(track_authentication));
-            let unauthenticated = Crowd::new("strangers", 2);
+            let unauthenticated = ConnectionLimiter::new("strangers", 2);
             let permit = Arc::new(
                 unauthenticated
                     .admit(std::net::IpAddr::from([192, 0, 2, 1]))
@@ -296,7 +296,7 @@ mod tests {
             request.extensions_mut().insert(ConnectionInfo {
                 caller: Caller::default(),
                 permit: Arc::downgrade(&permit),
-                authenticated: Crowd::new("known", 2),
+                authenticated: ConnectionLimiter::new("known", 2),
             });
             let result = TowerToHyperService::new(routes).call(request).await;
             assert!(result.unwrap().status().is_success());

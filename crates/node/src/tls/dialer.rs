@@ -13,20 +13,20 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::{LiveServer, PeerTls, Revocable, explain_with};
+use super::{LivePortTls, PeerTls, Revocable, explain_with};
 
 /// Connects to peers over TLS, and verifies that each is the expected node.
 #[derive(Clone)]
 pub(crate) struct TlsDialer {
     tls: watch::Receiver<PeerTls>,
     /// The port's view of the same configuration, used to close connections after a revocation.
-    port: LiveServer,
+    port: LivePortTls,
     log: Arc<LogLimit>,
 }
 
 impl TlsDialer {
     /// Each connection uses the value of `tls` that is current when it is opened.
-    pub(crate) fn new(tls: watch::Receiver<PeerTls>, port: LiveServer) -> Self {
+    pub(crate) fn new(tls: watch::Receiver<PeerTls>, port: LivePortTls) -> Self {
         Self {
             tls,
             port,

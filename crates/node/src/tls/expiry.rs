@@ -28,7 +28,7 @@ const MAX_NAMED: usize = 10;
 /// Returns the warning period of a certificate that is valid for `lifetime` seconds. ACME clients
 /// renew when a third is left, so a quarter means that renewal is overdue.
 /// `deploy/prometheus/alerts.yml` has the same rule.
-pub(crate) fn notice(lifetime: u64) -> Duration {
+pub(crate) fn warning_period(lifetime: u64) -> Duration {
     Duration::from_secs((lifetime / 4).min(30 * DAY))
 }
 
@@ -70,7 +70,7 @@ impl CertificateFile {
 
     /// Whether it has expired at `now`, or expires within its [`notice`].
     fn is_expiring(&self, now: u64) -> bool {
-        self.not_after.saturating_sub(now) <= notice(self.lifetime).as_secs()
+        self.not_after.saturating_sub(now) <= warning_period(self.lifetime).as_secs()
     }
 
     /// The days left at the Unix time `now`, rounded up and at least one. `None` if it has expired.
@@ -103,7 +103,7 @@ impl CertificateFiles {
     }
 
     /// Logs certificates that expire soon or have expired. Never returns.
-    pub(crate) async fn remind(self) -> Infallible {
+    pub(crate) async fn log_reminders(self) -> Infallible {
         let mut files = self.0.subscribe();
         let mut reminders = Reminders::default();
         loop {
@@ -172,7 +172,7 @@ fn stage(file: &CertificateFile, now: u64) -> Option<ReminderStage> {
         let repeats = (now - file.not_after) / REPEAT_SECONDS;
         return Some(ReminderStage::Expired { repeats });
     };
-    let notice = notice(file.lifetime).as_secs();
+    let notice = warning_period(file.lifetime).as_secs();
     let step = REMINDER_STEPS
         .into_iter()
         .find(|step| left <= notice * step / 30)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use switchyard_listener::tls::dns_names;
-use switchyard_listener::{Crowd, Guest, LogLimit, accept, tls};
+use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit, accept, tls};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -15,20 +15,20 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{GrpcConnection, LiveServer, PortTls, Revocable, explain_with};
+use super::{GrpcConnection, LivePortTls, PortTls, Revocable, explain_with};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Established connections that may wait for the gRPC server.
 const READY_QUEUE: usize = 16;
 
 /// The limits on a port's concurrent connections. Above a limit, the source with the most
-/// connections loses one: see [`Crowd`].
+/// connections loses one: see [`ConnectionLimiter`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct MostConnections {
+pub(crate) struct GrpcPortLimits {
     /// Connections on which a call has succeeded. Unauthenticated clients cannot use these up.
-    pub(crate) known: usize,
+    pub(crate) authenticated: usize,
     /// All other connections.
-    pub(crate) strangers: usize,
+    pub(crate) unauthenticated: usize,
 }
 
 /// The state that the accept loop shares with its handshake tasks.
@@ -36,9 +36,9 @@ pub(crate) struct MostConnections {
 struct GrpcPort {
     /// Names the port in log lines.
     purpose: &'static str,
-    tls: Option<LiveServer>,
-    unauthenticated: Arc<Crowd>,
-    authenticated: Arc<Crowd>,
+    tls: Option<LivePortTls>,
+    unauthenticated: Arc<ConnectionLimiter>,
+    authenticated: Arc<ConnectionLimiter>,
     ready: mpsc::Sender<io::Result<GrpcConnection>>,
     log: Arc<LogLimit>,
 }
@@ -50,16 +50,16 @@ struct GrpcPort {
 /// Must be called within a tokio runtime.
 pub(crate) fn incoming(
     listener: TcpListener,
-    tls: Option<LiveServer>,
-    limits: MostConnections,
+    tls: Option<LivePortTls>,
+    limits: GrpcPortLimits,
     purpose: &'static str,
 ) -> impl Stream<Item = io::Result<GrpcConnection>> {
     let (ready, connections) = mpsc::channel(READY_QUEUE);
     let port = GrpcPort {
         purpose,
         tls,
-        unauthenticated: Crowd::new(purpose, limits.strangers),
-        authenticated: Crowd::new(purpose, limits.known),
+        unauthenticated: ConnectionLimiter::new(purpose, limits.unauthenticated),
+        authenticated: ConnectionLimiter::new(purpose, limits.authenticated),
         ready,
         log: Arc::default(),
     };
@@ -101,7 +101,7 @@ impl GrpcPort {
         tokio::spawn(async move {
             let secured = tokio::select! {
                 () = port.ready.closed() => return,
-                () = permit.sent_away() => return,
+                () = permit.evicted() => return,
                 secured = port.handshake(&current, stream, address) => secured,
             };
             if let Some((stream, caller)) = secured {
@@ -144,7 +144,12 @@ impl GrpcPort {
         }
     }
 
-    async fn enqueue(&self, stream: impl PeerStream + 'static, caller: Caller, permit: Guest) {
+    async fn enqueue(
+        &self,
+        stream: impl PeerStream + 'static,
+        caller: Caller,
+        permit: ConnectionPermit,
+    ) {
         let authenticated = Arc::clone(&self.authenticated);
         let connection = GrpcConnection::new(stream, caller, permit, authenticated);
         // An error means that the server has ended.
@@ -206,9 +211,9 @@ mod tests {
         let (_live, tls) = watch::channel(port);
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let limits = MostConnections {
-            known: 2,
-            strangers: 3,
+        let limits = GrpcPortLimits {
+            authenticated: 2,
+            unauthenticated: 3,
         };
         let _ready = incoming(listener, Some(tls), limits, "test");
         let mut clients = Vec::new();
@@ -227,9 +232,9 @@ mod tests {
     async fn contract_g4_a_new_client_evicts_the_oldest_unauthenticated_one() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let limits = MostConnections {
-            known: 2,
-            strangers: 3,
+        let limits = GrpcPortLimits {
+            authenticated: 2,
+            unauthenticated: 3,
         };
         let mut ready = pin!(incoming(listener, None, limits, "test"));
         let mut clients = Vec::new();

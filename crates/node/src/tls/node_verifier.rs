@@ -6,7 +6,7 @@ use switchyard_listener::signature_methods;
 use switchyard_listener::tls::{
     RevocationLists, TrustAnchors, check_chain_length, dns_names, provider,
 };
-use switchyard_registry::carries;
+use switchyard_registry::certificate_has_name;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -128,10 +128,12 @@ impl NodeVerifier {
                 .verify_server_cert(end_entity, intermediates, &own, &[], now)
         })?;
         match &self.expected {
-            Some(expected) if !carries(&names, expected) => Err(invalid_certificate(WrongName {
-                expected: expected.clone(),
-                found: names.join(", "),
-            })),
+            Some(expected) if !certificate_has_name(&names, expected) => {
+                Err(invalid_certificate(WrongName {
+                    expected: expected.clone(),
+                    found: names.join(", "),
+                }))
+            }
             _ => Ok(verified),
         }
     }

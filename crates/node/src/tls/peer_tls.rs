@@ -60,7 +60,7 @@ impl PeerFiles {
 
     /// Checks that current CRLs cover this node's own certificate. With expired CRLs, or those of
     /// another CA, every node would reject its peers.
-    pub(crate) fn check_lists(&self) -> Result<(), PeerTlsError> {
+    pub(crate) fn check_crls(&self) -> Result<(), PeerTlsError> {
         let chain = &self.identity.certified_key().cert;
         let Some((end_entity, intermediates)) = chain.split_first() else {
             return Ok(());

@@ -21,7 +21,7 @@ pub(super) const ALPN: &[u8] = b"h2";
 
 /// Follows reloads of a port's configuration. New connections use the current value, and open ones
 /// are verified against it.
-pub(crate) type LiveServer = watch::Receiver<PortTls>;
+pub(crate) type LivePortTls = watch::Receiver<PortTls>;
 
 /// The TLS configuration of a port.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::table::{Outage, PROBES, Uplink, UplinkGroup, Uplinks};
 use crate::instances::{ClusterView, StreamKey};
-use crate::peer::{Destination, Lineup, Parcel};
+use crate::peer::{Destination, InstanceSetHash, LinkBatch};
 use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::undeliverable::Undeliverable;
@@ -33,7 +33,7 @@ pub(crate) trait UplinkRouter: Router {
     fn is_local(&self, domain: &Domain) -> bool;
 
     /// A server has sent from `domain`, so routing to it needs no quorum read.
-    fn note_remote(&self, domain: &Domain);
+    fn mark_remote(&self, domain: &Domain);
 
     /// Routes a reply by its addresses.
     fn reply(&self, reply: Delivery);
@@ -68,7 +68,7 @@ impl UplinkContext {
     /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has
     /// no uplink.
     pub(crate) fn server_of(&self, domain: &Domain) -> Option<Result<String, String>> {
-        let group = self.table.of(domain)?;
+        let group = self.table.group_of(domain)?;
         let is_open = |uplink: &&Arc<Uplink>| {
             self.cluster
                 .topology
@@ -104,7 +104,7 @@ impl UplinkContext {
         let domains = name.domains(&*self.cluster.hosts);
         let groups = domains
             .iter()
-            .filter_map(|it| self.table.of(&Domain::prepare(it.as_str()).ok()?));
+            .filter_map(|it| self.table.group_of(&Domain::prepare(it.as_str()).ok()?));
         let groups: Vec<_> = groups.collect();
         let refuses = |group: &Arc<UplinkGroup>| {
             let (hold, now) = (group.required_hold(), Instant::now());
@@ -130,7 +130,12 @@ impl UplinkContext {
         let count = u32::try_from(stanzas_in(&stanzas).len()).unwrap_or(u32::MAX);
         let delivery = router.announcement(stanzas, count);
         if let Some(link) = self.cluster.topology.link(row) {
-            let _ = link.try_send(Parcel::new(to, domain.clone(), Lineup::default(), delivery));
+            let _ = link.try_send(LinkBatch::new(
+                to,
+                domain.clone(),
+                InstanceSetHash::default(),
+                delivery,
+            ));
         }
     }
 
@@ -141,7 +146,7 @@ impl UplinkContext {
             return;
         }
         let topology = &self.cluster.topology;
-        for uplink in self.table.of(domain).iter().flat_map(|it| &it.all) {
+        for uplink in self.table.group_of(domain).iter().flat_map(|it| &it.all) {
             let rows = topology
                 .lookup(uplink.name.domain.as_str())
                 .unwrap_or_default();

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::{
-    ConnectionId, DialError, HostDial, HostError, HostStream, Joining, ListenerMetrics, Outbox,
-    OutboxAccount, OutboxLimits, ServerType,
+    ConnectionId, DialError, HostDial, HostError, HostHandshake, HostStream, ListenerMetrics,
+    Outbox, OutboxAccount, OutboxLimits, ServerType,
 };
 use switchyard_registry::{Claim, NodeId, Registry};
 use tokio::net::TcpStream;
@@ -36,7 +36,7 @@ use super::{overlap, rows};
 use crate::config;
 use crate::instances::LocalInstance;
 use crate::peer::Destination;
-use crate::telemetry::meters::Kind;
+use crate::telemetry::meters::ConnectionKind;
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);
 /// The time limit from dialling until the server has accepted the handshake.
@@ -53,7 +53,7 @@ pub(super) struct UplinkDriver {
     pub(super) rows: UplinkRows,
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) outboxes: Arc<OutboxAccount>,
-    pub(super) settings: config::Uplink,
+    pub(super) settings: config::UplinkSection,
     pub(super) tls: ClientTls,
     pub(super) tracker: Arc<StatusTracker>,
     pub(super) stop: CancellationToken,
@@ -180,7 +180,7 @@ impl UplinkDriver {
             }
             UplinkCommand::Dial => {
                 self.tracker.connecting();
-                let joining = Joining {
+                let joining = HostHandshake {
                     domain: uplink.spelling.clone(),
                     secret: self.settings.secret.clone(),
                 };
@@ -228,7 +228,8 @@ impl UplinkDriver {
             UplinkCommand::Notify(StatusChange::Opened) => {
                 if let Some(task) = &resources.task {
                     let (server, domain) = (&uplink.server, Some(&uplink.domain));
-                    cx.meters.add(Kind::Uplink, server, domain, &task.outbox);
+                    cx.meters
+                        .add(ConnectionKind::Uplink, server, domain, &task.outbox);
                     self.tracker
                         .opened(uplink, task.server, Arc::clone(&task.outbox));
                 }
@@ -320,7 +321,7 @@ pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'sta
 
 async fn dial_server(
     address: String,
-    joining: Joining,
+    joining: HostHandshake,
     tls: ClientTls,
 ) -> Result<HostStream, HostError> {
     let deadline = Instant::now() + NEGOTIATION_TIMEOUT;

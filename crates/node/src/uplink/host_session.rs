@@ -22,7 +22,7 @@ use super::overlap::{ConnectionOverlap, QueryGate};
 use super::table::Uplink;
 use super::{overlap, rows};
 use crate::stanzas::{canonical_sender, rewrite_addresses};
-use crate::telemetry::trace::{Event, Step};
+use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
 
 pub(super) struct HostSession<R: UplinkRouter> {
@@ -99,7 +99,7 @@ impl<R: UplinkRouter> HostSession<R> {
             let shares_server = |to: &Domain| {
                 self.cx
                     .table
-                    .of(to)
+                    .group_of(to)
                     .is_some_and(|it| it.all.iter().any(|it| it.server == self.uplink.server))
             };
             let Some(found) = jid::prepared_domain(to)
@@ -119,7 +119,7 @@ impl<R: UplinkRouter> HostSession<R> {
             else {
                 return StanzaAction::Forged;
             };
-            self.router.note_remote(&remote);
+            self.router.mark_remote(&remote);
             *checked = from;
         }
         if stanza.kind != StanzaKind::Presence {
@@ -160,13 +160,13 @@ impl<R: UplinkRouter> HostSession<R> {
         let (cx, own, now) = (&self.cx, &self.uplink, Instant::now());
         let is_connecting = |it: &Arc<Uplink>| {
             let is_dialling = rows::find(cx, &it.name).is_some_and(|row| row.hidden);
-            let group = cx.table.of(&it.domain);
+            let group = cx.table.group_of(&it.domain);
             let opened_at = group.and_then(|it| cx.observe_uplinks(&it, now).opened_at);
             it.name != own.name
                 && (is_dialling || opened_at.is_some_and(|at| now < at + GREETING_PERIOD))
         };
         let greets_sibling = || cx.table.at_server(&own.server).iter().any(is_connecting);
-        let has_answered = self.probes.has_answered();
+        let has_answered = self.probes.has_replied();
         self.hosts
             .contains((from, domain.as_str()), has_answered, greets_sibling, now)
     }
@@ -227,11 +227,12 @@ impl<R: UplinkRouter> HostSession<R> {
             }
         };
         if is_stored {
-            let stored = || Event::new(Step::Handled, "stored for the component's instances");
+            let stored =
+                || TraceEvent::new(TraceAction::Handled, "stored for the component's instances");
             self.cx
                 .meters
                 .tracer()
-                .note_framed(bytes, std::slice::from_ref(stanza), stored);
+                .record_framed(bytes, std::slice::from_ref(stanza), stored);
         }
         is_stored
     }
@@ -276,8 +277,8 @@ impl<R: UplinkRouter> HostSession<R> {
         self.cx
             .meters
             .tracer()
-            .note_framed(bytes, std::slice::from_ref(stanza), || {
-                Event::refused(condition, text)
+            .record_framed(bytes, std::slice::from_ref(stanza), || {
+                TraceEvent::refused(condition, text)
             });
         if let Some(suppressed) = self.log.admit() {
             let [from, to] =

@@ -20,7 +20,7 @@ use crate::config::FromFiles;
 use crate::telemetry::meters::StreamStatus;
 
 /// Runs one driver for each configured uplink. Every node does, so any node can take any uplink.
-pub(crate) struct Connections {
+pub(crate) struct UplinkManager {
     cx: UplinkContext,
     /// Runs a driver with the router.
     run: Box<dyn Fn(UplinkDriver) -> BoxFuture<'static, ()> + Send + Sync>,
@@ -35,14 +35,14 @@ pub(crate) struct Connections {
 
 /// A running driver, with the configuration that it was started for.
 struct DriverHandle {
-    settings: FromFiles<config::Uplink>,
+    settings: FromFiles<config::UplinkSection>,
     tls: ClientTls,
     uplink: Arc<Uplink>,
     tracker: Arc<StatusTracker>,
     stop: CancellationToken,
 }
 
-impl Connections {
+impl UplinkManager {
     /// Creates a manager without uplinks, and starts the tasks that reset components.
     pub(crate) fn new(
         cx: UplinkContext,
@@ -65,7 +65,7 @@ impl Connections {
     }
 
     /// Applies a new configuration. Unchanged uplinks keep their connections.
-    pub(crate) fn set(&self, uplinks: &[FromFiles<config::Uplink>]) {
+    pub(crate) fn set(&self, uplinks: &[FromFiles<config::UplinkSection>]) {
         let mut wanted = Vec::new();
         for settings in uplinks {
             let domains = settings.value.domains.iter();
@@ -96,11 +96,11 @@ impl Connections {
     /// Open connections stay.
     pub(crate) fn renew(
         &self,
-        old: &[FromFiles<config::Uplink>],
-        new: &[FromFiles<config::Uplink>],
+        old: &[FromFiles<config::UplinkSection>],
+        new: &[FromFiles<config::UplinkSection>],
     ) {
         for handle in self.handles.lock().iter_mut() {
-            let is_own = |old: &FromFiles<config::Uplink>| {
+            let is_own = |old: &FromFiles<config::UplinkSection>| {
                 let mut domains = old.value.domains.iter();
                 domains.any(|(domain, spelling)| handle.is(old, domain, spelling))
             };
@@ -122,7 +122,7 @@ impl Connections {
 
     fn spawn_driver(
         &self,
-        settings: &FromFiles<config::Uplink>,
+        settings: &FromFiles<config::UplinkSection>,
         domain: &Domain,
         spelling: &str,
     ) -> DriverHandle {
@@ -181,12 +181,17 @@ impl Connections {
 }
 
 impl DriverHandle {
-    fn renew(&mut self, settings: &FromFiles<config::Uplink>) {
+    fn renew(&mut self, settings: &FromFiles<config::UplinkSection>) {
         self.tls.lock().clone_from(&settings.value.tls);
         self.settings = settings.clone();
     }
 
-    fn is(&self, settings: &FromFiles<config::Uplink>, domain: &Domain, spelling: &str) -> bool {
+    fn is(
+        &self,
+        settings: &FromFiles<config::UplinkSection>,
+        domain: &Domain,
+        spelling: &str,
+    ) -> bool {
         self.settings == *settings
             && self.uplink.domain == *domain
             && self.uplink.spelling == spelling

@@ -4,7 +4,7 @@
 //! *holder*), the connections, and the servers' [`Announcements`]. Calls the registry, `instances`,
 //! `peer`, `config` and `telemetry`, and the router only through [`UplinkRouter`].
 //!
-//! Start at [`Connections`] in `manager.rs`, which runs one `driver` per uplink. `machine` decides
+//! Start at [`UplinkManager`] in `manager.rs`, which runs one `driver` per uplink. `machine` decides
 //! when to connect, `rows` stores its records in the registry, and `host_session` handles the
 //! stanzas from the server.
 
@@ -23,6 +23,6 @@ mod table;
 
 pub(crate) use announcements::Announcements;
 pub(crate) use context::{UplinkContext, UplinkRouter, UplinkState};
-pub(crate) use manager::Connections;
-pub(crate) use status::LOSS;
+pub(crate) use manager::UplinkManager;
+pub(crate) use status::LOSSY_MESSAGE;
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

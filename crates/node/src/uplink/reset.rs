@@ -48,7 +48,7 @@ pub(super) async fn watch_gaps(
                 let domains = domains.borrow_and_update();
                 watched.retain(|domain, _| domains.contains(domain));
                 for domain in domains.iter() {
-                    let hold = cx.table.of(domain).map(|it| it.hold()).unwrap_or_default();
+                    let hold = cx.table.group_of(domain).map(|it| it.hold()).unwrap_or_default();
                     watched.entry(domain.clone()).or_insert_with(|| GapDetector::new(Instant::now(), hold));
                 }
             }
@@ -63,7 +63,7 @@ fn open_epochs(cx: &UplinkContext, domain: &Domain) -> Vec<(Option<Epoch>, Optio
         let epoch = rows::epoch_of(&row);
         Some((epoch, epoch.is_none().then_some((row.incarnation, row.id))))
     };
-    let group = cx.table.of(domain);
+    let group = cx.table.group_of(domain);
     group
         .iter()
         .flat_map(|it| &it.all)

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::machine::{RowError, STABLE_AFTER, StatusChange, UplinkFailure};
 use super::table::Uplink;
-use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
+use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
 
 /// The failure of an open uplink whose server still uses a stale connection.
-pub(crate) const LOSS: &str = "the server is losing stanzas: it sends some to a stale connection for this domain, \
+pub(crate) const LOSSY_MESSAGE: &str = "the server is losing stanzas: it sends some to a stale connection for this domain, \
     probably that of a frozen or powered-off node; stop that node's process, or close the connection on the server \
     (ss -K), and lower net.ipv4.tcp_retries2 there";
 /// How often an unchanged failure is logged.
@@ -23,7 +23,7 @@ pub(super) struct StatusTracker(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    phase: Phase,
+    phase: StreamPhase,
     since: Instant,
     outbox: Option<Arc<Outbox>>,
     failure: Option<String>,
@@ -36,7 +36,7 @@ struct State {
 impl Default for StatusTracker {
     fn default() -> Self {
         Self(Mutex::new(State {
-            phase: Phase::Standby,
+            phase: StreamPhase::Standby,
             since: Instant::now(),
             outbox: None,
             failure: None,
@@ -49,14 +49,14 @@ impl Default for StatusTracker {
 
 impl StatusTracker {
     pub(super) fn connecting(&self) {
-        self.0.lock().enter(Phase::Connecting);
+        self.0.lock().enter(StreamPhase::Connecting);
     }
 
     pub(super) fn opened(&self, uplink: &Uplink, server_type: ServerType, outbox: Arc<Outbox>) {
         let Uplink { server, domain, .. } = uplink;
         tracing::info!(event = "uplink_connected", %server, %domain, %server_type, "Uplink is open");
         let mut state = self.0.lock();
-        state.enter(Phase::Open);
+        state.enter(StreamPhase::Open);
         (state.outbox, state.logged) = (Some(outbox), None);
     }
 
@@ -69,13 +69,13 @@ impl StatusTracker {
             StatusChange::Failed {
                 failure: UplinkFailure::Row(RowError::Taken),
                 ..
-            } if state.phase == Phase::Failed => {}
+            } if state.phase == StreamPhase::Failed => {}
             StatusChange::Standby
             | StatusChange::Failed {
                 failure: UplinkFailure::Row(RowError::Taken),
                 ..
             } => {
-                state.enter(Phase::Standby);
+                state.enter(StreamPhase::Standby);
                 (state.failure, state.logged) = (None, None);
             }
             StatusChange::Closed(reason) => {
@@ -83,13 +83,13 @@ impl StatusTracker {
             }
             StatusChange::Failed { failure, pause } => {
                 state.log(uplink, &failure, pause);
-                state.enter(Phase::Failed);
+                state.enter(StreamPhase::Failed);
                 state.failure = Some(failure.to_string());
                 state.retry_at = Some(Instant::now() + pause);
             }
             StatusChange::Lossy(true) => {
                 state.is_lossy = true;
-                tracing::warn!(event = "uplink_losing_stanzas", %server, %domain, reason = LOSS, "Uplink is losing stanzas");
+                tracing::warn!(event = "uplink_losing_stanzas", %server, %domain, reason = LOSSY_MESSAGE, "Uplink is losing stanzas");
             }
             StatusChange::Lossy(false) => {
                 state.is_lossy = false;
@@ -105,10 +105,10 @@ impl StatusTracker {
             server: server.to_owned(),
         };
         let duration = state.since.elapsed();
-        let is_settled = state.phase == Phase::Open && duration >= STABLE_AFTER;
+        let is_settled = state.phase == StreamPhase::Open && duration >= STABLE_AFTER;
         StreamStatus {
             failure: match state.is_lossy {
-                true => Some(LOSS.to_owned()),
+                true => Some(LOSSY_MESSAGE.to_owned()),
                 false => state.failure.clone().filter(|_| !is_settled),
             },
             retry_in: state
@@ -120,7 +120,7 @@ impl StatusTracker {
 }
 
 impl State {
-    fn enter(&mut self, phase: Phase) {
+    fn enter(&mut self, phase: StreamPhase) {
         if self.phase != phase {
             (self.phase, self.since) = (phase, Instant::now());
         }

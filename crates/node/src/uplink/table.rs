@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::announcements::Announcements;
 use crate::config;
-use crate::peer::{ConnectionRef, Outcome};
+use crate::peer::{ConnectionRef, DeliveryOutcome};
 use crate::stanzas::stanzas_in;
 
 /// The name to which a node sends the probes of another node's connection.
@@ -63,7 +63,7 @@ pub(crate) struct Uplinks {
 }
 
 impl Uplink {
-    pub(crate) fn new(domain: Domain, spelling: String, settings: &config::Uplink) -> Self {
+    pub(crate) fn new(domain: Domain, spelling: String, settings: &config::UplinkSection) -> Self {
         let server = settings.server.to_string().to_ascii_lowercase();
         // No domain has a slash, so components can neither register nor address this name.
         let name = Name::of_domain(DomainKey::prepared(format!("uplink/{server}/{domain}")));
@@ -132,7 +132,7 @@ impl Uplinks {
                 .push(Arc::clone(uplink));
         }
         let groups = by_domain.into_iter().map(|(domain, all)| {
-            let former = self.of(&domain);
+            let former = self.group_of(&domain);
             let in_use = Mutex::new(former.as_ref().and_then(|it| *it.in_use.lock()));
             let outage = former.map(|it| Arc::clone(&it.outage)).unwrap_or_default();
             (
@@ -147,7 +147,7 @@ impl Uplinks {
         self.groups.store(Arc::new(groups.collect()));
     }
 
-    pub(crate) fn of(&self, domain: &Domain) -> Option<Arc<UplinkGroup>> {
+    pub(crate) fn group_of(&self, domain: &Domain) -> Option<Arc<UplinkGroup>> {
         self.groups.load().get(domain).cloned()
     }
 
@@ -194,7 +194,7 @@ impl Uplinks {
 
     /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses
     /// it.
-    pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> Outcome {
+    pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> DeliveryOutcome {
         if name.domain.as_str() == PROBES {
             self.accept_probes(&delivery.bytes);
         } else if let Some((_, sender)) = self.reports.remove(name) {
@@ -202,12 +202,12 @@ impl Uplinks {
             let _ = sender.send(delivery.bytes);
         } else {
             delivery.refuse();
-            return Outcome::NotHere;
+            return DeliveryOutcome::NotHere;
         }
         if let Some(receipt) = delivery.receipt {
             receipt.written();
         }
-        Outcome::Accepted
+        DeliveryOutcome::Accepted
     }
 
     pub(crate) fn announcements(&self, domain: &str) -> Vec<Arc<Announcements>> {
@@ -234,7 +234,7 @@ impl Uplinks {
 
     /// Looks for responses to the server's queries in `stanzas`, which `domain` sends on its
     /// uplink.
-    pub(crate) fn note_sent(&self, domain: &str, stanzas: &[u8]) {
+    pub(crate) fn record_sent(&self, domain: &str, stanzas: &[u8]) {
         for announcements in self.announcements(domain) {
             announcements.record_responses(stanzas);
         }

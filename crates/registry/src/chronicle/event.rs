@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::table::Ending;
+use crate::table::IncarnationEnd;
 use crate::{Incarnation, NodeId};
 
 /// A cluster event, which every node logs for operators.
@@ -20,7 +20,7 @@ pub(crate) enum ClusterEvent {
     Gone {
         node: NamedNode,
         incarnation: Incarnation,
-        ending: Ending,
+        ending: IncarnationEnd,
         /// The number of registrations that were removed with it.
         registrations: usize,
         /// The voters that are still joined.
@@ -161,33 +161,33 @@ impl ClusterEvent {
 fn log_gone(
     NamedNode { id, name }: &NamedNode,
     incarnation: Incarnation,
-    ending: Ending,
+    ending: IncarnationEnd,
     registrations: usize,
     voters: VoterCount,
 ) {
     let voters_up = voters.to_string();
     match ending {
-        Ending::LeaseEnded => tracing::warn!(
+        IncarnationEnd::LeaseExpired => tracing::warn!(
             event = "node_dead",
             node = %name, %id, %incarnation, registrations, voters_up,
             "Node declared dead: its lease expired"
         ),
-        Ending::Left => tracing::info!(
+        IncarnationEnd::Left => tracing::info!(
             event = "node_left",
             node = %name, %id, %incarnation, registrations, voters_up,
             "Node left the cluster until its next start"
         ),
-        Ending::Renewed => tracing::warn!(
+        IncarnationEnd::Rejoined => tracing::warn!(
             event = "node_restarted",
             node = %name, %id, %incarnation, registrations,
             "Node restarted without a graceful shutdown"
         ),
-        Ending::Removed => tracing::warn!(
+        IncarnationEnd::Removed => tracing::warn!(
             event = "node_removed",
             node = %name, %id, %incarnation, registrations,
             "Node was removed permanently"
         ),
-        Ending::Unknown => tracing::info!(
+        IncarnationEnd::Unknown => tracing::info!(
             event = "node_gone",
             node = %name, %id, %incarnation, registrations,
             "Node left or failed while this node was behind"

@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use super::event::{self, ClusterEvent, NamedNode, VoterCount};
 use crate::cluster::Core;
-use crate::raft::{Member, Replica, State};
-use crate::table::{Change, Delta, FullRow};
+use crate::raft::{RaftMember, Replica, ReplicaState};
+use crate::table::{Delta, FullRow, TableChange};
 use crate::{Incarnation, NodeId};
 
-type RaftNodeMetrics = RaftMetrics<u64, Member>;
+type RaftNodeMetrics = RaftMetrics<u64, RaftMember>;
 
 /// Logs cluster events from this node's first incarnation on, which skips the entries that it
 /// replays to catch up. Returns when the table is closed.
-pub(crate) async fn follow(core: Core, mut alive: watch::Receiver<Option<Incarnation>>) {
+pub(crate) async fn log_events(core: Core, mut alive: watch::Receiver<Option<Incarnation>>) {
     let Ok(Some(incarnation)) = alive.wait_for(Option::is_some).await.map(|alive| *alive) else {
         return;
     };
@@ -73,7 +73,7 @@ pub(super) fn handle_delta(
 }
 
 /// The nodes that have a current incarnation.
-fn joined_nodes(state: &State) -> BTreeSet<NodeId> {
+fn joined_nodes(state: &ReplicaState) -> BTreeSet<NodeId> {
     let nodes = state.table.nodes();
     let joined = nodes.filter(|(_, row)| row.incarnation.is_some());
     joined.map(|(id, _)| id).collect()
@@ -110,12 +110,12 @@ impl ViewKey {
     }
 }
 
-fn view(core: &Core, metrics: &RaftNodeMetrics) -> ClusterView {
+fn view(core: &Core, metrics: &RaftNodeMetrics) -> LoggedMembership {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let is_silent = |id: &NodeId| *id != core.id() && core.peers.is_unreachable(id.0);
     let leader = metrics.current_leader.map(NodeId);
-    ClusterView {
+    LoggedMembership {
         names: membership
             .nodes()
             .map(|(id, member)| (NodeId(*id), member.name.as_str().into()))
@@ -130,7 +130,7 @@ fn view(core: &Core, metrics: &RaftNodeMetrics) -> ClusterView {
 fn log_overview(
     own: NodeId,
     incarnation: Incarnation,
-    view: &ClusterView,
+    view: &LoggedMembership,
     joined: &BTreeSet<NodeId>,
 ) {
     let leader = view.leader.map(|(id, _)| view.name(id));
@@ -154,7 +154,7 @@ fn log_overview(
 #[derive(Debug)]
 pub(crate) struct EventLogger {
     own: NodeId,
-    seen: ClusterView,
+    seen: LoggedMembership,
     /// The nodes that have a current incarnation.
     joined: BTreeSet<NodeId>,
     quorum_lost_at: Option<Instant>,
@@ -162,7 +162,7 @@ pub(crate) struct EventLogger {
 
 /// The members and their leader at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ClusterView {
+pub(crate) struct LoggedMembership {
     /// The names of all members.
     pub(crate) names: BTreeMap<NodeId, Arc<str>>,
     pub(crate) voters: BTreeSet<NodeId>,
@@ -177,7 +177,7 @@ pub(crate) struct ClusterView {
 
 impl EventLogger {
     /// A logger for the node `own`, starting from `view` and the `joined` nodes.
-    pub(crate) fn new(own: NodeId, view: ClusterView, joined: BTreeSet<NodeId>) -> Self {
+    pub(crate) fn new(own: NodeId, view: LoggedMembership, joined: BTreeSet<NodeId>) -> Self {
         Self {
             own,
             seen: view,
@@ -199,9 +199,9 @@ impl EventLogger {
             .collect()
     }
 
-    fn on_change(&mut self, delta: &Delta, change: &Change) -> Option<ClusterEvent> {
+    fn on_change(&mut self, delta: &Delta, change: &TableChange) -> Option<ClusterEvent> {
         match change {
-            Change::NodeJoined { id, info } => {
+            TableChange::NodeJoined { id, info } => {
                 self.joined.insert(*id);
                 (*id != self.own).then(|| ClusterEvent::Joined {
                     node: named(*id, &info.name),
@@ -209,15 +209,15 @@ impl EventLogger {
                     address: Arc::clone(&info.address),
                 })
             }
-            Change::NodeGone {
+            TableChange::NodeGone {
                 id,
                 incarnation,
                 name,
                 ending,
             } => {
                 self.joined.remove(id);
-                let is_own_row = |change: &&Change| {
-                    matches!(change, Change::Removed(FullRow { registration, .. })
+                let is_own_row = |change: &&TableChange| {
+                    matches!(change, TableChange::Removed(FullRow { registration, .. })
                         if (registration.node, registration.incarnation) == (*id, *incarnation)
                             && registration.name.domain.is_domain())
                 };
@@ -229,7 +229,10 @@ impl EventLogger {
                     voters: self.voters(),
                 })
             }
-            Change::Added(_) | Change::Updated(_) | Change::Removed(_) | Change::Awaited(_) => None,
+            TableChange::Added(_)
+            | TableChange::Updated(_)
+            | TableChange::Removed(_)
+            | TableChange::Awaited(_) => None,
         }
     }
 
@@ -241,7 +244,7 @@ impl EventLogger {
     }
 
     /// The events that lead from the previous view to `new`.
-    pub(crate) fn on_view(&mut self, mut new: ClusterView, now: Instant) -> Vec<ClusterEvent> {
+    pub(crate) fn on_view(&mut self, mut new: LoggedMembership, now: Instant) -> Vec<ClusterEvent> {
         // Keep the last leader during an election, so that only a new leader or term is logged.
         new.leader = new.leader.or(self.seen.leader);
         let mut events = self.membership_events(&new);
@@ -251,7 +254,7 @@ impl EventLogger {
         events
     }
 
-    fn membership_events(&self, new: &ClusterView) -> Vec<ClusterEvent> {
+    fn membership_events(&self, new: &LoggedMembership) -> Vec<ClusterEvent> {
         let old = &self.seen;
         let voters = new.voters.len();
         let added_or_changed = new.names.iter().filter_map(|(id, name)| {
@@ -275,13 +278,13 @@ impl EventLogger {
         added_or_changed.chain(gone).collect()
     }
 
-    fn leader_event(&self, new: &ClusterView) -> Option<ClusterEvent> {
+    fn leader_event(&self, new: &LoggedMembership) -> Option<ClusterEvent> {
         let (id, term) = new.leader.filter(|_| new.leader != self.seen.leader)?;
         let node = named(id, &new.name(id));
         Some(ClusterEvent::LeaderElected { node, term })
     }
 
-    fn quorum_event(&mut self, new: &ClusterView, now: Instant) -> Option<ClusterEvent> {
+    fn quorum_event(&mut self, new: &LoggedMembership, now: Instant) -> Option<ClusterEvent> {
         if !new.names.contains_key(&self.own) {
             // No peer contacts a removed node, so it cannot judge the quorum.
             return None;
@@ -303,7 +306,7 @@ impl EventLogger {
     }
 }
 
-impl ClusterView {
+impl LoggedMembership {
     fn name(&self, id: NodeId) -> Arc<str> {
         let unknown = || id.to_string().into();
         self.names.get(&id).map_or_else(unknown, Arc::clone)

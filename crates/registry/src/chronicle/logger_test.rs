@@ -9,24 +9,26 @@ use openraft::{CommittedLeaderId, LogId};
 use tokio::time::Instant;
 
 use super::event::{ClusterEvent, NamedNode, VoterCount};
-use super::logger::{ClusterView, EventLogger, handle_delta, named};
-use crate::raft::{HISTORY, Replica};
-use crate::table::{Batch, Changes, Command, Delta, Ending, Name, RowChange, Table};
+use super::logger::{EventLogger, LoggedMembership, handle_delta, named};
+use crate::raft::{MAX_HISTORY_DELTAS, Replica};
+use crate::table::{
+    CommandBatch, Delta, IncarnationEnd, Name, RegistryTable, RowChange, RowChanges, TableCommand,
+};
 use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
 
 const OWN: NodeId = NodeId(1);
 
 /// Nodes with ids from 1: voters (`V`) and learners (`L`).
-fn view(members: &str, leader: Option<(u64, u64)>) -> ClusterView {
+fn view(members: &str, leader: Option<(u64, u64)>) -> LoggedMembership {
     let ids = || (1..).map(NodeId).zip(members.chars());
-    ClusterView {
+    LoggedMembership {
         names: ids().map(|(id, _)| (id, name(id))).collect(),
         voters: ids()
             .filter(|(_, kind)| *kind == 'V')
             .map(|(id, _)| id)
             .collect(),
         leader: leader.map(|(id, term)| (NodeId(id), term)),
-        ..ClusterView::default()
+        ..LoggedMembership::default()
     }
 }
 
@@ -42,8 +44,8 @@ fn logger(members: &str) -> EventLogger {
     EventLogger::new(OWN, view(members, Some((1, 5))), BTreeSet::from([OWN]))
 }
 
-fn join(node: u64, boot: u64) -> Command {
-    Command::NodeJoined {
+fn join(node: u64, boot: u64) -> TableCommand {
+    TableCommand::NodeJoined {
         node: NodeId(node),
         name: format!("n{node}"),
         address: "host:1".to_owned(),
@@ -54,8 +56,8 @@ fn join(node: u64, boot: u64) -> Command {
     }
 }
 
-fn register(node: u64, incarnation: u64, domain: &str) -> Command {
-    Command::Changes(Changes {
+fn register(node: u64, incarnation: u64, domain: &str) -> TableCommand {
+    TableCommand::Changes(RowChanges {
         node: NodeId(node),
         incarnation: Incarnation(incarnation),
         sequence: 1,
@@ -71,8 +73,8 @@ fn register(node: u64, incarnation: u64, domain: &str) -> Command {
 }
 
 /// The events of `log`, applied from index 1.
-fn events_of(logger: &mut EventLogger, log: &[Command]) -> Vec<ClusterEvent> {
-    let mut table = Table::default();
+fn events_of(logger: &mut EventLogger, log: &[TableCommand]) -> Vec<ClusterEvent> {
+    let mut table = RegistryTable::default();
     let mut events = Vec::new();
     for (index, command) in (1..).zip(log) {
         let mut delta = Delta::new(index);
@@ -98,16 +100,16 @@ fn incarnations_are_logged_with_their_registrations() {
         register(2, 1, "a.example"),
         join(3, 1),
         register(3, 3, "b.example"),
-        Command::NodeExpired {
+        TableCommand::NodeExpired {
             node: NodeId(2),
             incarnation: Incarnation(1),
         },
         join(3, 2),
-        Command::NodeLeft {
+        TableCommand::NodeLeft {
             node: NodeId(3),
             incarnation: Incarnation(6),
         },
-        Command::NodeRemoved {
+        TableCommand::NodeRemoved {
             node: NodeId(3),
             name: "n3".to_owned(),
         },
@@ -122,17 +124,17 @@ fn incarnations_are_logged_with_their_registrations() {
     let expected = [
         joined(2, 1),
         joined(3, 3),
-        gone(2, 1, Ending::LeaseEnded, 1, 2),
-        gone(3, 3, Ending::Renewed, 1, 1),
+        gone(2, 1, IncarnationEnd::LeaseExpired, 1, 2),
+        gone(3, 3, IncarnationEnd::Rejoined, 1, 1),
         joined(3, 6),
-        gone(3, 6, Ending::Left, 0, 1),
+        gone(3, 6, IncarnationEnd::Left, 0, 1),
     ];
     assert_eq!(events_of(&mut logger, &log), expected);
 }
 
 #[test]
 fn a_node_does_not_log_its_own_incarnations() {
-    let removed = Command::NodeRemoved {
+    let removed = TableCommand::NodeRemoved {
         node: OWN,
         name: "n1".to_owned(),
     };
@@ -184,7 +186,7 @@ fn leader_and_quorum_changes_are_logged() {
     let again = view("VVV", Some((2, 7)));
     assert_eq!(logger.on_view(again.clone(), start), [leads(2, 7)]);
 
-    let lost = ClusterView {
+    let lost = LoggedMembership {
         silent: BTreeSet::from([NodeId(3), NodeId(1)]),
         is_quorum_lost: true,
         leader: None,
@@ -201,7 +203,7 @@ fn leader_and_quorum_changes_are_logged() {
     assert_eq!(logger.on_view(again, start + after), [found]);
 
     // No voter has been probed yet.
-    let lost = ClusterView {
+    let lost = LoggedMembership {
         is_quorum_lost: true,
         ..view("VVV", Some((2, 7)))
     };
@@ -212,7 +214,7 @@ fn leader_and_quorum_changes_are_logged() {
     );
 
     // A removed node does not report on the quorum.
-    let mut removed = ClusterView {
+    let mut removed = LoggedMembership {
         is_quorum_lost: true,
         ..view("VVV", None)
     };
@@ -231,19 +233,19 @@ fn live_voters_are_recounted_after_a_lag() {
     let mut logger = logger("VVV");
     let mut deltas = replica.deltas();
     let mut index = 0;
-    let mut apply = |command: Command| {
+    let mut apply = |command: TableCommand| {
         index += 1;
         let log_id = LogId::new(CommittedLeaderId::new(1, 1), index);
-        replica.apply(log_id, None, Some(&Batch::from(command)));
+        replica.apply(log_id, None, Some(&CommandBatch::from(command)));
     };
     (1..=3).for_each(|node| apply(join(node, 1)));
-    (0..=HISTORY as u64).for_each(|boot| apply(join(2, boot + 2)));
+    (0..=MAX_HISTORY_DELTAS as u64).for_each(|boot| apply(join(2, boot + 2)));
     let mut handle_next = || {
         let next = deltas.recv().now_or_never().unwrap();
         handle_delta(&mut logger, &replica, &mut deltas, next).unwrap()
     };
     assert_eq!(handle_next(), []);
-    apply(Command::NodeLeft {
+    apply(TableCommand::NodeLeft {
         node: NodeId(3),
         incarnation: Incarnation(3),
     });

@@ -2,11 +2,11 @@
 //! them, because an operator may have only one node's log.
 //!
 //! Owns only the last state that it logged. Reads from `cluster`, `raft` and `table`. Start at
-//! [`follow`] in `logger.rs`.
+//! [`log_events`] in `logger.rs`.
 
 mod event;
 mod logger;
 #[cfg(test)]
 mod logger_test;
 
-pub(crate) use self::logger::follow;
+pub(crate) use self::logger::log_events;

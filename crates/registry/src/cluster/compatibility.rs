@@ -1,7 +1,7 @@
 //! Which features the members of a cluster support, and which nodes may join it.
 
-use crate::raft::State;
-use crate::table::{Command, Table};
+use crate::raft::ReplicaState;
+use crate::table::{RegistryTable, TableCommand};
 use crate::{ClusterVersion, UpgradeRequired};
 
 /// A refusal lists at most this many domains, because it travels in a gRPC header.
@@ -24,7 +24,10 @@ pub(crate) struct Downgrade {
 ///
 /// From version 3 on, a member that has never joined is not among them: [`check_join`] keeps it out
 /// if it is too old.
-pub(super) fn older_members(state: &State, needed: ClusterVersion) -> impl Iterator<Item = &str> {
+pub(super) fn older_members(
+    state: &ReplicaState,
+    needed: ClusterVersion,
+) -> impl Iterator<Item = &str> {
     let is_older = move |version: Option<_>| {
         version.map_or(needed == ClusterVersion::V2, |version| version < needed)
     };
@@ -33,7 +36,7 @@ pub(super) fn older_members(state: &State, needed: ClusterVersion) -> impl Itera
 }
 
 pub(super) fn check_version(
-    state: &State,
+    state: &ReplicaState,
     needed: ClusterVersion,
     feature: &str,
 ) -> Result<(), UpgradeRequired> {
@@ -48,16 +51,16 @@ pub(super) fn check_version(
     })
 }
 
-pub(super) fn is_older_join(command: &Command) -> bool {
-    matches!(command, Command::NodeJoined { version, .. } if *version < ClusterVersion::CURRENT)
+pub(super) fn is_older_join(command: &TableCommand) -> bool {
+    matches!(command, TableCommand::NodeJoined { version, .. } if *version < ClusterVersion::CURRENT)
 }
 
 /// Refuses the join of a node whose version is below the one that the table needs.
 ///
 /// The version in the command is exact, because it comes straight from the node. The one in the
 /// table may be too low.
-pub(super) fn check_join(table: &Table, command: &Command) -> Result<(), Downgrade> {
-    let Command::NodeJoined {
+pub(super) fn check_join(table: &RegistryTable, command: &TableCommand) -> Result<(), Downgrade> {
+    let TableCommand::NodeJoined {
         node,
         name,
         boot,

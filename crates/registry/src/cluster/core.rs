@@ -19,20 +19,20 @@ use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 use crate::raft::disk::{
-    DataDir, Environment, LogStore, OpenError, StateMachine, corrupted, snapshot_error,
+    DataDir, LogStore, OpenError, RegistryEnvironment, StateMachine, corrupted, snapshot_error,
 };
-use crate::raft::wire::{Channels, Identity, Lane, Network, Reachability};
-use crate::raft::{Member, Raft, Replica, StoredMembership, Vote};
-use crate::table::Batch;
-use crate::tasks::Tasks;
+use crate::raft::wire::{ChannelKind, Channels, Network, NodeIdentity, Reachability};
+use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
+use crate::table::CommandBatch;
+use crate::tasks::BackgroundTasks;
 use crate::{ClusterId, NodeId, Profile, UpgradeRequired};
 
 /// Shared handles to Raft, the replica, storage and peer connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
-    pub(crate) environment: Arc<dyn Environment>,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) environment: Arc<dyn RegistryEnvironment>,
+    pub(crate) identity: Arc<NodeIdentity>,
     /// Ids of the clusters that this one replaced through `cluster recover`.
     pub(crate) former_clusters: Arc<[u64]>,
     /// The number of this node's last incarnation before this process, or 0.
@@ -45,13 +45,13 @@ pub(crate) struct Core {
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: LogStore,
     pub(crate) quorum: Quorum,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: BackgroundTasks,
     /// The leader according to peers, used while Raft knows none or an outdated one.
     pub(crate) hint: Arc<Mutex<Option<LeaderHint>>>,
     /// The latest membership that members have reported. The local log may lag behind it.
     pub(crate) reported_membership: Arc<watch::Sender<StoredMembership>>,
     /// Whether this node may become a candidate. It votes either way.
-    pub(crate) may_stand: Arc<AtomicBool>,
+    pub(crate) may_campaign: Arc<AtomicBool>,
     /// Which peers are unreachable, and why.
     pub(crate) peers: Arc<Reachability>,
     /// Set while a peer is too far away for `cluster.heartbeat`.
@@ -130,7 +130,7 @@ impl Core {
     }
 
     /// A node's address: the one that it last announced, or else the one in the membership.
-    pub(crate) fn address(&self, id: u64, member: Option<&Member>) -> Option<Arc<str>> {
+    pub(crate) fn address(&self, id: u64, member: Option<&RaftMember>) -> Option<Arc<str>> {
         self.replica
             .read(|state| Some(Arc::clone(&state.table.node(NodeId(id))?.address)))
             .or_else(|| Some(member?.address.as_str().into()))
@@ -187,7 +187,7 @@ impl Core {
         self.quorum.is_lost() && self.hint.lock().is_none()
     }
 
-    /// A `Membership` client for the node `id` at `address`.
+    /// A `MembershipManager` client for the node `id` at `address`.
     pub(crate) fn client_of(
         &self,
         id: u64,
@@ -224,14 +224,14 @@ impl Core {
         self.replica.name_of(NodeId(id)).or_else(hinted)
     }
 
-    /// A `Membership` client on the control lane.
+    /// A `MembershipManager` client on the control lane.
     pub(crate) fn client(&self, peer: PeerAddress) -> Result<MembershipClient<Channel>, Status> {
-        let client = MembershipClient::new(self.channel(peer, Lane::Control)?);
+        let client = MembershipClient::new(self.channel(peer, ChannelKind::Control)?);
         Ok(client.max_encoding_message_size(usize::MAX))
     }
 
     /// The pooled connection to `peer` on `lane`.
-    pub(crate) fn channel(&self, peer: PeerAddress, lane: Lane) -> Result<Channel, Status> {
+    pub(crate) fn channel(&self, peer: PeerAddress, lane: ChannelKind) -> Result<Channel, Status> {
         let channel = self.channels.get(peer, lane);
         channel.map_err(|error| Status::unavailable(error.to_string()))
     }
@@ -268,7 +268,7 @@ impl Core {
     }
 
     /// Appends `batch` to the log as leader. Returns its log index once it is committed.
-    pub(crate) async fn write(&self, batch: Batch) -> Result<u64, AppendError> {
+    pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, AppendError> {
         let (_shared, _exclusive);
         if batch.0.iter().any(is_older_join) {
             // No entry that needs a newer version may be in flight, or pass its check before this
@@ -302,7 +302,7 @@ pub(crate) fn not_the_leader() -> Status {
 }
 
 /// openraft's error for a failed write.
-pub(crate) type RaftWriteError = RaftError<u64, ClientWriteError<u64, Member>>;
+pub(crate) type RaftWriteError = RaftError<u64, ClientWriteError<u64, RaftMember>>;
 
 /// Why the leader did not append a batch to the log.
 #[derive(Debug, thiserror::Error)]
@@ -348,7 +348,7 @@ impl Core {
     /// Opens the data directory and starts Raft from it, without standing for election.
     pub(crate) async fn open(
         config: Config,
-        environment: Arc<dyn Environment>,
+        environment: Arc<dyn RegistryEnvironment>,
     ) -> Result<Self, OpenError> {
         let path = config.data_dir.clone();
         let io_error = |error| OpenError::Io {
@@ -382,7 +382,7 @@ impl Core {
         } else {
             LogStore::inline(dir.log, dir.lock)
         };
-        let identity = Arc::new(Identity::new(dir.node, cluster, store.clone()));
+        let identity = Arc::new(NodeIdentity::new(dir.node, cluster, store.clone()));
         let channels = Arc::new(Channels::new(Arc::clone(&config.dialer)));
         let network = Network::new(
             Arc::clone(&channels),
@@ -420,10 +420,10 @@ impl Core {
             store,
             hint: Arc::default(),
             reported_membership: Arc::default(),
-            may_stand: Arc::default(),
+            may_campaign: Arc::default(),
             peers,
             latency_warning: Arc::default(),
-            tasks: Tasks::default(),
+            tasks: BackgroundTasks::default(),
             drain: Drain::default(),
             profile: watch::Sender::default(),
             was_removed: Arc::default(),
@@ -445,7 +445,7 @@ fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, String> {
         max_in_snapshot_log_to_keep: timings.snapshot_entries / 5,
         // A follower that lags further gets a snapshot instead of entries.
         replication_lag_threshold: timings.snapshot_entries.saturating_mul(2),
-        // See `stand_when_wanted`.
+        // See `run_pre_vote`.
         enable_elect: false,
         ..openraft::Config::default()
     };

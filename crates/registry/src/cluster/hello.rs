@@ -9,7 +9,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::core::Core;
-use crate::config::Founder;
+use crate::config::InitialMember;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
@@ -26,13 +26,13 @@ impl Core {
             cluster: self.config.cluster.clone(),
             id: self.id().0,
             name: self.config.node.clone(),
-            founders: sorted_initial_members(&self.config.founders()),
+            founders: sorted_initial_members(&self.config.initial_members()),
             cluster_id: self.cluster().map_or(0, |cluster| cluster.0),
         }
     }
 
     /// Sends `Hello` to the member `id`, and checks that the response comes from it.
-    pub(crate) async fn ask_member(&self, id: u64) -> HelloResult {
+    pub(crate) async fn probe_member(&self, id: u64) -> HelloResult {
         let address = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
@@ -52,12 +52,12 @@ impl Core {
     }
 }
 
-fn sorted_initial_members(members: &[Founder]) -> Vec<pb::Founder> {
+fn sorted_initial_members(members: &[InitialMember]) -> Vec<pb::Founder> {
     let mut sorted = members.to_vec();
     sorted.sort();
     let members = sorted
         .into_iter()
-        .map(|Founder { name, address }| pb::Founder { name, address });
+        .map(|InitialMember { name, address }| pb::Founder { name, address });
     members.collect()
 }
 
@@ -92,7 +92,7 @@ async fn hello_once(core: &Core, peer: PeerAddress) -> HelloResult {
 
 /// Sends `Hello` over an unpooled connection, for an address that is not verified yet.
 pub(crate) async fn probe_address(core: &Core, peer: PeerAddress) -> HelloResult {
-    let channel = core.channels.once(peer);
+    let channel = core.channels.unpooled(peer);
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()));
     call_hello(core, channel.map(MembershipClient::new)).await
 }

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::core::{AppendError, Core, Leader, not_the_leader};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
-use crate::table::Batch;
+use crate::table::CommandBatch;
 
 /// Why a request to the leader failed. A submitted batch may still be committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -124,14 +124,14 @@ impl Core {
     /// Retries until `deadline`, so the batch must be idempotent.
     pub(crate) async fn submit(
         &self,
-        batch: &Batch,
+        batch: &CommandBatch,
         deadline: Instant,
     ) -> Result<u64, SubmitError> {
         let index = self.retry_until(deadline, |limit| self.propose(batch, limit));
         self.wait_applied(index.await?, deadline).await
     }
 
-    async fn propose(&self, batch: &Batch, limit: Duration) -> Result<u64, RequestFailure> {
+    async fn propose(&self, batch: &CommandBatch, limit: Duration) -> Result<u64, RequestFailure> {
         let local = self.propose_local(batch, limit);
         self.call_leader(limit, local, |mut client, header| async move {
             let request = pb::ProposeRequest {
@@ -143,7 +143,11 @@ impl Core {
         .await
     }
 
-    async fn propose_local(&self, batch: &Batch, limit: Duration) -> Result<u64, RequestFailure> {
+    async fn propose_local(
+        &self,
+        batch: &CommandBatch,
+        limit: Duration,
+    ) -> Result<u64, RequestFailure> {
         match timeout(limit, self.write(batch.clone())).await {
             Err(_) => Err(RequestFailure::Retryable("commit timed out".to_owned())),
             Ok(Ok(index)) => Ok(index),

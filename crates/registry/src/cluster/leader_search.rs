@@ -93,7 +93,7 @@ async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse
 fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
     let seeds = core.config.seeds.iter().flatten().cloned();
     let seeds = seeds.map(|address| (address, None));
-    let initial_members = core.config.founders().into_iter();
+    let initial_members = core.config.initial_members().into_iter();
     let initial_members = initial_members.map(|initial| (initial.address, Some(initial.name)));
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
@@ -117,7 +117,7 @@ fn is_trusted(core: &Core, name: &str) -> bool {
     if logged.nodes().next().is_none() {
         return true;
     }
-    let initial_members = core.config.founders();
+    let initial_members = core.config.initial_members();
     core.replica.read(|state| {
         let table = &state.table;
         let mut members = logged.nodes().chain(state.membership.nodes());

@@ -12,11 +12,11 @@ use super::core::Core;
 
 /// Enables elections only while a majority of the voters hears no leader (Raft dissertation §9.6).
 /// An isolated node cannot win, and its rising terms would depose the leader. Never returns.
-pub(crate) async fn stand_when_wanted(core: Core) {
+pub(crate) async fn run_pre_vote(core: Core) {
     let timings = core.config.timings;
     loop {
         let needs_election = !core.hears_leader().await && core.majority_lacks_leader().await;
-        let may_stand = core.may_stand.load(Ordering::Relaxed);
+        let may_stand = core.may_campaign.load(Ordering::Relaxed);
         core.raft
             .runtime_config()
             .elect(needs_election && may_stand);
@@ -76,7 +76,7 @@ impl Core {
             return false;
         }
         let others = membership.voter_ids().filter(|id| *id != own);
-        let responses = others.map(|id| async move { (id, self.ask_member(id).await) });
+        let responses = others.map(|id| async move { (id, self.probe_member(id).await) });
         let mut responses: FuturesUnordered<_> = responses.collect();
         let mut leaderless = BTreeSet::from([own]);
         let is_majority = |leaderless: &BTreeSet<u64>| {

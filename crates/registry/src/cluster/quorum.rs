@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use crate::config::Timings;
 use crate::raft::wire::Reachability;
-use crate::raft::{Member, Raft};
-use crate::tasks::Tasks;
+use crate::raft::{Raft, RaftMember};
+use crate::tasks::BackgroundTasks;
 
 /// Tracks whether the cluster has a quorum. It is lost after 1.5 election timeouts without a
 /// leader, or sooner if a majority of the voters is known to be unreachable.
@@ -56,7 +56,7 @@ impl Quorum {
     }
 
     /// Waits until there is a quorum.
-    pub(crate) async fn until_found(&self) {
+    pub(crate) async fn until_restored(&self) {
         let mut lost = self.lost.subscribe();
         // Cannot fail: `self` holds the sender.
         let _ = lost.wait_for(|lost| !*lost).await;
@@ -97,7 +97,7 @@ impl Quorum {
     }
 
     /// Like [`Self::is_fresh`], for metrics that the caller has borrowed.
-    pub(crate) fn is_fresh_in(&self, metrics: &RaftMetrics<u64, Member>) -> bool {
+    pub(crate) fn is_fresh_in(&self, metrics: &RaftMetrics<u64, RaftMember>) -> bool {
         if metrics.state != ServerState::Leader {
             let leader = metrics.current_leader;
             let is_heard = !self.is_silent.load(Ordering::Relaxed);
@@ -109,7 +109,7 @@ impl Quorum {
     }
 
     /// Keeps [`Self::is_lost`] up to date. Never returns.
-    pub(crate) async fn follow(self, tasks: Tasks) {
+    pub(crate) async fn monitor(self, tasks: BackgroundTasks) {
         // Count ticks, not elapsed time: a suspension of this process says nothing about the peers.
         let mut without_leader = Duration::ZERO;
         loop {

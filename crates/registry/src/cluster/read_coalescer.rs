@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::core::Core;
 use super::leader_requests::SubmitError;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTasks;
 
 /// No majority of the cluster can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -21,11 +21,11 @@ const MIN_CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 /// during a read waits for the next one, because the running read may predate what the caller has
 /// seen.
 #[derive(Debug)]
-pub(crate) struct ReadGate<T> {
+pub(crate) struct ReadCoalescer<T> {
     waiters: mpsc::UnboundedSender<oneshot::Sender<T>>,
 }
 
-impl<T> Clone for ReadGate<T> {
+impl<T> Clone for ReadCoalescer<T> {
     fn clone(&self) -> Self {
         Self {
             waiters: self.waiters.clone(),
@@ -33,10 +33,10 @@ impl<T> Clone for ReadGate<T> {
     }
 }
 
-impl<T: Clone + Send + 'static> ReadGate<T> {
+impl<T: Clone + Send + 'static> ReadCoalescer<T> {
     /// Spawns a task that calls `read` on demand, at most once per `min_interval`. `read` must
     /// finish in bounded time, which bounds the number of waiters.
-    pub(crate) fn new<A, F>(mut read: A, min_interval: Duration, tasks: &Tasks) -> Self
+    pub(crate) fn new<A, F>(mut read: A, min_interval: Duration, tasks: &BackgroundTasks) -> Self
     where
         A: FnMut() -> F + Send + 'static,
         F: Future<Output = T> + Send,
@@ -68,7 +68,7 @@ impl<T: Clone + Send + 'static> ReadGate<T> {
     }
 }
 
-impl ReadGate<Result<u64, NoQuorum>> {
+impl ReadCoalescer<Result<u64, NoQuorum>> {
     /// Like [`Self::read`], but returns `NoQuorum` once the task has ended.
     pub(crate) async fn confirm(&self) -> Result<u64, NoQuorum> {
         self.read().await.unwrap_or(Err(NoQuorum))
@@ -76,7 +76,7 @@ impl ReadGate<Result<u64, NoQuorum>> {
 }
 
 /// Quorum reads: each waits until the local table reflects all earlier commits.
-pub(crate) fn confirmation(core: &Core) -> ReadGate<Result<u64, NoQuorum>> {
+pub(crate) fn quorum_reads(core: &Core) -> ReadCoalescer<Result<u64, NoQuorum>> {
     let shared = core.clone();
     let read = move || {
         let core = shared.clone();
@@ -87,17 +87,17 @@ pub(crate) fn confirmation(core: &Core) -> ReadGate<Result<u64, NoQuorum>> {
                 .map_err(|_: SubmitError| NoQuorum)
         }
     };
-    ReadGate::new(read, MIN_CONFIRM_INTERVAL, &core.tasks)
+    ReadCoalescer::new(read, MIN_CONFIRM_INTERVAL, &core.tasks)
 }
 
 /// Read indexes of this node as leader: each confirms its leadership.
-pub(crate) fn proof_of_leadership(core: &Core) -> ReadGate<Result<u64, Status>> {
+pub(crate) fn proof_of_leadership(core: &Core) -> ReadCoalescer<Result<u64, Status>> {
     let shared = core.clone();
     let read = move || {
         let core = shared.clone();
         async move { core.read_index_local(core.config.timings.confirm).await }
     };
-    ReadGate::new(read, Duration::ZERO, &core.tasks)
+    ReadCoalescer::new(read, Duration::ZERO, &core.tasks)
 }
 
 #[cfg(test)]
@@ -118,8 +118,8 @@ mod tests {
             async move { round }
         };
         let start = Instant::now();
-        let tasks = Tasks::default();
-        let coalescer = ReadGate::new(read, MIN_CONFIRM_INTERVAL, &tasks);
+        let tasks = BackgroundTasks::default();
+        let coalescer = ReadCoalescer::new(read, MIN_CONFIRM_INTERVAL, &tasks);
         coalescer.read().await.unwrap();
         assert_eq!(start.elapsed(), Duration::ZERO, "the first does not wait");
 
@@ -148,7 +148,7 @@ mod tests {
         tasks.end().await;
     }
 
-    async fn rounds_so_far(coalescer: &ReadGate<u64>) -> u64 {
+    async fn rounds_so_far(coalescer: &ReadCoalescer<u64>) -> u64 {
         coalescer.read().await.unwrap()
     }
 }

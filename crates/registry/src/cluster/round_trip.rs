@@ -60,7 +60,7 @@ async fn slow_round_trip(core: &Core, id: u64) -> Option<Duration> {
     let mut fastest = Duration::MAX;
     for _ in 0..PROBES {
         let start = Instant::now();
-        core.ask_member(id).await.ok()?;
+        core.probe_member(id).await.ok()?;
         fastest = fastest.min(start.elapsed());
         if fastest < core.config.timings.heartbeat * 9 / 10 {
             return None;

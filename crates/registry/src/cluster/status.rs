@@ -12,7 +12,7 @@ use super::core::Core;
 use crate::NodeId;
 use crate::pb::peer as pb;
 use crate::profile::keyed_digest;
-use crate::raft::Member;
+use crate::raft::RaftMember;
 
 /// The Raft state of one node. It is read locally, so it is available without a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,9 @@ impl Core {
         let (settings, findings) = (profile.settings().iter(), profile.findings());
         pb::ReportResponse {
             version: profile.version().to_owned(),
-            settings: settings.filter_map(|setting| setting.told(&key)).collect(),
+            settings: settings
+                .filter_map(|setting| setting.to_message(&key))
+                .collect(),
             key_check: keyed_digest(&key, &[]).unwrap_or_default(),
             problems: findings.problems,
             warnings: findings
@@ -101,7 +103,7 @@ impl Core {
         join_all(reports).await.into_iter().collect()
     }
 
-    async fn fetch_report(&self, id: u64, member: &Member) -> MemberReport {
+    async fn fetch_report(&self, id: u64, member: &RaftMember) -> MemberReport {
         if id == self.id().0 {
             return MemberReport::Received(self.report(self.id()));
         }

@@ -12,11 +12,11 @@ use super::step::{
     JoinStep, check_initial_member, check_single_cluster, step_as_initial_member, step_from_seeds,
 };
 use crate::cluster::{Core, HelloResult, Leader};
-use crate::config::Founder;
+use crate::config::InitialMember;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::progress::Progress;
-use crate::raft::{Member, Membership, StoredMembership};
+use crate::raft::{RaftMember, RaftMembership, StoredMembership};
 use crate::{ClusterId, cluster};
 
 /// The delay between attempts grows from this to [`MAX_RETRY_DELAY`].
@@ -57,8 +57,8 @@ pub(crate) async fn is_member(core: &Core) -> Result<bool, JoinError> {
     Ok(initialised && core.cluster().is_some())
 }
 
-async fn hello_initial_members(core: &Core) -> Vec<(Founder, HelloResult)> {
-    let others = core.config.founders().into_iter();
+async fn hello_initial_members(core: &Core) -> Vec<(InitialMember, HelloResult)> {
+    let others = core.config.initial_members().into_iter();
     let others = others.filter(|initial| initial.name != core.config.node);
     join_all(others.map(|initial| async {
         let peer = PeerAddress {
@@ -96,7 +96,7 @@ async fn decide(core: &Core) -> Result<JoinStep, JoinError> {
 
 fn decide_as_initial_member(
     core: &Core,
-    responses: &[(Founder, HelloResult)],
+    responses: &[(InitialMember, HelloResult)],
 ) -> Result<JoinStep, JoinError> {
     let own = core.hello();
     let reached = responses
@@ -109,17 +109,17 @@ fn decide_as_initial_member(
     check_single_cluster(clusters)?;
     let is_first = core
         .config
-        .founders()
+        .initial_members()
         .first()
         .is_some_and(|first| first.name == core.config.node);
-    let me = Member {
+    let me = RaftMember {
         name: own.name,
         address: core.config.advertise.clone(),
     };
     Ok(step_as_initial_member((own.id, me), is_first, responses))
 }
 
-async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), JoinError> {
+async fn initialise(core: &Core, members: BTreeMap<u64, RaftMember>) -> Result<(), JoinError> {
     let cluster = match core.cluster() {
         // An earlier attempt stored the id but did not initialise Raft.
         Some(cluster) => cluster,
@@ -220,13 +220,13 @@ async fn request_join(core: &Core, leader: pb::Member) -> Result<(), Status> {
 /// A placeholder membership with only `leader`, so that the peer gate accepts its Raft calls during
 /// admission.
 fn membership_of_leader(leader: &pb::Member) -> StoredMembership {
-    let member = Member {
+    let member = RaftMember {
         name: leader.name.clone(),
         address: leader.address.clone(),
     };
     let voters = vec![BTreeSet::from([leader.id])];
     StoredMembership::new(
         None,
-        Membership::new(voters, BTreeMap::from([(leader.id, member)])),
+        RaftMembership::new(voters, BTreeMap::from([(leader.id, member)])),
     )
 }

@@ -12,6 +12,6 @@ mod step;
 
 pub(crate) use self::formation::{JoinRequester, become_member, is_member};
 pub use self::join_error::JoinError;
-pub(crate) use self::recovery::end_if_superseded;
+pub(crate) use self::recovery::fail_if_superseded;
 pub use self::recovery::{Recovery, RecoveryError};
 pub(crate) use self::removal::until_vote_unneeded;

@@ -18,8 +18,8 @@ use crate::config::Config;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
-use crate::raft::Member;
-use crate::raft::disk::{OpenError, Survivor};
+use crate::raft::RaftMember;
+use crate::raft::disk::{OpenError, RecoveryDir};
 use crate::raft::wire::Channels;
 use crate::{ClusterId, NodeId};
 
@@ -28,7 +28,7 @@ use crate::{ClusterId, NodeId};
 #[derive(Debug)]
 pub struct Recovery {
     config: Config,
-    survivor: Survivor,
+    survivor: RecoveryDir,
     /// The response of each other member, by name.
     responses: BTreeMap<String, HelloResult>,
 }
@@ -77,7 +77,7 @@ impl Recovery {
     ///
     /// If the node is running or is not a member, or its cluster needs no recovery.
     pub async fn prepare(config: Config) -> Result<Self, RecoveryError> {
-        let survivor = match Survivor::open(&config.data_dir, &config.cluster, &config.node) {
+        let survivor = match RecoveryDir::open(&config.data_dir, &config.cluster, &config.node) {
             Err(OpenError::Locked(_)) => return Err(RecoveryError::Running(config.node)),
             opened => opened?.ok_or_else(|| RecoveryError::NoData(config.data_dir.clone()))?,
         };
@@ -107,8 +107,8 @@ impl Recovery {
 
     /// Where the backup of the data directory's files will be kept.
     #[must_use]
-    pub fn copy(&self) -> PathBuf {
-        self.survivor.copy()
+    pub fn backup_path(&self) -> PathBuf {
+        self.survivor.backup_dir()
     }
 
     /// Makes the node the only member of a new cluster.
@@ -116,17 +116,17 @@ impl Recovery {
     /// # Errors
     ///
     /// If the disk fails, or the other members have returned. The recovery can be retried.
-    pub async fn carry_out(mut self) -> Result<ClusterId, RecoveryError> {
+    pub async fn execute(mut self) -> Result<ClusterId, RecoveryError> {
         // Check again: the operator may have taken long to confirm.
         self.check_others().await?;
-        let member = Member {
+        let member = RaftMember {
             name: self.config.node,
             address: self.config.advertise,
         };
         Ok(ClusterId(self.survivor.begin_cluster(member)?))
     }
 
-    fn others(&self) -> impl Iterator<Item = (&u64, &Member)> {
+    fn others(&self) -> impl Iterator<Item = (&u64, &RaftMember)> {
         let members = self.survivor.state.membership.nodes();
         members.filter(|(id, _)| **id != self.survivor.id().0)
     }
@@ -162,7 +162,7 @@ impl Recovery {
     }
 
     /// Certificates that were issued together expire together, which looks like a lost majority.
-    async fn check_tls(&self, id: u64, member: &Member) -> Result<(), RecoveryError> {
+    async fn check_tls(&self, id: u64, member: &RaftMember) -> Result<(), RecoveryError> {
         match timeout(
             REQUEST_TIMEOUT,
             self.config.dialer.dial(&self.peer(id, member)),
@@ -176,7 +176,7 @@ impl Recovery {
         }
     }
 
-    fn peer(&self, id: u64, member: &Member) -> PeerAddress {
+    fn peer(&self, id: u64, member: &RaftMember) -> PeerAddress {
         let row = self.survivor.state.table.node(NodeId(id));
         PeerAddress {
             address: row.map_or_else(|| member.address.clone(), |row| row.address.to_string()),
@@ -184,11 +184,11 @@ impl Recovery {
         }
     }
 
-    async fn send_hello(&self, id: u64, member: &Member) -> HelloResult {
+    async fn send_hello(&self, id: u64, member: &RaftMember) -> HelloResult {
         let peer = self.peer(id, member);
         let channels = Channels::new(Arc::clone(&self.config.dialer));
         let mut client =
-            MembershipClient::new(channels.once(peer).map_err(|error| error.to_string())?);
+            MembershipClient::new(channels.unpooled(peer).map_err(|error| error.to_string())?);
         let hello = client.hello(pb::HelloRequest {
             cluster: self.config.cluster.clone(),
             id: self.survivor.id().0,
@@ -210,12 +210,12 @@ impl Recovery {
 ///
 /// Checks at startup and while there is no quorum. After a mistaken recovery, a working cluster
 /// therefore continues until its nodes restart.
-pub(crate) async fn end_if_superseded(core: Core) {
+pub(crate) async fn fail_if_superseded(core: Core) {
     loop {
         let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
         let others = members.nodes().map(|(id, _)| NodeId(*id));
         let others = others.filter(|id| *id != core.id() && !core.is_removed(*id));
-        let mut responses: FuturesUnordered<_> = others.map(|id| core.ask_member(id.0)).collect();
+        let mut responses: FuturesUnordered<_> = others.map(|id| core.probe_member(id.0)).collect();
         while let Some(response) = responses.next().await {
             if let Some(first) = response.ok().filter(|response| response.supersedes) {
                 core.was_removed.store(true, Ordering::Relaxed);

@@ -25,7 +25,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// rest would keep voting for it instead of a candidate that can win.
 pub(crate) async fn until_vote_unneeded(core: &Core) {
     core.was_removed.store(true, Ordering::Relaxed);
-    core.may_stand.store(false, Ordering::Relaxed);
+    core.may_campaign.store(false, Ordering::Relaxed);
     let mut progress = Progress::new(
         "waiting_for_removal",
         "Waiting until the cluster no longer needs this node's vote",

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use super::join_error::JoinError;
 use crate::ClusterId;
 use crate::cluster::HelloResult;
-use crate::config::Founder;
+use crate::config::InitialMember;
 use crate::pb::peer as pb;
-use crate::raft::Member;
+use crate::raft::RaftMember;
 
 /// What a node without a cluster does next.
 #[derive(Debug, PartialEq)]
 pub(super) enum JoinStep {
     /// Form the cluster with these initial members.
-    Initialise(BTreeMap<u64, Member>),
+    Initialise(BTreeMap<u64, RaftMember>),
     /// Request admission from this leader.
     RequestJoin(pb::Member),
     /// Wait, for this reason.
@@ -24,7 +24,7 @@ pub(super) enum JoinStep {
 /// Checks that another initial member is configured for the same cluster as this node.
 pub(super) fn check_initial_member(
     own: &pb::HelloRequest,
-    initial: &Founder,
+    initial: &InitialMember,
     response: &pb::HelloResponse,
 ) -> Result<(), JoinError> {
     let address = initial.address.clone();
@@ -64,9 +64,9 @@ fn list(initial_members: &[pb::Founder]) -> String {
 /// The next step of an initial member. Only the first one forms the cluster, and only once all
 /// others report that they belong to none, so a partition cannot produce two clusters.
 pub(super) fn step_as_initial_member(
-    me: (u64, Member),
+    me: (u64, RaftMember),
     is_first: bool,
-    responses: &[(Founder, HelloResult)],
+    responses: &[(InitialMember, HelloResult)],
 ) -> JoinStep {
     let reached = || {
         responses
@@ -96,7 +96,7 @@ pub(super) fn step_as_initial_member(
         );
     }
     let others = responses.iter().filter_map(|(initial, response)| {
-        let member = Member {
+        let member = RaftMember {
             name: initial.name.clone(),
             address: initial.address.clone(),
         };
@@ -192,20 +192,24 @@ fn wait_reason(own: &pb::HelloRequest, responses: &[(String, HelloResult)]) -> S
 mod tests {
     use super::*;
 
-    fn initial(number: u64) -> Founder {
-        Founder {
+    fn initial(number: u64) -> InitialMember {
+        InitialMember {
             name: format!("n{number}"),
             address: format!("host{number}:1"),
         }
     }
 
-    fn member(number: u64) -> Member {
-        let Founder { name, address } = initial(number);
-        Member { name, address }
+    fn member(number: u64) -> RaftMember {
+        let InitialMember { name, address } = initial(number);
+        RaftMember { name, address }
     }
 
     /// The response of initial member `number`, in the cluster `cluster_id` (0: none).
-    fn hello_from(number: u64, cluster_id: u64, leader: Option<u64>) -> (Founder, HelloResult) {
+    fn hello_from(
+        number: u64,
+        cluster_id: u64,
+        leader: Option<u64>,
+    ) -> (InitialMember, HelloResult) {
         let response = pb::HelloResponse {
             id: number,
             name: initial(number).name,
@@ -224,7 +228,7 @@ mod tests {
         }
     }
 
-    fn silent(number: u64) -> (Founder, HelloResult) {
+    fn silent(number: u64) -> (InitialMember, HelloResult) {
         (initial(number), Err("refused".to_owned()))
     }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use openraft::ChangeMembers;
 use tonic::Status;
 
-use super::membership::{ChangePermit, Membership};
-use crate::caller::{Caller, carries};
+use super::membership::{ChangePermit, MembershipManager};
+use crate::caller::{Caller, certificate_has_name};
 use crate::cluster::Core;
 use crate::dialer::PeerAddress;
 use crate::log_limit::LogLimit;
 use crate::pb::peer as pb;
-use crate::raft::Member;
-use crate::table::{Batch, Command};
+use crate::raft::RaftMember;
+use crate::table::{CommandBatch, TableCommand};
 use crate::{NodeId, cluster};
 
 /// A name in every certificate that `switchyard cluster certs` issues.
@@ -23,7 +23,7 @@ const SHARED_NAME: &str = "localhost";
 /// Whether other nodes could authenticate as `name`: it is [`SHARED_NAME`], or an additional name
 /// in the certificate of the node `own`.
 fn is_shared_name(name: &str, own: &str, own_names: &[String]) -> bool {
-    let is_shared = carries(own_names, name) && !name.eq_ignore_ascii_case(own);
+    let is_shared = certificate_has_name(own_names, name) && !name.eq_ignore_ascii_case(own);
     is_shared || name.eq_ignore_ascii_case(SHARED_NAME)
 }
 
@@ -38,7 +38,7 @@ struct AdmissionPlan {
     voters: Option<BTreeSet<u64>>,
 }
 
-impl Membership {
+impl MembershipManager {
     /// Like [`Self::admit`], for a node that requests admission itself. A caller with the
     /// certificate of a removed node must be added by an operator, or removal would have no effect.
     pub(crate) async fn admit_on_request(
@@ -64,7 +64,7 @@ impl Membership {
     ) -> Result<(), Status> {
         let (id, member) = (
             node.id,
-            Member {
+            RaftMember {
                 name: node.name,
                 address: node.address,
             },
@@ -101,19 +101,19 @@ impl Membership {
         self.change(permit, change).await
     }
 
-    fn plan(&self, id: u64, member: &Member) -> Result<AdmissionPlan, Status> {
+    fn plan(&self, id: u64, member: &RaftMember) -> Result<AdmissionPlan, Status> {
         let name = &*member.name;
         let core = &self.core;
         let metrics = core.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let members: BTreeMap<u64, Member> = membership
+        let members: BTreeMap<u64, RaftMember> = membership
             .nodes()
             .map(|(id, member)| (*id, member.clone()))
             .collect();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         self.check_identity(id, name, &members)?;
-        let initial_members = core.config.founders();
+        let initial_members = core.config.initial_members();
         let is_initial = initial_members.iter().any(|initial| initial.name == name);
         let votes_as_initial = is_initial && voters.len() < core.config.voters;
         let plan = plan((id, member), votes_as_initial, &members, &voters);
@@ -138,7 +138,7 @@ impl Membership {
         &self,
         id: u64,
         name: &str,
-        members: &BTreeMap<u64, Member>,
+        members: &BTreeMap<u64, RaftMember>,
     ) -> Result<(), Status> {
         if self.core.is_removed(NodeId(id)) {
             return Err(cluster::removed(name, NodeId(id)));
@@ -161,7 +161,8 @@ impl Membership {
             )));
         }
         // Certificate names ignore case, so one certificate would match both.
-        let is_like = |other: &&Member| other.name != name && other.name.eq_ignore_ascii_case(name);
+        let is_like =
+            |other: &&RaftMember| other.name != name && other.name.eq_ignore_ascii_case(name);
         match members.values().find(is_like) {
             Some(other) => Err(Status::permission_denied(format!(
                 "a node {:?} already exists: node names must differ in more than letter case",
@@ -179,7 +180,9 @@ impl Membership {
         };
         let core = &self.core;
         let shared = core.config.dialer.own_names();
-        let names = carried.iter().filter(|name| !carries(&shared, name));
+        let names = carried
+            .iter()
+            .filter(|name| !certificate_has_name(&shared, name));
         let names: Vec<String> = names.cloned().collect();
         core.replica.read(|state| {
             let table = &state.table;
@@ -188,7 +191,7 @@ impl Membership {
             let members: Vec<&str> = members.map(|(_, member)| &*member.name).collect();
             let is_other = |member: &&&str| !member.eq_ignore_ascii_case(name);
             let mut others = members.iter().filter(is_other);
-            if let Some(other) = others.find(|other| carries(&names, other)) {
+            if let Some(other) = others.find(|other| certificate_has_name(&names, other)) {
                 return Err(Status::permission_denied(format!(
                     "the certificate belongs to member {other}: each node needs its own"
                 )));
@@ -227,13 +230,13 @@ fn barred<'a>(
             .iter()
             .any(|member| member.eq_ignore_ascii_case(name))
     };
-    removed.find(|name| carries(names, name) && !is_member(name))
+    removed.find(|name| certificate_has_name(names, name) && !is_member(name))
 }
 
 fn plan(
-    (id, member): (u64, &Member),
+    (id, member): (u64, &RaftMember),
     votes_as_initial: bool,
-    members: &BTreeMap<u64, Member>,
+    members: &BTreeMap<u64, RaftMember>,
     voters: &BTreeSet<u64>,
 ) -> AdmissionPlan {
     let same_name = members
@@ -273,9 +276,9 @@ impl AddressCheck {
     /// # Errors
     ///
     /// `PERMISSION_DENIED` if another node responds there; `UNAVAILABLE` if none does.
-    pub(crate) async fn check(&self, batch: &Batch) -> Result<(), Status> {
+    pub(crate) async fn check(&self, batch: &CommandBatch) -> Result<(), Status> {
         for command in &batch.0 {
-            if let Command::NodeJoined {
+            if let TableCommand::NodeJoined {
                 node,
                 name,
                 address,
@@ -344,14 +347,14 @@ impl AddressCheck {
 mod tests {
     use super::*;
 
-    fn member(name: &str) -> Member {
-        Member {
+    fn member(name: &str) -> RaftMember {
+        RaftMember {
             name: name.to_owned(),
             address: String::new(),
         }
     }
 
-    fn members(names: &[(u64, &str)]) -> BTreeMap<u64, Member> {
+    fn members(names: &[(u64, &str)]) -> BTreeMap<u64, RaftMember> {
         names.iter().map(|(id, name)| (*id, member(name))).collect()
     }
 

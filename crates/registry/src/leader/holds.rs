@@ -7,14 +7,14 @@ use openraft::ServerState;
 use tokio::time::Instant;
 
 use crate::cluster::Core;
-use crate::table::{Command, Lapse, Table};
+use crate::table::{HoldExpiry, RegistryTable, TableCommand};
 use crate::{ConnectionKey, Incarnation, NodeId};
 
 const TICK: Duration = Duration::from_millis(50);
 const MAX_EXPIRIES_PER_ENTRY: usize = 512;
 
 /// Expires holds while this node leads. Never returns.
-pub(crate) async fn end_holds(core: Core) {
+pub(crate) async fn expire_holds(core: Core) {
     let timings = core.config.timings;
     let mut leading: Option<(u64, HoldClock)> = None;
     loop {
@@ -33,14 +33,17 @@ pub(crate) async fn end_holds(core: Core) {
             leading.get_or_insert_with(|| (term, HoldClock::new(timings.election_max, now)));
         let last_heard = |node: NodeId| match node == core.id() {
             true => Some(now),
-            false => core.peers.last_heard(node.0),
+            false => core.peers.last_response(node.0),
         };
         let due = core
             .replica
             .read(|state| clock.tick(&state.table, last_heard, now));
         if !due.is_empty()
             && let Err(error) = core
-                .submit(&Command::Lapse(due).into(), now + timings.propose)
+                .submit(
+                    &TableCommand::ExpireHolds(due).into(),
+                    now + timings.propose,
+                )
                 .await
         {
             tracing::debug!(%error, "Failed to end the hold of an instance");
@@ -74,12 +77,12 @@ impl HoldClock {
     /// The holds that have ended by `now`.
     fn tick(
         &mut self,
-        table: &Table,
+        table: &RegistryTable,
         last_heard: impl Fn(NodeId) -> Option<Instant>,
         now: Instant,
-    ) -> Vec<Lapse> {
+    ) -> Vec<HoldExpiry> {
         let (known, mut due) = (std::mem::take(&mut self.deadlines), Vec::new());
-        for (name, awaited) in table.vacancies.all_awaited() {
+        for (name, awaited) in table.absent.all_awaited() {
             let (key, incarnation) = (awaited.row.key(), awaited.incarnation);
             let silence = self.silences.get(&(key.0, incarnation));
             let silence = silence.filter(|_| !table.is_current(key.0, incarnation));
@@ -88,7 +91,7 @@ impl HoldClock {
             let deadline = known.get(&key).copied().unwrap_or(first);
             self.deadlines.insert(key, deadline);
             if deadline <= now && due.len() < MAX_EXPIRIES_PER_ENTRY {
-                due.push(Lapse {
+                due.push(HoldExpiry {
                     name: name.clone(),
                     key,
                     is_final: false,
@@ -114,7 +117,7 @@ impl HoldClock {
 mod tests {
     use super::*;
     use crate::table::seating_test::{World, plain};
-    use crate::{Policy, Succession, Vacancy};
+    use crate::{Hold, Policy, Succession};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -143,7 +146,7 @@ mod tests {
     #[test]
     fn contract_c1_a_hold_counts_from_the_loss_of_the_connection() {
         assert_eq!(expires_at(|world, _| world.restart(0)), Some(20));
-        let vacate = |world: &mut World, key| world.leave(key, Some(Vacancy::new(15_000, true)));
+        let vacate = |world: &mut World, key| world.leave(key, Some(Hold::new(15_000, true)));
         assert_eq!(expires_at(vacate), Some(27));
         assert_eq!(expires_at(|world, key| world.leave(key, None)), None);
     }

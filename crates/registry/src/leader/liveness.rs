@@ -12,13 +12,13 @@ use tonic::Status;
 use super::lease::LeaseTable;
 use crate::cluster::{Core, not_the_leader};
 use crate::pb::peer as pb;
-use crate::table::{Batch, Command};
+use crate::table::{CommandBatch, TableCommand};
 use crate::{Incarnation, NodeId};
 
 /// The leader's side of node leases: serves renewals, and ends the incarnation of a node whose
 /// lease has expired. The node's side is [`crate::life::LeaseKeeper`].
 #[derive(Clone)]
-pub(crate) struct Liveness {
+pub(crate) struct LeaseManager {
     core: Core,
     leases: Arc<Mutex<LeaseTable>>,
     /// The nodes that reported themselves as drained in their last renewal.
@@ -38,7 +38,7 @@ pub(crate) enum RenewalOutcome {
 /// Limit for each quorum round: confirming leadership, applying the log and committing an expiry.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Liveness {
+impl LeaseManager {
     pub(crate) fn new(core: Core) -> Self {
         let timings = core.config.timings;
         let leases = LeaseTable::new(timings.lease);
@@ -67,7 +67,7 @@ impl Liveness {
 
 // === leases ===
 
-impl Liveness {
+impl LeaseManager {
     /// Renews the lease of `node`.
     pub(crate) async fn renew(
         &self,
@@ -224,8 +224,8 @@ impl Liveness {
         }
         let commands = expired
             .into_iter()
-            .map(|(node, incarnation)| Command::NodeExpired { node, incarnation });
-        let batch = Batch(commands.collect());
+            .map(|(node, incarnation)| TableCommand::NodeExpired { node, incarnation });
+        let batch = CommandBatch(commands.collect());
         if let Err(error) = self
             .core
             .submit(&batch, Instant::now() + READ_INDEX_TIMEOUT)
@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
     use crate::Registry;
-    use crate::leader::Membership;
+    use crate::leader::MembershipManager;
     use crate::registry_test::{config, registration};
 
     /// The lock order is leases, then table.
@@ -259,8 +259,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
         registry.join().await.unwrap();
-        let liveness = Liveness::new(registry.core.clone());
-        let membership = Membership::new(registry.core.clone(), liveness.clone());
+        let liveness = LeaseManager::new(registry.core.clone());
+        let membership = MembershipManager::new(registry.core.clone(), liveness.clone());
         let ((held, is_held), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
         let holder = thread::spawn(move || {
             let _leases = liveness.leases.lock();

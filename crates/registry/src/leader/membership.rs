@@ -10,18 +10,18 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::liveness::Liveness;
+use super::liveness::LeaseManager;
 use super::roster::{MaintenanceAction, Roster, RosterEntry};
 use crate::NodeId;
 use crate::cluster::{Core, not_the_leader, write_status};
-use crate::raft::Member;
-use crate::table::{Batch, Command};
+use crate::raft::RaftMember;
+use crate::table::{CommandBatch, TableCommand};
 
 /// Changes the cluster's membership while this node leads.
 #[derive(Clone)]
-pub(crate) struct Membership {
+pub(crate) struct MembershipManager {
     pub(crate) core: Core,
-    pub(crate) liveness: Liveness,
+    pub(crate) liveness: LeaseManager,
     /// Allows one change at a time.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -37,8 +37,8 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for a change to be committed, or for a new member to catch up with the log.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Membership {
-    pub(crate) fn new(core: Core, liveness: Liveness) -> Self {
+impl MembershipManager {
+    pub(crate) fn new(core: Core, liveness: LeaseManager) -> Self {
         Self {
             core,
             liveness,
@@ -60,7 +60,7 @@ impl Membership {
     }
 
     /// The members whose lease renewals are overdue.
-    pub(crate) fn late(&self) -> BTreeSet<u64> {
+    pub(crate) fn overdue_members(&self) -> BTreeSet<u64> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
         let members = members.nodes().map(|(id, _)| *id);
         members
@@ -113,7 +113,7 @@ impl Membership {
     /// Reads Raft's current state.
     pub(super) async fn read_raft_state<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&RaftState<u64, Member, Instant>) -> T + Send + 'static,
+        read: impl FnOnce(&RaftState<u64, RaftMember, Instant>) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let response = timeout(PERMIT_TIMEOUT, self.core.raft.with_raft_state(read)).await;
         let response = response.map_err(|_| Status::unavailable("timed out waiting for Raft"))?;
@@ -141,7 +141,7 @@ impl Membership {
         let nodes = membership.nodes().map(|(id, _)| NodeId(*id));
         let drained: BTreeSet<NodeId> = nodes.filter(|id| self.liveness.is_drained(*id)).collect();
         let members = self.core.replica.read(|state| {
-            let entry = |(id, member): (&u64, &Member)| {
+            let entry = |(id, member): (&u64, &RaftMember)| {
                 let node = NodeId(*id);
                 let row = state.table.node(node);
                 let is_joined = row.is_some_and(|row| row.incarnation.is_some());
@@ -189,20 +189,20 @@ impl Membership {
     }
 
     async fn is_reachable(&self, id: u64) -> bool {
-        id == self.core.id().0 || self.core.ask_member(id).await.is_ok()
+        id == self.core.id().0 || self.core.probe_member(id).await.is_ok()
     }
 }
 
 // === changes that need a permit ===
 
-impl Membership {
+impl MembershipManager {
     /// Adds a learner. Waits for it to catch up only if it `will_vote`, because a lagging learner
     /// delays no commit.
     pub(crate) async fn add_learner(
         &self,
         _permit: &ChangePermit<'_>,
         id: u64,
-        member: Member,
+        member: RaftMember,
         will_vote: bool,
     ) -> Result<(), Status> {
         match timeout(
@@ -236,7 +236,7 @@ impl Membership {
             Status::failed_precondition(format!("{name} is needed: {refusal}"))
         })?;
         let name = roster.members.get(&id).map(|entry| entry.name.clone());
-        let removed = Batch::from(Command::NodeRemoved {
+        let removed = CommandBatch::from(TableCommand::NodeRemoved {
             node: NodeId(id),
             name: name.unwrap_or_default(),
         });
@@ -261,7 +261,7 @@ impl Membership {
     pub(crate) async fn change(
         &self,
         _permit: &ChangePermit<'_>,
-        change: ChangeMembers<u64, Member>,
+        change: ChangeMembers<u64, RaftMember>,
     ) -> Result<(), Status> {
         match timeout(
             CHANGE_TIMEOUT,
@@ -280,7 +280,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// While this node leads, promotes learners, takes out removed nodes and completes interrupted
 /// changes. Never returns.
-pub(crate) async fn keep_membership(membership: Membership) {
+pub(crate) async fn maintain_membership(membership: MembershipManager) {
     let mut hour = Instant::now();
     loop {
         if !membership.core.is_leader() {
@@ -300,7 +300,7 @@ pub(crate) async fn keep_membership(membership: Membership) {
 
 /// Ages the away domains, so that they are eventually forgotten (contract P1). A new leader
 /// restarts the hour, which only delays that.
-async fn count_hour(membership: &Membership) {
+async fn count_hour(membership: &MembershipManager) {
     if membership
         .core
         .replica
@@ -308,13 +308,13 @@ async fn count_hour(membership: &Membership) {
     {
         return;
     }
-    let counted = membership.core.write(Command::HourPassed.into()).await;
+    let counted = membership.core.write(TableCommand::HourPassed.into()).await;
     if let Err(error) = counted {
         tracing::debug!(%error, "Failed to expire absent domains");
     }
 }
 
-fn pending_action(membership: &Membership) -> Option<MaintenanceAction> {
+fn pending_action(membership: &MembershipManager) -> Option<MaintenanceAction> {
     if !membership.core.is_leader() {
         return None;
     }
@@ -323,7 +323,10 @@ fn pending_action(membership: &Membership) -> Option<MaintenanceAction> {
         .next_action(membership.core.config.voters)
 }
 
-async fn apply_action(membership: &Membership, seen: MaintenanceAction) -> Result<(), Status> {
+async fn apply_action(
+    membership: &MembershipManager,
+    seen: MaintenanceAction,
+) -> Result<(), Status> {
     let permit = membership.acquire_permit().await?;
     let roster = membership.roster();
     let name = |id: &u64| roster.members.get(id).map(|entry| entry.name.clone());

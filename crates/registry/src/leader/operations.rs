@@ -2,7 +2,7 @@
 
 use tonic::Status;
 
-use super::membership::{ChangePermit, Membership};
+use super::membership::{ChangePermit, MembershipManager};
 use super::roster::{MAX_LAG, Roster};
 use crate::cluster;
 use crate::dialer::PeerAddress;
@@ -13,15 +13,15 @@ use crate::{ClusterId, NodeId};
 /// Executes operators' membership changes. Each consists of idempotent steps, so it survives a lost
 /// response and a change of leader.
 #[derive(Clone)]
-pub(crate) struct Operations {
-    membership: Membership,
+pub(crate) struct AdminOperations {
+    membership: MembershipManager,
 }
 
 /// Attempts to reach a node that is to be added.
 const HELLO_ATTEMPTS: usize = 3;
 
-impl Operations {
-    pub(crate) fn new(membership: Membership) -> Self {
+impl AdminOperations {
+    pub(crate) fn new(membership: MembershipManager) -> Self {
         Self { membership }
     }
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::membership::Membership;
+use super::membership::MembershipManager;
 use super::roster::TransferPlan;
 use crate::NodeId;
 use crate::cluster::not_the_leader;
@@ -19,18 +19,18 @@ use crate::pb::peer::membership_client::MembershipClient;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time for which a transfer blocks writes to the log.
 const MAX_WRITE_PAUSE: Duration = Duration::from_secs(2);
-/// Maximum wait for a `Reach` response. The member has to probe its peers first.
+/// Maximum wait for a `AddressScope` response. The member has to probe its peers first.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// While this node leads, transfers the leadership to a voter that reaches more members, if there
 /// is one. A member without contact to the leader is declared dead and receives no changes, even if
 /// all other members reach it (contract R5). Never returns.
-pub(crate) async fn keep_all_heard(membership: Membership) {
+pub(crate) async fn rebalance_leadership(membership: MembershipManager) {
     let shortest = membership.period();
     let (mut late, mut pause) = (BTreeSet::new(), shortest);
     loop {
         sleep(pause).await;
-        let before = std::mem::replace(&mut late, membership.late());
+        let before = std::mem::replace(&mut late, membership.overdue_members());
         if late.is_empty() || !membership.core.is_leader() {
             pause = shortest;
             continue;
@@ -44,7 +44,7 @@ pub(crate) async fn keep_all_heard(membership: Membership) {
     }
 }
 
-impl Membership {
+impl MembershipManager {
     /// Transfers the leadership to another voter (Raft dissertation §3.10), which delays
     /// registrations by milliseconds instead of an election timeout. Returns false if this node
     /// does not lead, or the transfer fails.
@@ -145,7 +145,7 @@ impl Membership {
             }
             false => Some(Instant::now()),
         };
-        let _paused = self.core.peers.hush(paused);
+        let _paused = self.core.peers.suppress_appends(paused);
         if let Some(last_heard) = last_heard {
             let timings = &self.core.config.timings;
             sleep_until(last_heard + timings.election_max + timings.heartbeat / 5).await;

@@ -9,11 +9,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use super::lifecycle::Life;
+use super::lifecycle::IncarnationState;
 use crate::Incarnation;
 use crate::cluster::{Core, find_leader};
 use crate::joining::until_vote_unneeded;
-use crate::leader::{Liveness, RenewalOutcome, lease_ms};
+use crate::leader::{LeaseManager, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::progress::Progress;
 
@@ -50,7 +50,7 @@ impl OwnLease {
     }
 
     /// True while the lease is valid.
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.is_valid_at(Instant::now())
     }
 
@@ -71,12 +71,12 @@ impl OwnLease {
 pub(crate) struct LeaseKeeper {
     core: Core,
     /// Serves the renewals while this node leads.
-    liveness: Liveness,
+    liveness: LeaseManager,
     own: OwnLease,
 }
 
 impl LeaseKeeper {
-    pub(crate) fn new(core: Core, liveness: Liveness, own: OwnLease) -> Self {
+    pub(crate) fn new(core: Core, liveness: LeaseManager, own: OwnLease) -> Self {
         Self {
             core,
             liveness,
@@ -87,9 +87,9 @@ impl LeaseKeeper {
     /// Renews the lease of each incarnation, and publishes the incarnation in `alive` while its
     /// lease is valid. Sends it to `stale` when the leader reports that it has ended. Runs until
     /// shutdown.
-    pub(crate) async fn keep_lease(
+    pub(crate) async fn run(
         self,
-        mut state: watch::Receiver<Life>,
+        mut state: watch::Receiver<IncarnationState>,
         alive: watch::Sender<Option<Incarnation>>,
         stale: mpsc::Sender<Incarnation>,
     ) {
@@ -105,7 +105,7 @@ impl LeaseKeeper {
     async fn renew_until_ended(
         &self,
         incarnation: Incarnation,
-        state: &mut watch::Receiver<Life>,
+        state: &mut watch::Receiver<IncarnationState>,
         alive: &watch::Sender<Option<Incarnation>>,
         stale: &mpsc::Sender<Incarnation>,
     ) {
@@ -114,8 +114,8 @@ impl LeaseKeeper {
             "lease_renewal_refused",
             "The leader refused to renew this node's lease",
         );
-        let publish_lease = |state: &watch::Receiver<Life>| {
-            publish(alive, state, self.own.runs().then_some(incarnation));
+        let publish_lease = |state: &watch::Receiver<IncarnationState>| {
+            publish(alive, state, self.own.is_valid().then_some(incarnation));
         };
         let mut is_lost = false;
         let mut drains = self.core.drain.changes();
@@ -147,7 +147,7 @@ impl LeaseKeeper {
                 Err(_) => tracing::debug!("Lease not renewed in time"),
             }
             publish_lease(state);
-            is_lost = !self.own.runs();
+            is_lost = !self.own.is_valid();
             let pause = if renewed { lease / 3 } else { lease / 20 };
             tokio::select! {
                 biased;
@@ -161,7 +161,7 @@ impl LeaseKeeper {
 
     async fn end_as_removed(
         &self,
-        state: &watch::Receiver<Life>,
+        state: &watch::Receiver<IncarnationState>,
         alive: &watch::Sender<Option<Incarnation>>,
     ) {
         self.own.end();
@@ -194,7 +194,7 @@ impl LeaseKeeper {
 }
 
 /// Waits until the node has an incarnation. `None` after shutdown.
-async fn next_incarnation(state: &mut watch::Receiver<Life>) -> Option<Incarnation> {
+async fn next_incarnation(state: &mut watch::Receiver<IncarnationState>) -> Option<Incarnation> {
     let joined = state.wait_for(|state| state.incarnation.is_some()).await;
     joined.ok()?.incarnation
 }
@@ -202,7 +202,7 @@ async fn next_incarnation(state: &mut watch::Receiver<Life>) -> Option<Incarnati
 /// Publishes `incarnation` if it is current and settled, and `None` otherwise.
 fn publish(
     alive: &watch::Sender<Option<Incarnation>>,
-    state: &watch::Receiver<Life>,
+    state: &watch::Receiver<IncarnationState>,
     incarnation: Option<Incarnation>,
 ) {
     let state = *state.borrow();
@@ -222,7 +222,7 @@ mod tests {
     fn contract_d1_a_lease_counts_from_when_its_renewal_was_sent() {
         const LEASE: Duration = Duration::from_secs(10);
         let own = OwnLease::new();
-        assert!(!own.runs());
+        assert!(!own.is_valid());
         let sent_at = Instant::now() + LEASE;
         own.extend(sent_at, LEASE);
         let end = sent_at + LEASE;

@@ -12,13 +12,13 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::{Core, SubmitError, find_leader};
 use crate::joining::{JoinError, JoinRequester, until_vote_unneeded};
 use crate::progress::Progress;
-use crate::raft::State;
-use crate::table::{Batch, Command, NodeRow};
+use crate::raft::ReplicaState;
+use crate::table::{CommandBatch, NodeRecord, TableCommand};
 use crate::{ClusterVersion, Incarnation, NodeId};
 
 /// The state of this node's current incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Life {
+pub(crate) struct IncarnationState {
     /// `None` before joining, and between the end of one incarnation and the next.
     pub(crate) incarnation: Option<Incarnation>,
     /// The components that were connected when the incarnation began are in the table.
@@ -29,7 +29,7 @@ pub(crate) struct Life {
 #[derive(Clone)]
 pub(crate) struct Lifecycle {
     core: Core,
-    state: watch::Sender<Life>,
+    state: watch::Sender<IncarnationState>,
     /// Cancelled when the node leaves, after which no incarnation begins.
     leaving: CancellationToken,
     /// A `NodeJoined` was submitted, and may be committed without this node knowing.
@@ -57,7 +57,7 @@ enum AnnouncementOutcome {
 
 impl AnnouncementOutcome {
     /// The outcome for the incarnation number `boot`, given the node's `row`.
-    fn read(row: Option<&NodeRow>, boot: u64) -> Self {
+    fn read(row: Option<&NodeRecord>, boot: u64) -> Self {
         match row {
             Some(row) if row.boot == boot => row.incarnation.map_or(Self::Ended, Self::Begun),
             _ => Self::Superseded,
@@ -68,7 +68,7 @@ impl AnnouncementOutcome {
 // === impl Lifecycle ===
 
 impl Lifecycle {
-    pub(crate) fn new(core: Core, state: watch::Sender<Life>) -> Self {
+    pub(crate) fn new(core: Core, state: watch::Sender<IncarnationState>) -> Self {
         Self {
             core,
             state,
@@ -81,9 +81,9 @@ impl Lifecycle {
     /// components are registered again.
     pub(crate) async fn begin(&self) -> Result<Incarnation, JoinError> {
         let begun = self.leaving.run_until_cancelled(async {
-            self.state.send_replace(Life::default());
+            self.state.send_replace(IncarnationState::default());
             let incarnation = self.announce().await?;
-            self.state.send_replace(Life {
+            self.state.send_replace(IncarnationState {
                 incarnation: Some(incarnation),
                 settled: false,
             });
@@ -103,7 +103,7 @@ impl Lifecycle {
     }
 
     /// Begins a new incarnation whenever `stale` names the current one. Runs until shutdown.
-    pub(crate) async fn renew(self, mut stale: mpsc::Receiver<Incarnation>) {
+    pub(crate) async fn rejoin_when_stale(self, mut stale: mpsc::Receiver<Incarnation>) {
         while let Some(ended) = stale.recv().await {
             if self.state.borrow().incarnation != Some(ended) {
                 continue;
@@ -140,7 +140,10 @@ impl Lifecycle {
     /// Leaves gracefully: ends the current incarnation, which removes its registrations at once.
     pub(crate) async fn end(&self) {
         self.leaving.cancel();
-        let current = self.state.send_replace(Life::default()).incarnation;
+        let current = self
+            .state
+            .send_replace(IncarnationState::default())
+            .incarnation;
         let node = self.core.id();
         // A removed node cannot commit `NodeLeft`, and neither can one whose log has failed.
         if self.core.is_removed(node) || self.core.fatal.borrow().is_some() {
@@ -154,7 +157,7 @@ impl Lifecycle {
                 None => return,
             },
         };
-        let batch = Batch::from(Command::NodeLeft { node, incarnation });
+        let batch = CommandBatch::from(TableCommand::NodeLeft { node, incarnation });
         // `submit` waits until it is applied here too, which no longer matters.
         match timeout_at(deadline, self.core.submit(&batch, deadline)).await {
             Ok(Ok(_)) => tracing::info!(event = "cluster_left", "Left the cluster"),
@@ -176,7 +179,7 @@ impl Lifecycle {
         }
         // Boxed: this path is rare, and the enclosing futures are deeply nested already.
         Box::pin(self.core.read_index(deadline)).await.ok()?;
-        let read = |state: &State| state.table.node(self.core.id())?.incarnation;
+        let read = |state: &ReplicaState| state.table.node(self.core.id())?.incarnation;
         self.core.replica.read(read)
     }
 
@@ -222,7 +225,7 @@ impl Lifecycle {
     }
 
     /// Commits `batch`, retrying without a deadline.
-    async fn submit_with_retries(&self, batch: &Batch) -> Result<(), JoinError> {
+    async fn submit_with_retries(&self, batch: &CommandBatch) -> Result<(), JoinError> {
         let mut progress = Progress::new("waiting_for_cluster", "Waiting for the cluster");
         let mut requester = JoinRequester::new(self.core.config.timings.lease);
         let mut refusals = 0;
@@ -261,8 +264,8 @@ impl Lifecycle {
 }
 
 /// The `NodeJoined` command of this node's incarnation number `boot`.
-fn announcement(core: &Core, boot: u64) -> Batch {
-    Batch::from(Command::NodeJoined {
+fn announcement(core: &Core, boot: u64) -> CommandBatch {
+    CommandBatch::from(TableCommand::NodeJoined {
         node: core.id(),
         name: core.config.node.clone(),
         address: core.config.advertise.clone(),
@@ -305,7 +308,7 @@ async fn repeat_during_upgrades(core: &Core, own_boot: impl Fn() -> Option<u64>)
     }
 }
 
-fn older_nodes(state: &State) -> BTreeSet<NodeId> {
+fn older_nodes(state: &ReplicaState) -> BTreeSet<NodeId> {
     let older = state
         .table
         .nodes()
@@ -319,7 +322,7 @@ mod tests {
 
     #[test]
     fn contract_r5_an_incarnation_that_ended_unnoticed_is_followed_by_another() {
-        let row = |boot, incarnation| NodeRow {
+        let row = |boot, incarnation| NodeRecord {
             name: "n1".into(),
             address: "host:1".into(),
             boot,

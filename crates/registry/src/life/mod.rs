@@ -8,4 +8,4 @@ mod lease;
 mod lifecycle;
 
 pub(crate) use self::lease::{LeaseKeeper, OwnLease};
-pub(crate) use self::lifecycle::{Life, Lifecycle};
+pub(crate) use self::lifecycle::{IncarnationState, Lifecycle};

@@ -6,18 +6,18 @@ use std::net::IpAddr;
 
 use openraft::{CommittedLeaderId, EntryPayload, LeaderId};
 
-use super::type_config::{Entry, LogId, Member, Membership, StoredMembership, Vote};
+use super::type_config::{LogEntry, LogId, RaftMember, RaftMembership, StoredMembership, Vote};
 use crate::pb::peer as pb;
-use crate::table::{Batch, Changes, Command, Lapse, Name, RowChange};
+use crate::table::{CommandBatch, HoldExpiry, Name, RowChange, RowChanges, TableCommand};
 use crate::{
-    Claim, ClusterVersion, ConnectionKey, DomainKey, Incarnation, InstanceId, NewRegistration,
-    NodeId, NodeSecret, Placement, Policy, RegistrationId, Seat, SeatRequest, Succession,
-    TokenDigest, Vacancy,
+    Claim, ClusterVersion, ConnectionKey, DomainKey, Hold, Incarnation, InstanceId, InstanceRecord,
+    InstanceRequest, NewRegistration, NodeId, NodeSecret, Placement, Policy, RegistrationId,
+    Succession, TokenDigest,
 };
 
 /// A message that this version cannot decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Invalid {
+pub(crate) enum InvalidMessage {
     #[error("the message does not decode: {0}")]
     Decode(#[from] prost::DecodeError),
     #[error("the message lacks {0}")]
@@ -65,8 +65,8 @@ impl From<pb::Vote> for Vote {
     }
 }
 
-impl From<&Membership> for pb::MembershipConfig {
-    fn from(membership: &Membership) -> Self {
+impl From<&RaftMembership> for pb::MembershipConfig {
+    fn from(membership: &RaftMembership) -> Self {
         Self {
             voters: membership
                 .get_joint_config()
@@ -87,19 +87,19 @@ impl From<&Membership> for pb::MembershipConfig {
     }
 }
 
-impl From<pb::MembershipConfig> for Membership {
+impl From<pb::MembershipConfig> for RaftMembership {
     fn from(config: pb::MembershipConfig) -> Self {
         let voters: Vec<BTreeSet<u64>> = config
             .voters
             .into_iter()
             .map(|set| set.ids.into_iter().collect())
             .collect();
-        let members: BTreeMap<u64, Member> = config
+        let members: BTreeMap<u64, RaftMember> = config
             .members
             .into_iter()
             .map(|member| {
                 let pb::Member { id, name, address } = member;
-                (id, Member { name, address })
+                (id, RaftMember { name, address })
             })
             .collect();
         Self::new(voters, members)
@@ -124,8 +124,8 @@ impl From<pb::StoredMembership> for StoredMembership {
     }
 }
 
-impl From<&Entry> for pb::Entry {
-    fn from(entry: &Entry) -> Self {
+impl From<&LogEntry> for pb::Entry {
+    fn from(entry: &LogEntry) -> Self {
         use pb::entry::Payload;
         let payload = match &entry.payload {
             EntryPayload::Blank => None,
@@ -139,45 +139,48 @@ impl From<&Entry> for pb::Entry {
     }
 }
 
-impl TryFrom<pb::Entry> for Entry {
-    type Error = Invalid;
+impl TryFrom<pb::Entry> for LogEntry {
+    type Error = InvalidMessage;
 
-    fn try_from(entry: pb::Entry) -> Result<Self, Invalid> {
+    fn try_from(entry: pb::Entry) -> Result<Self, InvalidMessage> {
         use pb::entry::Payload;
         let payload = match entry.payload {
             None => EntryPayload::Blank,
             Some(Payload::Batch(batch)) => EntryPayload::Normal(batch.try_into()?),
             Some(Payload::Membership(config)) => EntryPayload::Membership(config.into()),
         };
-        let log_id = entry.log_id.ok_or(Invalid::Missing("a log id"))?.into();
+        let log_id = entry
+            .log_id
+            .ok_or(InvalidMessage::Missing("a log id"))?
+            .into();
         Ok(Self { log_id, payload })
     }
 }
 
 // === commands ===
 
-impl From<&Batch> for pb::Commands {
-    fn from(batch: &Batch) -> Self {
+impl From<&CommandBatch> for pb::Commands {
+    fn from(batch: &CommandBatch) -> Self {
         Self {
             commands: batch.0.iter().map(Into::into).collect(),
         }
     }
 }
 
-impl TryFrom<pb::Commands> for Batch {
-    type Error = Invalid;
+impl TryFrom<pb::Commands> for CommandBatch {
+    type Error = InvalidMessage;
 
-    fn try_from(batch: pb::Commands) -> Result<Self, Invalid> {
+    fn try_from(batch: pb::Commands) -> Result<Self, InvalidMessage> {
         let commands = batch.commands.into_iter().map(TryInto::try_into);
         Ok(Self(commands.collect::<Result<_, _>>()?))
     }
 }
 
-impl From<&Command> for pb::Command {
-    fn from(command: &Command) -> Self {
+impl From<&TableCommand> for pb::Command {
+    fn from(command: &TableCommand) -> Self {
         use pb::command::Kind;
         let kind = match command {
-            Command::NodeJoined {
+            TableCommand::NodeJoined {
                 node,
                 name,
                 address,
@@ -194,20 +197,20 @@ impl From<&Command> for pb::Command {
                 secret: secret.as_ref().to_vec(),
                 cluster_version: encode_version(*version),
             }),
-            Command::NodeLeft { node, incarnation } => Kind::NodeLeft(pb::NodeLeft {
+            TableCommand::NodeLeft { node, incarnation } => Kind::NodeLeft(pb::NodeLeft {
                 node: node.0,
                 incarnation: incarnation.0,
             }),
-            Command::NodeExpired { node, incarnation } => Kind::NodeExpired(pb::NodeExpired {
+            TableCommand::NodeExpired { node, incarnation } => Kind::NodeExpired(pb::NodeExpired {
                 node: node.0,
                 incarnation: incarnation.0,
             }),
-            Command::NodeRemoved { node, name } => Kind::NodeRemoved(pb::NodeRemoved {
+            TableCommand::NodeRemoved { node, name } => Kind::NodeRemoved(pb::NodeRemoved {
                 node: node.0,
                 name: name.clone(),
             }),
-            Command::HourPassed => Kind::HourPassed(pb::HourPassed {}),
-            Command::Expected(domains) => {
+            TableCommand::HourPassed => Kind::HourPassed(pb::HourPassed {}),
+            TableCommand::Expected(domains) => {
                 let domains = domains.iter().map(|(domain, hold_ms)| pb::ExpectedDomain {
                     domain: domain.to_string(),
                     hold_ms: *hold_ms,
@@ -216,14 +219,14 @@ impl From<&Command> for pb::Command {
                     domains: domains.collect(),
                 })
             }
-            Command::Changes(changes) => Kind::Changes(pb::Changes {
+            TableCommand::Changes(changes) => Kind::Changes(pb::Changes {
                 node: changes.node.0,
                 incarnation: changes.incarnation.0,
                 sequence: changes.sequence,
                 changes: changes.changes.iter().map(Into::into).collect(),
                 lapses: Vec::new(),
             }),
-            Command::Lapse(expiries) => Kind::Changes(pb::Changes {
+            TableCommand::ExpireHolds(expiries) => Kind::Changes(pb::Changes {
                 lapses: expiries.iter().map(encode_expiry).collect(),
                 ..pb::Changes::default()
             }),
@@ -232,12 +235,12 @@ impl From<&Command> for pb::Command {
     }
 }
 
-impl TryFrom<pb::Command> for Command {
-    type Error = Invalid;
+impl TryFrom<pb::Command> for TableCommand {
+    type Error = InvalidMessage;
 
-    fn try_from(command: pb::Command) -> Result<Self, Invalid> {
+    fn try_from(command: pb::Command) -> Result<Self, InvalidMessage> {
         use pb::command::Kind;
-        Ok(match command.kind.ok_or(Invalid::UnknownCommand)? {
+        Ok(match command.kind.ok_or(InvalidMessage::UnknownCommand)? {
             Kind::NodeJoined(joined) => Self::NodeJoined {
                 node: NodeId(joined.node),
                 name: joined.name,
@@ -264,13 +267,13 @@ impl TryFrom<pb::Command> for Command {
                 let domains = expected.domains.into_iter();
                 let domains =
                     domains.map(|expected| Ok((domain(&expected.domain)?, expected.hold_ms)));
-                Self::Expected(domains.collect::<Result<_, Invalid>>()?)
+                Self::Expected(domains.collect::<Result<_, InvalidMessage>>()?)
             }
             Kind::Changes(changes) if !changes.lapses.is_empty() => {
                 let expiries = changes.lapses.into_iter().map(decode_expiry);
-                Self::Lapse(expiries.collect::<Result<_, _>>()?)
+                Self::ExpireHolds(expiries.collect::<Result<_, _>>()?)
             }
-            Kind::Changes(changes) => Self::Changes(Changes {
+            Kind::Changes(changes) => Self::Changes(RowChanges {
                 node: NodeId(changes.node),
                 incarnation: Incarnation(changes.incarnation),
                 sequence: changes.sequence,
@@ -324,11 +327,11 @@ impl From<&RowChange> for pb::RowChange {
 }
 
 impl TryFrom<pb::RowChange> for RowChange {
-    type Error = Invalid;
+    type Error = InvalidMessage;
 
-    fn try_from(change: pb::RowChange) -> Result<Self, Invalid> {
+    fn try_from(change: pb::RowChange) -> Result<Self, InvalidMessage> {
         use pb::row_change::Kind;
-        Ok(match change.kind.ok_or(Invalid::UnknownCommand)? {
+        Ok(match change.kind.ok_or(InvalidMessage::UnknownCommand)? {
             Kind::Register(register) => {
                 let new = NewRegistration {
                     name: name(&register.domain, register.is_subdomain)?,
@@ -341,7 +344,7 @@ impl TryFrom<pb::RowChange> for RowChange {
                 let placement = placement(register.placement)?;
                 match register.seat {
                     Some(request) => {
-                        Self::RegisterWithRecord(new, placement, SeatRequest::decode(request)?)
+                        Self::RegisterWithRecord(new, placement, InstanceRequest::decode(request)?)
                     }
                     None => Self::register(new, placement),
                 }
@@ -358,7 +361,7 @@ impl TryFrom<pb::RowChange> for RowChange {
     }
 }
 
-fn encode_expiry(expiry: &Lapse) -> pb::Lapse {
+fn encode_expiry(expiry: &HoldExpiry) -> pb::Lapse {
     pb::Lapse {
         domain: expiry.name.domain.to_string(),
         is_subdomain: expiry.name.is_subdomain,
@@ -367,10 +370,13 @@ fn encode_expiry(expiry: &Lapse) -> pb::Lapse {
     }
 }
 
-fn decode_expiry(message: pb::Lapse) -> Result<Lapse, Invalid> {
-    Ok(Lapse {
+fn decode_expiry(message: pb::Lapse) -> Result<HoldExpiry, InvalidMessage> {
+    Ok(HoldExpiry {
         name: name(&message.domain, message.is_subdomain)?,
-        key: message.key.ok_or(Invalid::Missing("a connection"))?.into(),
+        key: message
+            .key
+            .ok_or(InvalidMessage::Missing("a connection"))?
+            .into(),
         is_final: message.is_final,
     })
 }
@@ -386,12 +392,12 @@ impl From<Claim> for pb::Claim {
 }
 
 /// Rejects an unknown claim, because nodes that interpret it differently would diverge.
-fn claim(number: i32) -> Result<Claim, Invalid> {
+fn claim(number: i32) -> Result<Claim, InvalidMessage> {
     Ok(match pb::Claim::try_from(number) {
         Ok(pb::Claim::Shared) => Claim::Shared,
         Ok(pb::Claim::Exclusive) => Claim::Exclusive,
         Ok(pb::Claim::TakeOver) => Claim::TakeOver,
-        Err(_) => return Err(Invalid::UnknownCommand),
+        Err(_) => return Err(InvalidMessage::UnknownCommand),
     })
 }
 
@@ -410,7 +416,7 @@ pub(super) fn encode_placement(placement: Placement) -> Option<pb::Placement> {
     })
 }
 
-pub(super) fn placement(message: Option<pb::Placement>) -> Result<Placement, Invalid> {
+pub(super) fn placement(message: Option<pb::Placement>) -> Result<Placement, InvalidMessage> {
     let message = message.unwrap_or_default();
     Ok(Placement {
         policy: match pb::Policy::try_from(message.policy) {
@@ -418,7 +424,7 @@ pub(super) fn placement(message: Option<pb::Placement>) -> Result<Placement, Inv
             Ok(pb::Policy::Sender) => Policy::Sender,
             Ok(pb::Policy::Recipient) => Policy::Recipient,
             Ok(pb::Policy::Standby) => Policy::Standby,
-            Err(_) => return Err(Invalid::UnknownCommand),
+            Err(_) => return Err(InvalidMessage::UnknownCommand),
         },
         shares_node: message.shares_node,
         is_draining: message.is_draining,
@@ -426,7 +432,7 @@ pub(super) fn placement(message: Option<pb::Placement>) -> Result<Placement, Inv
 }
 
 /// Decodes a name.
-pub(super) fn name(name: &str, is_subdomain: bool) -> Result<Name, Invalid> {
+pub(super) fn name(name: &str, is_subdomain: bool) -> Result<Name, InvalidMessage> {
     Ok(Name {
         domain: domain(name)?,
         is_subdomain,
@@ -434,14 +440,14 @@ pub(super) fn name(name: &str, is_subdomain: bool) -> Result<Name, Invalid> {
 }
 
 /// Decodes a node's served hosts.
-pub(super) fn hosts(hosts: Vec<String>) -> Result<BTreeSet<DomainKey>, Invalid> {
+pub(super) fn hosts(hosts: Vec<String>) -> Result<BTreeSet<DomainKey>, InvalidMessage> {
     hosts.iter().map(|host| domain(host)).collect()
 }
 
 /// Decodes a domain. Its writer has prepared it, and preparing it again could make nodes of
 /// different versions disagree.
-pub(super) fn domain(name: &str) -> Result<DomainKey, Invalid> {
-    DomainKey::read(name).ok_or_else(|| Invalid::Domain(name.to_owned()))
+pub(super) fn domain(name: &str) -> Result<DomainKey, InvalidMessage> {
+    DomainKey::read(name).ok_or_else(|| InvalidMessage::Domain(name.to_owned()))
 }
 
 /// Versions 1 and 2 have no version field, and their records are stored unchanged.
@@ -481,8 +487,8 @@ impl From<pb::ConnectionKey> for ConnectionKey {
     }
 }
 
-impl From<&Vacancy> for pb::Vacancy {
-    fn from(hold: &Vacancy) -> Self {
+impl From<&Hold> for pb::Vacancy {
+    fn from(hold: &Hold) -> Self {
         Self {
             hold_ms: hold.hold_ms,
             keeps_token: hold.keeps_token,
@@ -490,14 +496,14 @@ impl From<&Vacancy> for pb::Vacancy {
     }
 }
 
-impl From<pb::Vacancy> for Vacancy {
+impl From<pb::Vacancy> for Hold {
     fn from(hold: pb::Vacancy) -> Self {
         Self::new(hold.hold_ms, hold.keeps_token)
     }
 }
 
-impl From<&SeatRequest> for pb::SeatRequest {
-    fn from(request: &SeatRequest) -> Self {
+impl From<&InstanceRequest> for pb::SeatRequest {
+    fn from(request: &InstanceRequest) -> Self {
         use pb::seat_request::Succession as Wire;
         Self {
             source: encode_source(request.source),
@@ -512,8 +518,8 @@ impl From<&SeatRequest> for pb::SeatRequest {
     }
 }
 
-impl SeatRequest {
-    fn decode(request: pb::SeatRequest) -> Result<Self, Invalid> {
+impl InstanceRequest {
+    fn decode(request: pb::SeatRequest) -> Result<Self, InvalidMessage> {
         use pb::seat_request::Succession as Wire;
         Ok(Self {
             source: source(&request.source)?,
@@ -528,8 +534,8 @@ impl SeatRequest {
     }
 }
 
-impl From<Seat> for pb::Seat {
-    fn from(record: Seat) -> Self {
+impl From<InstanceRecord> for pb::Seat {
+    fn from(record: InstanceRecord) -> Self {
         Self {
             instance: Some(record.instance.0.into()),
             source: encode_source(record.source),
@@ -541,9 +547,11 @@ impl From<Seat> for pb::Seat {
     }
 }
 
-impl Seat {
-    pub(super) fn decode(record: pb::Seat) -> Result<Self, Invalid> {
-        let instance = record.instance.ok_or(Invalid::Missing("an instance"))?;
+impl InstanceRecord {
+    pub(super) fn decode(record: pb::Seat) -> Result<Self, InvalidMessage> {
+        let instance = record
+            .instance
+            .ok_or(InvalidMessage::Missing("an instance"))?;
         Ok(Self {
             instance: InstanceId(instance.into()),
             source: source(&record.source)?,
@@ -562,13 +570,13 @@ fn encode_source(source: IpAddr) -> Vec<u8> {
     }
 }
 
-fn source(bytes: &[u8]) -> Result<IpAddr, Invalid> {
+fn source(bytes: &[u8]) -> Result<IpAddr, InvalidMessage> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        .map_err(|_| Invalid::Missing("a source address"))
+        .map_err(|_| InvalidMessage::Missing("a source address"))
 }
 
-fn token(bytes: &[u8]) -> Result<Option<TokenDigest>, Invalid> {
+fn token(bytes: &[u8]) -> Result<Option<TokenDigest>, InvalidMessage> {
     let token = (!bytes.is_empty()).then(|| bytes.try_into()).transpose();
-    token.map_err(|_| Invalid::Missing("a whole token digest"))
+    token.map_err(|_| InvalidMessage::Missing("a whole token digest"))
 }

@@ -12,10 +12,12 @@ mod replica;
 mod type_config;
 pub(crate) mod wire;
 
-pub(crate) use self::codec::Invalid;
+pub(crate) use self::codec::InvalidMessage;
 #[cfg(test)]
-pub(crate) use self::replica::{HISTORY, HISTORY_CHANGES};
-pub(crate) use self::replica::{OutOfRange, Replica, State};
+pub(crate) use self::replica::{MAX_HISTORY_CHANGES, MAX_HISTORY_DELTAS};
+pub(crate) use self::replica::{OutOfRange, Replica, ReplicaState};
 #[cfg(test)]
 pub(crate) use type_config::LogId;
-pub(crate) use type_config::{Entry, Member, Membership, Raft, Snapshot, StoredMembership, Vote};
+pub(crate) use type_config::{
+    LogEntry, Raft, RaftMember, RaftMembership, RaftSnapshot, StoredMembership, Vote,
+};

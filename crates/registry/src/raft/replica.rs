@@ -8,16 +8,16 @@ use openraft::{EntryPayload, LogId, StoredMembership};
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
-use super::type_config::{Entry, Member};
-use crate::table::{Batch, Command, Delta, Routes, ServedHosts, Table};
+use super::type_config::{LogEntry, RaftMember};
+use crate::table::{CommandBatch, Delta, RegistryTable, Routes, ServedHosts, TableCommand};
 use crate::{ClusterVersion, NodeId};
 
 /// Number of deltas kept for watchers that resume from a revision. Also the maximum lag of a
 /// watcher.
-pub(crate) const HISTORY: usize = 8192;
+pub(crate) const MAX_HISTORY_DELTAS: usize = 8192;
 /// Maximum number of changes in the kept deltas, each of which may have hundreds. The latest delta
 /// is always kept.
-pub(crate) const HISTORY_CHANGES: usize = 8 * HISTORY;
+pub(crate) const MAX_HISTORY_CHANGES: usize = 8 * MAX_HISTORY_DELTAS;
 
 /// This node's copy of the table, with its subscribers.
 ///
@@ -33,21 +33,21 @@ pub(crate) struct Replica {
     membership_changes: watch::Sender<u64>,
     /// Derived from the state, for reading without the lock.
     cluster_version: AtomicU32,
-    /// This node's `general.hosts`; see [`Table::assume_hosts`].
+    /// This node's `general.hosts`; see [`RegistryTable::assume_hosts`].
     hosts: ServedHosts,
 }
 
 /// The table at one log index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct State {
-    pub(crate) table: Table,
+pub(crate) struct ReplicaState {
+    pub(crate) table: RegistryTable,
     pub(crate) applied: Option<LogId<u64>>,
-    pub(crate) membership: StoredMembership<u64, Member>,
+    pub(crate) membership: StoredMembership<u64, RaftMember>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    state: State,
+    state: ReplicaState,
     history: DeltaHistory,
     /// Revision of the last installed snapshot.
     installed: u64,
@@ -82,7 +82,7 @@ impl Replica {
             inner: RwLock::default(),
             routes: Arc::default(),
             applied: watch::Sender::new(0),
-            deltas: broadcast::Sender::new(HISTORY),
+            deltas: broadcast::Sender::new(MAX_HISTORY_DELTAS),
             membership_changes: watch::Sender::new(0),
         }
     }
@@ -91,7 +91,7 @@ impl Replica {
         ClusterVersion(self.cluster_version.load(Ordering::Acquire))
     }
 
-    fn update_cluster_version(&self, state: &State) {
+    fn update_cluster_version(&self, state: &ReplicaState) {
         // `None` sorts first: a member that never joined may have any version.
         let lowest = state.member_versions().map(|(_, version)| version).min();
         let version = lowest.flatten().unwrap_or(ClusterVersion::V1);
@@ -113,7 +113,7 @@ impl Replica {
     }
 
     /// Reads the table. `read` must be short, because it blocks the state machine.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&ReplicaState) -> T) -> T {
         // Overtakes a writer that is waiting for a snapshot to be encoded, because leases and
         // heartbeats read too.
         read(&self.inner.read_recursive().state)
@@ -131,7 +131,7 @@ impl Replica {
     /// Reads the table and atomically subscribes to the deltas after that state.
     pub(crate) fn read_and_subscribe<T>(
         &self,
-        read: impl FnOnce(&State) -> T,
+        read: impl FnOnce(&ReplicaState) -> T,
     ) -> (T, broadcast::Receiver<Arc<Delta>>) {
         let inner = self.inner.read();
         (read(&inner.state), self.deltas.subscribe())
@@ -168,7 +168,7 @@ impl Replica {
     }
 
     /// Applies one log entry.
-    pub(crate) fn apply_entry(&self, Entry { log_id, payload }: Entry) {
+    pub(crate) fn apply_entry(&self, LogEntry { log_id, payload }: LogEntry) {
         match payload {
             EntryPayload::Blank => self.apply(log_id, None, None),
             EntryPayload::Normal(batch) => self.apply(log_id, None, Some(&batch)),
@@ -180,8 +180,8 @@ impl Replica {
     pub(crate) fn apply(
         &self,
         log_id: LogId<u64>,
-        membership: Option<openraft::Membership<u64, Member>>,
-        batch: Option<&Batch>,
+        membership: Option<openraft::Membership<u64, RaftMember>>,
+        batch: Option<&CommandBatch>,
     ) {
         let mut inner = self.inner.write();
         let Inner { state, history, .. } = &mut *inner;
@@ -192,7 +192,7 @@ impl Replica {
         let mut delta = Delta::new(log_id.index);
         for command in batch.map_or(&[][..], |batch| &batch.0) {
             state.table.apply(log_id.index, command, &mut delta);
-            if matches!(command, Command::NodeJoined { .. }) {
+            if matches!(command, TableCommand::NodeJoined { .. }) {
                 state.table.assume_hosts(&self.hosts);
             }
         }
@@ -215,15 +215,15 @@ impl Replica {
     /// Replaces the table with that of a snapshot.
     pub(crate) fn install(
         &self,
-        mut table: Table,
+        mut table: RegistryTable,
         applied: Option<LogId<u64>>,
-        membership: StoredMembership<u64, Member>,
+        membership: StoredMembership<u64, RaftMember>,
     ) {
         let mut inner = self.inner.write();
         table.assume_hosts(&self.hosts);
         let revision = applied.map_or(0, |log_id| log_id.index);
         let delta = inner.state.table.difference(&table, revision);
-        inner.state = State {
+        inner.state = ReplicaState {
             table,
             applied,
             membership,
@@ -244,7 +244,7 @@ impl Replica {
 
     /// Wakes the tasks that wait for a log index to be applied.
     pub(crate) fn announce_applied(&self) {
-        let revision = self.read(State::revision);
+        let revision = self.read(ReplicaState::revision);
         self.applied.send_if_modified(|applied| {
             let advanced = revision > *applied;
             *applied = (*applied).max(revision);
@@ -253,12 +253,12 @@ impl Replica {
     }
 }
 
-fn removes_node(batch: &Batch) -> bool {
+fn removes_node(batch: &CommandBatch) -> bool {
     let mut commands = batch.0.iter();
-    commands.any(|command| matches!(command, Command::NodeRemoved { .. }))
+    commands.any(|command| matches!(command, TableCommand::NodeRemoved { .. }))
 }
 
-impl State {
+impl ReplicaState {
     /// The name and supported cluster version of each member; `None` if it has never joined.
     pub(crate) fn member_versions(&self) -> impl Iterator<Item = (&str, Option<ClusterVersion>)> {
         let members = self
@@ -284,7 +284,7 @@ impl DeltaHistory {
         self.changes += delta.changes.len();
         self.deltas.push_back(delta);
         while self.deltas.len() > 1
-            && (self.deltas.len() > HISTORY || self.changes > HISTORY_CHANGES)
+            && (self.deltas.len() > MAX_HISTORY_DELTAS || self.changes > MAX_HISTORY_CHANGES)
             && let Some(oldest) = self.deltas.pop_front()
         {
             self.complete_after = oldest.revision;

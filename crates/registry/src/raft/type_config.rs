@@ -4,18 +4,18 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::table::Batch;
+use crate::table::CommandBatch;
 
 /// The types with which this crate instantiates openraft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
-    type D = Batch;
+    type D = CommandBatch;
     /// Empty: the proposer needs only the log index, and reads a command's outcome from the table.
     type R = ();
     type NodeId = u64;
-    type Node = Member;
+    type Node = RaftMember;
     type Entry = openraft::Entry<Self>;
     type SnapshotData = Bytes;
     type AsyncRuntime = openraft::TokioRuntime;
@@ -24,12 +24,12 @@ impl openraft::RaftTypeConfig for TypeConfig {
 
 /// A node in Raft's membership: its address, and the name under which it joined.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct RaftMember {
     pub(crate) name: String,
     pub(crate) address: String,
 }
 
-impl fmt::Display for Member {
+impl fmt::Display for RaftMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.name, self.address)
     }
@@ -38,9 +38,9 @@ impl fmt::Display for Member {
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
 pub(crate) type LogId = openraft::LogId<u64>;
 pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type Entry = openraft::Entry<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, Member>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Member>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Member>;
-pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
+pub(crate) type LogEntry = openraft::Entry<TypeConfig>;
+pub(crate) type RaftMembership = openraft::Membership<u64, RaftMember>;
+pub(crate) type StoredMembership = openraft::StoredMembership<u64, RaftMember>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, RaftMember>;
+pub(crate) type RaftSnapshot = openraft::Snapshot<TypeConfig>;
 pub(crate) type StorageError = openraft::StorageError<u64>;

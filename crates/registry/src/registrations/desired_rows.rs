@@ -5,10 +5,10 @@ use std::iter;
 
 use tokio::sync::oneshot;
 
-use crate::table::{Change, Delta, FullRow, Row, RowChange, Table};
+use crate::table::{ComponentRow, Delta, FullRow, RegistryTable, RowChange, TableChange};
 use crate::{
-    DomainKey, Name, NewRegistration, NodeId, Placement, Policy, RegistrationId, SeatRequest,
-    Succession, Vacancy,
+    DomainKey, Hold, InstanceRequest, Name, NewRegistration, NodeId, Placement, Policy,
+    RegistrationId, Succession,
 };
 
 /// The registrations of this node's components, and the names for which the table may differ.
@@ -57,7 +57,7 @@ struct NameEntry {
     /// The table has, or may get, a row of this node, which must be removed after the last release.
     may_have_row: bool,
     /// The released registrations whose instances are expected back.
-    holds: Vec<(RegistrationId, Vacancy)>,
+    holds: Vec<(RegistrationId, Hold)>,
 }
 
 /// This node's rows of one name. They decide the outcome of a local registration:
@@ -72,7 +72,7 @@ struct NameEntry {
 #[derive(Debug, Clone, Copy)]
 struct TableView<'a> {
     /// This node's rows of the name.
-    rows: &'a [Row],
+    rows: &'a [ComponentRow],
     /// This node's newest row that overlaps the name (contract R4) and replaces older ones.
     latest: Option<RegistrationId>,
     supports_records: bool,
@@ -83,7 +83,7 @@ struct LocalRegistration {
     /// What the next proposal for it contains.
     new: NewRegistration,
     placement: Placement,
-    instance: Option<Box<SeatRequest>>,
+    instance: Option<Box<InstanceRequest>>,
     /// `None` once the caller has been told that it holds the name.
     reply: Option<ReplySender>,
 }
@@ -110,7 +110,7 @@ impl DesiredRows {
         &mut self,
         new: NewRegistration,
         placement: Placement,
-        instance: Option<SeatRequest>,
+        instance: Option<InstanceRequest>,
         reply: ReplySender,
     ) {
         let name = new.name.clone();
@@ -156,7 +156,7 @@ impl DesiredRows {
     }
 
     /// Like [`Self::release`], but the instance is expected back.
-    pub(crate) fn release_with_hold(&mut self, name: &Name, id: RegistrationId, hold: Vacancy) {
+    pub(crate) fn release_with_hold(&mut self, name: &Name, id: RegistrationId, hold: Hold) {
         if let Some(entry) = self.names.get_mut(name).filter(|entry| entry.has(id)) {
             entry.holds.push((id, hold));
         }
@@ -170,7 +170,7 @@ impl DesiredRows {
         };
         // A resumption that timed out may still be committed, and must not end the instance.
         if let Some(failed) = entry.find(id).filter(|it| it.is_resuming()) {
-            let hold = Vacancy::new(failed.new.hold_ms, true);
+            let hold = Hold::new(failed.new.hold_ms, true);
             entry.holds.push((id, hold));
         }
         entry.locals.retain(|local| local.new.id != id);
@@ -209,7 +209,7 @@ impl DesiredRows {
     }
 
     /// The number of names that are accepted here but missing from the table.
-    pub(crate) fn unpublished(&self, table: &Table) -> usize {
+    pub(crate) fn unpublished(&self, table: &RegistryTable) -> usize {
         let is_missing = |name: &&Name| {
             let view = TableView::of(name, table, self.node, self.supports_records);
             let mut wanted = self
@@ -227,7 +227,7 @@ impl DesiredRows {
 
 impl DesiredRows {
     /// The changes for the next log entry. `None` if no name is dirty.
-    pub(crate) fn next_proposal(&mut self, table: &Table) -> Option<Proposal> {
+    pub(crate) fn next_proposal(&mut self, table: &RegistryTable) -> Option<Proposal> {
         let mut proposal = Proposal::default();
         for name in self.dirty.values().take(MAX_NAMES_PER_ENTRY) {
             let Some(entry) = self.names.get_mut(name) else {
@@ -268,7 +268,7 @@ impl DesiredRows {
     pub(crate) fn settle(
         &mut self,
         proposal: Proposal,
-        table: &Table,
+        table: &RegistryTable,
     ) -> Vec<(Name, RegistrationId)> {
         let mut lost = Vec::new();
         for (name, requested) in proposal.names {
@@ -334,16 +334,16 @@ impl DesiredRows {
     pub(crate) fn observe(&mut self, delta: &Delta) {
         for change in &delta.changes {
             match change {
-                Change::NodeGone { id, .. } if *id == self.node => {
+                TableChange::NodeGone { id, .. } if *id == self.node => {
                     self.mark_all_dirty();
                 }
-                Change::Added(FullRow { registration, .. })
+                TableChange::Added(FullRow { registration, .. })
                     if registration.node == self.node
                         && !self.has(&registration.name, registration.id) =>
                 {
                     self.mark_dirty(registration.name.clone());
                 }
-                Change::Removed(row) if row.registration.node == self.node => {
+                TableChange::Removed(row) if row.registration.node == self.node => {
                     self.mark_overlapping_dirty(&row.registration.name);
                 }
                 _ => {}
@@ -392,7 +392,7 @@ impl DesiredRows {
 // === impl TableView ===
 
 impl<'a> TableView<'a> {
-    fn of(name: &Name, table: &'a Table, node: NodeId, supports_records: bool) -> Self {
+    fn of(name: &Name, table: &'a RegistryTable, node: NodeId, supports_records: bool) -> Self {
         Self {
             supports_records,
             rows: table.rows_on(name, node),
@@ -470,14 +470,14 @@ impl NameEntry {
 impl LocalRegistration {
     /// Whether this is a resumption whose outcome is pending.
     fn is_resuming(&self) -> bool {
-        let resumes = |it: &SeatRequest| matches!(it.succession, Succession::Resumes(_));
+        let resumes = |it: &InstanceRequest| matches!(it.succession, Succession::Resumes(_));
         self.reply.is_some() && self.instance.as_deref().is_some_and(resumes)
     }
 
     /// Whether this registration's `row` needs an update.
-    fn is_ahead_of(&self, row: &Row, supports_records: bool) -> bool {
-        let is_outdated = |request: &SeatRequest| {
-            row.seat.is_none_or(|record| {
+    fn is_ahead_of(&self, row: &ComponentRow, supports_records: bool) -> bool {
+        let is_outdated = |request: &InstanceRequest| {
+            row.record.is_none_or(|record| {
                 record.heir_to.is_some() && !matches!(request.succession, Succession::HeirTo(_))
             })
         };
@@ -486,11 +486,11 @@ impl LocalRegistration {
     }
 
     /// Notes that the table has `row`. Any later re-registration continues only the same instance.
-    fn confirm(&mut self, row: &Row) {
-        if row.seat.is_none() {
+    fn confirm(&mut self, row: &ComponentRow) {
+        if row.record.is_none() {
             self.drop_token();
         }
-        let is_successor = row.seat.is_some_and(|it| it.heir_to.is_some());
+        let is_successor = row.record.is_some_and(|it| it.heir_to.is_some());
         if let Some(request) = self.instance.as_mut().filter(|_| !is_successor) {
             request.succession = match request.token {
                 Some(_) => Succession::Resumes(row.key()),
@@ -511,7 +511,7 @@ impl LocalRegistration {
         if let Some(reply) = self.reply.take() {
             // A caller that has stopped waiting releases the name itself.
             let _ = reply.send(outcome);
-            self.new.claim = self.new.claim.again();
+            self.new.claim = self.new.claim.for_reregistration();
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::desired_rows::{DesiredRows, RegistrationError};
-use crate::table::{Changes, Command, Delta, RowChange, Table};
+use crate::table::{Delta, RegistryTable, RowChange, RowChanges, TableCommand};
 use crate::{
     Claim, DomainKey, Incarnation, Name, NewRegistration, NodeId, Placement, Policy, RegistrationId,
 };
@@ -55,12 +55,12 @@ struct Component {
 
 /// A node with its components, and the table.
 struct World {
-    table: Table,
+    table: RegistryTable,
     revision: u64,
     incarnation: Incarnation,
     sequence: u64,
     is_in_doubt: bool,
-    timed_out: Option<Command>,
+    timed_out: Option<TableCommand>,
     deltas: VecDeque<Delta>,
     desired: DesiredRows,
     components: Vec<Component>,
@@ -77,7 +77,7 @@ fn hosts() -> BTreeSet<DomainKey> {
 impl World {
     fn new() -> Self {
         let mut world = Self {
-            table: Table::default(),
+            table: RegistryTable::default(),
             revision: 0,
             incarnation: Incarnation(0),
             sequence: 0,
@@ -94,7 +94,7 @@ impl World {
         world
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply(&mut self, command: &TableCommand) {
         self.revision += 1;
         let mut delta = Delta::new(self.revision);
         self.table.apply(self.revision, command, &mut delta);
@@ -102,7 +102,7 @@ impl World {
     }
 
     fn join(&mut self, node: NodeId, boot: u64) {
-        self.apply(&Command::NodeJoined {
+        self.apply(&TableCommand::NodeJoined {
             node,
             name: format!("n{node}"),
             address: String::new(),
@@ -145,7 +145,7 @@ impl World {
             Step::Release(_) | Step::Drain(_) => {}
             Step::Other(change) => {
                 self.others_sequence += 1;
-                self.apply(&Command::Changes(Changes {
+                self.apply(&TableCommand::Changes(RowChanges {
                     node: OTHER,
                     incarnation: Incarnation(1),
                     sequence: self.others_sequence,
@@ -195,7 +195,7 @@ impl World {
         };
         if self.is_in_doubt || !proposal.changes.is_empty() {
             self.sequence += 1;
-            let command = Command::Changes(Changes {
+            let command = TableCommand::Changes(RowChanges {
                 node: NODE,
                 incarnation: self.incarnation,
                 sequence: self.sequence,

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::{Core, SubmitError};
-use crate::table::{Batch, Command};
+use crate::table::{CommandBatch, TableCommand};
 use crate::{ClusterVersion, DomainKey, Name};
 
 /// The domains named in this node's configuration. While any node expects a domain, it is reported
@@ -66,7 +66,7 @@ impl ExpectedDomains {
 
     async fn publish_once(&self) -> Result<(), SubmitError> {
         for unpublished in self.unpublished().chunks(MAX_DOMAINS_PER_ENTRY) {
-            let batch = Batch::from(Command::Expected(unpublished.to_vec()));
+            let batch = CommandBatch::from(TableCommand::Expected(unpublished.to_vec()));
             let deadline = Instant::now() + self.core.config.timings.propose;
             self.core.submit(&batch, deadline).await?;
         }

@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::desired_rows::{DesiredRows, DirtySeq, Proposal, RegistrationError};
 use crate::cluster::{Core, SubmitError};
 use crate::config::OnNoQuorum;
-use crate::life::Life;
-use crate::raft::State;
-use crate::table::{Batch, Changes, Command, Delta, Loss};
+use crate::life::IncarnationState;
+use crate::raft::ReplicaState;
+use crate::table::{CommandBatch, Delta, Loss, RowChanges, TableCommand};
 use crate::{
-    ClusterVersion, Incarnation, Name, NewRegistration, Placement, RegistrationId, SeatRequest,
-    Vacancy,
+    ClusterVersion, Hold, Incarnation, InstanceRequest, Name, NewRegistration, Placement,
+    RegistrationId,
 };
 
 /// Keeps the table in line with the registrations of this node's components.
@@ -55,7 +55,7 @@ impl Reconciler {
         &self,
         new: NewRegistration,
         placement: Placement,
-        instance: Option<SeatRequest>,
+        instance: Option<InstanceRequest>,
     ) -> Result<(), RegistrationError> {
         let deadline = Instant::now() + self.core.config.timings.propose;
         let (name, id) = (new.name.clone(), new.id);
@@ -92,13 +92,13 @@ impl Reconciler {
         self.dirty.notify_one();
     }
 
-    /// See [`crate::Registry::vacate`].
-    pub(crate) fn release_with_hold(&self, name: &Name, id: RegistrationId, hold: Vacancy) {
+    /// See [`crate::Registry::unregister_with_hold`].
+    pub(crate) fn release_with_hold(&self, name: &Name, id: RegistrationId, hold: Hold) {
         self.desired.lock().release_with_hold(name, id, hold);
         self.dirty.notify_one();
     }
 
-    /// See [`crate::Registry::disinherit`].
+    /// See [`crate::Registry::cancel_succession`].
     pub(crate) fn cancel_succession(&self, name: &Name, id: RegistrationId) {
         self.desired.lock().cancel_succession(name, id);
         self.dirty.notify_one();
@@ -122,7 +122,7 @@ impl Reconciler {
 
     /// The number of names that are accepted here but missing from the table.
     pub(crate) fn unpublished(&self) -> usize {
-        let read = |state: &State| self.desired.lock().unpublished(&state.table);
+        let read = |state: &ReplicaState| self.desired.lock().unpublished(&state.table);
         self.core.replica.read(read)
     }
 
@@ -172,7 +172,11 @@ impl Reconciler {
     ///
     /// Marks `state` as settled once the table has all registrations from before the incarnation.
     /// Sends an incarnation that the cluster has ended to `stale`.
-    pub(crate) async fn run(self, state: watch::Sender<Life>, stale: mpsc::Sender<Incarnation>) {
+    pub(crate) async fn run(
+        self,
+        state: watch::Sender<IncarnationState>,
+        stale: mpsc::Sender<Incarnation>,
+    ) {
         let mut states = state.subscribe();
         loop {
             let joined = states.wait_for(|state| state.incarnation.is_some()).await;
@@ -191,7 +195,7 @@ impl Reconciler {
     async fn reconcile(
         &self,
         incarnation: Incarnation,
-        state: &watch::Sender<Life>,
+        state: &watch::Sender<IncarnationState>,
         stale: &mpsc::Sender<Incarnation>,
     ) {
         let before = self.begin();
@@ -271,13 +275,13 @@ impl Reconciler {
         sequence: u64,
         proposal: &Proposal,
     ) -> Result<u64, SubmitError> {
-        let changes = Changes {
+        let changes = RowChanges {
             node: self.core.id(),
             incarnation,
             sequence,
             changes: proposal.changes.clone(),
         };
-        let batch = Batch::from(Command::Changes(changes));
+        let batch = CommandBatch::from(TableCommand::Changes(changes));
         let deadline = Instant::now() + self.core.config.timings.propose;
         self.core.submit(&batch, deadline).await
     }
@@ -329,7 +333,7 @@ enum NextProposal {
     IncarnationEnded,
 }
 
-fn mark_settled(state: &watch::Sender<Life>, incarnation: Incarnation) {
+fn mark_settled(state: &watch::Sender<IncarnationState>, incarnation: Incarnation) {
     state.send_if_modified(|state| {
         let is_changed = state.incarnation == Some(incarnation) && !state.settled;
         state.settled |= is_changed;

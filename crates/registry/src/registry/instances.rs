@@ -7,12 +7,12 @@ use tokio::time::{Instant, timeout};
 
 use super::Registry;
 use crate::pb::registry::Component;
-use crate::raft::State;
+use crate::raft::ReplicaState;
 use crate::service::convert;
-use crate::table::{Command, Lapse};
+use crate::table::{HoldExpiry, TableCommand};
 use crate::{
-    ClusterVersion, ConnectionKey, DomainKey, InstanceRole, Name, NoQuorum, NodeId, Registration,
-    RegistrationError, RegistrationId, Seat, TokenDigest, Vacancy,
+    ClusterVersion, ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum,
+    NodeId, Registration, RegistrationError, RegistrationId, TokenDigest,
 };
 
 /// The number of registration ids that one process may use.
@@ -59,7 +59,7 @@ impl Registry {
     /// The API's rows for the connected and the awaited instances that are reached at `domain`.
     #[must_use]
     pub fn components_at(&self, domain: &DomainKey) -> Vec<Component> {
-        self.core.replica.read(|State { table, .. }| {
+        self.core.replica.read(|ReplicaState { table, .. }| {
             let (connected, awaited) = (table.instances(domain), table.awaited_at(domain));
             let connected = connected.iter().map(|(name, it)| table.full_row(name, it));
             let awaited = awaited.iter().map(|(name, it)| table.awaited_row(name, it));
@@ -71,8 +71,8 @@ impl Registry {
     /// The API's rows for all awaited instances.
     #[must_use]
     pub fn awaited_components(&self) -> Vec<Component> {
-        self.core.replica.read(|State { table, .. }| {
-            let awaited = table.vacancies.all_awaited();
+        self.core.replica.read(|ReplicaState { table, .. }| {
+            let awaited = table.absent.all_awaited();
             let rows = awaited.map(|(name, it)| table.awaited_row(name, it));
             rows.map(|it| convert::component(&it)).collect()
         })
@@ -122,22 +122,22 @@ impl Registry {
 
     /// Like [`Self::unregister`], but an instance with a record is awaited for `hold`. Returns
     /// before the change is committed.
-    pub fn vacate(&self, name: &Name, id: RegistrationId, hold: Vacancy) {
+    pub fn unregister_with_hold(&self, name: &Name, id: RegistrationId, hold: Hold) {
         self.reconciler.release_with_hold(name, id, hold);
     }
 
     /// Turns a [pending successor](crate::Succession::HeirTo) into an independent instance, because
     /// its predecessor is alive after all.
-    pub fn disinherit(&self, name: &Name, id: RegistrationId) {
+    pub fn cancel_succession(&self, name: &Name, id: RegistrationId) {
         self.reconciler.cancel_succession(name, id);
     }
 
     /// The instance record of a connection of this node, once it is committed.
     #[must_use]
-    pub fn seat(&self, name: &Name, id: RegistrationId) -> Option<Seat> {
+    pub fn instance_record(&self, name: &Name, id: RegistrationId) -> Option<InstanceRecord> {
         self.core.replica.read(|state| {
             let rows = state.table.rows_on(name, self.node_id());
-            rows.iter().find(|it| it.id == id)?.seat
+            rows.iter().find(|it| it.id == id)?.record
         })
     }
 
@@ -145,7 +145,7 @@ impl Registry {
     /// node's table.
     #[must_use]
     pub fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
-        let read = |state: &State| state.table.find_token(name, token);
+        let read = |state: &ReplicaState| state.table.find_token(name, token);
         self.core.replica.read(read)
     }
 
@@ -154,9 +154,9 @@ impl Registry {
     #[must_use]
     pub fn absent_instances(&self, name: &Name) -> Vec<ConnectionKey> {
         self.core.replica.read(|state| {
-            let absent = &state.table.vacancies;
+            let absent = &state.table.absent;
             let expired = absent.expired(name).iter().map(|it| it.row);
-            let resumable = expired.filter(|row| row.seat.is_some_and(|it| it.token.is_some()));
+            let resumable = expired.filter(|row| row.record.is_some_and(|it| it.token.is_some()));
             let awaited = absent.awaited(name).iter().map(|it| it.row);
             awaited.chain(resumable).map(|row| row.key()).collect()
         })
@@ -172,12 +172,12 @@ impl Registry {
         if keys.is_empty() {
             return Ok(());
         }
-        let expiries = keys.iter().map(|key| Lapse {
+        let expiries = keys.iter().map(|key| HoldExpiry {
             name: name.clone(),
             key: *key,
             is_final: true,
         });
-        let batch = Command::Lapse(expiries.collect()).into();
+        let batch = TableCommand::ExpireHolds(expiries.collect()).into();
         let deadline = Instant::now() + self.core.config.timings.propose;
         let committed = self.core.submit(&batch, deadline).await;
         committed.map(drop).map_err(|_| NoQuorum)
@@ -196,7 +196,7 @@ impl Registry {
     /// Whether the member `node` responds to a request within `limit`.
     pub async fn responds(&self, node: NodeId, limit: Duration) -> bool {
         matches!(
-            timeout(limit, self.core.ask_member(node.0)).await,
+            timeout(limit, self.core.probe_member(node.0)).await,
             Ok(Ok(_))
         )
     }

@@ -20,23 +20,29 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::chronicle;
-use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadGate};
+use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
 use crate::config::Config;
-use crate::joining::{JoinError, become_member, end_if_superseded};
-use crate::leader::{Liveness, Membership, Operations, end_holds, keep_all_heard, keep_membership};
-use crate::life::{LeaseKeeper, Life, Lifecycle, OwnLease};
+use crate::joining::{JoinError, become_member, fail_if_superseded};
+use crate::leader::{
+    AdminOperations, LeaseManager, MembershipManager, expire_holds, maintain_membership,
+    rebalance_leadership,
+};
+use crate::life::{IncarnationState, LeaseKeeper, Lifecycle, OwnLease};
 use crate::pb::cluster::StatusResponse;
-use crate::raft::Member;
-use crate::raft::disk::{Environment, OpenError, OsEnvironment};
+use crate::raft::RaftMember;
+use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
+use crate::raft::wire::ChannelKind;
 use crate::raft::wire::ClusterId;
-use crate::raft::wire::Lane;
 use crate::registrations::{ExpectedDomains, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
-use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, RegistryService};
+use crate::service::{
+    ApiServices, ChangeRunner, ClusterService, FreshnessCheck, RegistryService, StatusCollector,
+};
 use crate::table::{Loss, Routes};
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret,
-    PeerAddress, Placement, PrepareDomain, Profile, RegistrationId, SeatRequest, UpgradeRequired,
+    ClusterVersion, DomainKey, Incarnation, InstanceRequest, Name, NewRegistration, NodeId,
+    NodeInfo, NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, RegistrationId,
+    UpgradeRequired,
 };
 
 /// One node's handle to the registry: reads its copy of the component table and proposes changes.
@@ -46,13 +52,13 @@ use crate::{
 pub struct Registry {
     pub(crate) core: Core,
     lifecycle: Lifecycle,
-    observer: Observer,
+    observer: StatusCollector,
     lease: OwnLease,
-    pub(crate) changing: Changing,
+    pub(crate) changing: ChangeRunner,
     reconciler: Reconciler,
     expected: ExpectedDomains,
-    membership: Membership,
-    confirm: ReadGate<Result<u64, NoQuorum>>,
+    membership: MembershipManager,
+    confirm: ReadCoalescer<Result<u64, NoQuorum>>,
     alive: watch::Receiver<Option<Incarnation>>,
     gate: PeerGate,
     registration_time: Histogram,
@@ -74,15 +80,15 @@ impl Registry {
     /// Like [`Self::open`], with a custom environment.
     pub(crate) async fn open_in(
         config: Config,
-        environment: Arc<dyn Environment>,
+        environment: Arc<dyn RegistryEnvironment>,
     ) -> Result<(Self, PeerServices), OpenError> {
         let core = Core::open(config, environment).await?;
         let tasks = core.tasks.clone();
-        tasks.spawn(core.quorum.clone().follow(core.tasks.clone()));
+        tasks.spawn(core.quorum.clone().monitor(core.tasks.clone()));
         tasks.spawn(cluster::watch_leader(core.clone()));
-        tasks.spawn(cluster::stand_when_wanted(core.clone()));
-        tasks.spawn(end_if_superseded(core.clone()));
-        let state = watch::Sender::new(Life::default());
+        tasks.spawn(cluster::run_pre_vote(core.clone()));
+        tasks.spawn(fail_if_superseded(core.clone()));
+        let state = watch::Sender::new(IncarnationState::default());
         let (alive_tx, alive) = watch::channel(None);
         let (stale_tx, stale) = mpsc::channel(1);
         let reconciler = Reconciler::new(core.clone());
@@ -91,36 +97,36 @@ impl Registry {
         let expected = ExpectedDomains::new(core.clone());
         tasks.spawn(expected.clone().publish());
         let lifecycle = Lifecycle::new(core.clone(), state.clone());
-        tasks.spawn(lifecycle.clone().renew(stale));
+        tasks.spawn(lifecycle.clone().rejoin_when_stale(stale));
         tasks.spawn(lifecycle.clone().keep_announced());
-        let (liveness, lease) = (Liveness::new(core.clone()), OwnLease::new());
+        let (liveness, lease) = (LeaseManager::new(core.clone()), OwnLease::new());
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
-        tasks.spawn(keeper.keep_lease(state.subscribe(), alive_tx, stale_tx));
+        tasks.spawn(keeper.run(state.subscribe(), alive_tx, stale_tx));
         tasks.spawn(liveness.clone().expire_leases());
-        tasks.spawn(end_holds(core.clone()));
-        tasks.spawn(chronicle::follow(core.clone(), alive.clone()));
+        tasks.spawn(expire_holds(core.clone()));
+        tasks.spawn(chronicle::log_events(core.clone(), alive.clone()));
 
         let gate = PeerGate::new(&core);
-        let membership = Membership::new(core.clone(), liveness.clone());
-        tasks.spawn(keep_membership(membership.clone()));
-        tasks.spawn(keep_all_heard(membership.clone()));
-        let operations = Operations::new(membership.clone());
+        let membership = MembershipManager::new(core.clone(), liveness.clone());
+        tasks.spawn(maintain_membership(membership.clone()));
+        tasks.spawn(rebalance_leadership(membership.clone()));
+        let operations = AdminOperations::new(membership.clone());
         let services = PeerServices::new(&core, &gate, &membership, &operations, &reconciler);
         let registry = Self {
             lifecycle,
-            observer: Observer::new(core.clone(), liveness, lease.clone()),
+            observer: StatusCollector::new(core.clone(), liveness, lease.clone()),
             lease,
-            changing: Changing::new(core.clone(), operations, reconciler.clone()),
+            changing: ChangeRunner::new(core.clone(), operations, reconciler.clone()),
             reconciler,
             expected,
             membership,
-            confirm: cluster::confirmation(&core),
+            confirm: cluster::quorum_reads(&core),
             alive,
             gate,
             registration_time: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             core,
         };
-        tasks.spawn(registry.observer.clone().keep_comparing());
+        tasks.spawn(registry.observer.clone().compare_periodically());
         let watched = registry.clone();
         tasks.spawn(cluster::watch_round_trips(
             registry.core.clone(),
@@ -131,11 +137,11 @@ impl Registry {
 
     /// The members with which replication may be failing. Empty in a healthy cluster.
     fn suspect_members(&self) -> BTreeSet<u64> {
-        if !self.lease.runs() {
+        if !self.lease.is_valid() {
             let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
             members.voter_ids().collect()
         } else if self.core.is_leader() {
-            self.membership.late()
+            self.membership.overdue_members()
         } else {
             BTreeSet::new()
         }
@@ -150,7 +156,7 @@ impl Registry {
     ///
     /// If joining can never succeed with this configuration.
     pub async fn join(&self) -> Result<Incarnation, JoinError> {
-        self.core.may_stand.store(true, Ordering::Relaxed);
+        self.core.may_campaign.store(true, Ordering::Relaxed);
         become_member(&self.core).await?;
         self.elect_if_sole_voter().await;
         let incarnation = self.lifecycle.begin().await?;
@@ -159,7 +165,7 @@ impl Registry {
         // Fails only after shutdown.
         let _ = alive.wait_for(|alive| *alive >= Some(incarnation)).await;
         // The quorum state lags the election slightly, and registrations fail until it catches up.
-        self.core.quorum.until_found().await;
+        self.core.quorum.until_restored().await;
         Ok(incarnation)
     }
 
@@ -235,7 +241,7 @@ impl Registry {
 
 /// Waits until Raft has stopped, and returns the reason.
 pub(crate) async fn wait_for_raft_exit(
-    mut metrics: watch::Receiver<RaftMetrics<u64, Member>>,
+    mut metrics: watch::Receiver<RaftMetrics<u64, RaftMember>>,
 ) -> Fatal<u64> {
     loop {
         let state = metrics.borrow_and_update().running_state.clone();
@@ -284,7 +290,7 @@ impl Registry {
         new: NewRegistration,
         placement: Placement,
     ) -> Result<(), RegistrationError> {
-        self.register_seated(new, placement, None).await
+        self.register_with_record(new, placement, None).await
     }
 
     /// Like [`Self::register_instance`], with an instance record if there is a `request`. Below
@@ -293,11 +299,11 @@ impl Registry {
     /// # Errors
     ///
     /// Also [`RegistrationError::Taken`] if the instance cannot be resumed.
-    pub async fn register_seated(
+    pub async fn register_with_record(
         &self,
         new: NewRegistration,
         placement: Placement,
-        request: Option<SeatRequest>,
+        request: Option<InstanceRequest>,
     ) -> Result<(), RegistrationError> {
         if placement != Placement::default() {
             self.require_replicas("a listener with balance or conflict_behaviour = \"share\"")?;
@@ -448,7 +454,7 @@ impl Registry {
             address: node.address.to_string(),
             name: Some(node.name.to_string()),
         };
-        self.core.channel(peer, Lane::Operator)
+        self.core.channel(peer, ChannelKind::Operator)
     }
 
     /// The names of the other members that are not in the table: they have stopped, died or are cut
@@ -519,8 +525,8 @@ impl Registry {
     /// Never true for longer than the leader's side of the lease. It is exact even when
     /// [`Self::incarnation`] lags, as after the process was suspended. Costs one clock read.
     #[must_use]
-    pub fn lease_runs(&self) -> bool {
-        self.lease.runs()
+    pub fn has_valid_lease(&self) -> bool {
+        self.lease.is_valid()
     }
 
     /// Whether an operator has drained this node, so that it accepts no components.
@@ -562,7 +568,7 @@ impl Registry {
             RegistryService::new(
                 Arc::clone(&self.core.replica),
                 self.confirm.clone(),
-                Pulse::new(self.confirm.clone(), cluster_id, &self.core.tasks),
+                FreshnessCheck::new(self.confirm.clone(), cluster_id, &self.core.tasks),
                 prepare,
             ),
             ClusterService::new(self.observer.clone(), self.changing.clone()),

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-use super::status::Observer;
+use super::status::StatusCollector;
 use crate::cluster::Core;
-use crate::leader::Operations;
+use crate::leader::AdminOperations;
 use crate::pb::cluster::{ChangeProgress, cluster_server};
 use crate::pb::peer::change_request::Change;
 use crate::pb::{cluster as pb, peer};
@@ -19,8 +19,8 @@ use crate::registrations::Reconciler;
 /// Serves `switchyard.cluster.v1.Cluster`.
 #[derive(Clone)]
 pub(crate) struct ClusterService {
-    observer: Observer,
-    runner: Changing,
+    observer: StatusCollector,
+    runner: ChangeRunner,
 }
 
 /// Progress messages buffered per change. The change waits while the buffer is full.
@@ -29,7 +29,7 @@ const PROGRESS_CAPACITY: usize = 4;
 type ProgressStream = ReceiverStream<Result<ChangeProgress, Status>>;
 
 impl ClusterService {
-    pub(crate) fn new(observer: Observer, runner: Changing) -> Self {
+    pub(crate) fn new(observer: StatusCollector, runner: ChangeRunner) -> Self {
         Self { observer, runner }
     }
 
@@ -41,7 +41,7 @@ impl ClusterService {
     /// its current step.
     fn spawn_change<F>(
         &self,
-        change: impl FnOnce(Changing, ProgressSender) -> F,
+        change: impl FnOnce(ChangeRunner, ProgressSender) -> F,
     ) -> Response<ProgressStream>
     where
         F: Future<Output = Result<(), Status>> + Send + 'static,
@@ -129,14 +129,14 @@ const ROTATE_SECRET_HINT: &str =
 
 /// Drives operators' changes to completion.
 #[derive(Clone)]
-pub(crate) struct Changing {
+pub(crate) struct ChangeRunner {
     core: Core,
-    operations: Operations,
+    operations: AdminOperations,
     names: Reconciler,
 }
 
-impl Changing {
-    pub(crate) fn new(core: Core, operations: Operations, names: Reconciler) -> Self {
+impl ChangeRunner {
+    pub(crate) fn new(core: Core, operations: AdminOperations, names: Reconciler) -> Self {
         Self {
             core,
             operations,
@@ -289,7 +289,7 @@ impl Changing {
 /// Has the leader execute one step of `change`.
 async fn step(
     core: &Core,
-    operations: &Operations,
+    operations: &AdminOperations,
     change: Change,
 ) -> Result<peer::ChangeResponse, Status> {
     if core.leader().is_none() {

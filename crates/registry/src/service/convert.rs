@@ -1,7 +1,7 @@
 //! Converts table rows and deltas to messages of the `Registry` API.
 
 use crate::pb::registry as pb;
-use crate::table::{Change, Delta, FullRow};
+use crate::table::{Delta, FullRow, TableChange};
 
 pub(crate) fn component(row: &FullRow) -> pb::Component {
     let registration = &row.registration;
@@ -17,7 +17,7 @@ pub(crate) fn component(row: &FullRow) -> pb::Component {
         instance: row.instance.clone(),
         policy: registration.placement.policy.to_string(),
         role: row.role.to_string(),
-        resumptions: row.seat.map_or(0, |it| it.resumptions),
+        resumptions: row.record.map_or(0, |it| it.resumptions),
     }
 }
 
@@ -38,16 +38,20 @@ pub(super) fn added(component: pb::Component) -> pb::Change {
     }
 }
 
-fn change(change: &Change) -> Option<pb::Change> {
+fn change(change: &TableChange) -> Option<pb::Change> {
     match change {
-        Change::Added(row) | Change::Removed(row) if !row.registration.name.domain.is_domain() => {
+        TableChange::Added(row) | TableChange::Removed(row)
+            if !row.registration.name.domain.is_domain() =>
+        {
             None
         }
-        Change::Added(row) | Change::Updated(row) => Some(added(component(row))),
-        Change::Removed(row) => Some(pb::Change {
+        TableChange::Added(row) | TableChange::Updated(row) => Some(added(component(row))),
+        TableChange::Removed(row) => Some(pb::Change {
             kind: pb::change::Kind::Removed.into(),
             component: Some(component(row)),
         }),
-        Change::Awaited(_) | Change::NodeJoined { .. } | Change::NodeGone { .. } => None,
+        TableChange::Awaited(_) | TableChange::NodeJoined { .. } | TableChange::NodeGone { .. } => {
+            None
+        }
     }
 }

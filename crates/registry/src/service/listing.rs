@@ -8,14 +8,14 @@ use tonic::Status;
 
 use super::convert;
 use crate::pb::registry as pb;
-use crate::raft::State;
-use crate::table::{Awaited, Name, Row, Table};
+use crate::raft::ReplicaState;
+use crate::table::{AwaitedInstance, ComponentRow, Name, RegistryTable};
 use crate::{DomainKey, PrepareDomain};
 
 /// The filters and the start position of one page of the component table.
 #[derive(Debug)]
 pub(super) struct ListQuery {
-    /// Selects the rows that serve this domain, including those of a prefix (see [`Table::find`]).
+    /// Selects the rows that serve this domain, including those of a prefix (see [`RegistryTable::find`]).
     domain: Option<DomainKey>,
     prefix: Option<String>,
     node: Option<String>,
@@ -72,7 +72,7 @@ impl ListQuery {
     }
 
     /// The page, as of `state`.
-    pub(super) fn page(&self, state: &State) -> pb::ListResponse {
+    pub(super) fn page(&self, state: &ReplicaState) -> pb::ListResponse {
         let mut page = ListPage {
             components: Vec::new(),
             awaited: Vec::new(),
@@ -90,10 +90,10 @@ impl ListQuery {
         }
     }
 
-    fn visit(&self, table: &Table, page: &mut ListPage) -> ControlFlow<()> {
+    fn visit(&self, table: &RegistryTable, page: &mut ListPage) -> ControlFlow<()> {
         if let Some(domain) = &self.domain {
             let prefix = Name::of_prefix(domain.clone());
-            let of_prefix = table.vacancies.awaited(&prefix).iter();
+            let of_prefix = table.absent.awaited(&prefix).iter();
             let awaited = of_prefix
                 .map(|it| (prefix.clone(), it))
                 .chain(table.awaited_at(domain));
@@ -103,7 +103,7 @@ impl ListQuery {
         }
         let start = self.start();
         let awaited = table
-            .vacancies
+            .absent
             .all_awaited()
             .filter(|(name, _)| **name >= start);
         let awaited = awaited.map(|(name, it)| (name.clone(), it));
@@ -113,12 +113,12 @@ impl ListQuery {
     /// Adds connected and awaited rows in the order of their names. `connected` must be sorted.
     fn add_all<'a>(
         &self,
-        table: &Table,
-        connected: impl Iterator<Item = (&'a Name, &'a [Row])>,
-        awaited: impl Iterator<Item = (Name, &'a Awaited)>,
+        table: &RegistryTable,
+        connected: impl Iterator<Item = (&'a Name, &'a [ComponentRow])>,
+        awaited: impl Iterator<Item = (Name, &'a AwaitedInstance)>,
         page: &mut ListPage,
     ) -> ControlFlow<()> {
-        let mut by_name = BTreeMap::<Name, Vec<&Awaited>>::new();
+        let mut by_name = BTreeMap::<Name, Vec<&AwaitedInstance>>::new();
         awaited.for_each(|(name, it)| by_name.entry(name).or_default().push(it));
         let mut awaited = by_name.into_iter().peekable();
         for (name, rows) in connected.take_while(|(name, _)| !self.is_past(name)) {
@@ -134,10 +134,10 @@ impl ListQuery {
     /// Adds the rows of one name that match.
     fn add(
         &self,
-        table: &Table,
+        table: &RegistryTable,
         name: &Name,
-        rows: &[Row],
-        awaited: &[&Awaited],
+        rows: &[ComponentRow],
+        awaited: &[&AwaitedInstance],
         page: &mut ListPage,
     ) -> ControlFlow<()> {
         if !self.matches_name(name) {
@@ -197,12 +197,12 @@ impl ListQuery {
                 .is_none_or(|is_subdomain| name.is_subdomain == is_subdomain)
     }
 
-    fn matches_row(&self, node: &str, row: &Row) -> bool {
+    fn matches_row(&self, node: &str, row: &ComponentRow) -> bool {
         self.node.as_deref().is_none_or(|wanted| node == wanted)
             && self.hidden.is_none_or(|hidden| row.hidden == hidden)
     }
 
-    fn is_seen(&self, name: &Name, node: &str, row: &Row) -> bool {
+    fn is_seen(&self, name: &Name, node: &str, row: &ComponentRow) -> bool {
         self.after.as_ref().is_some_and(|cursor| {
             (name, node, row.id.0)
                 <= (
@@ -259,14 +259,14 @@ impl PageCursor {
 
 /// The connected and the awaited instances of a name, by the names of their nodes.
 fn sorted_by_node<'a>(
-    table: &'a Table,
-    rows: &'a [Row],
-    awaited: &[&'a Awaited],
-) -> Vec<(&'a str, &'a Row, Option<&'a Awaited>)> {
+    table: &'a RegistryTable,
+    rows: &'a [ComponentRow],
+    awaited: &[&'a AwaitedInstance],
+) -> Vec<(&'a str, &'a ComponentRow, Option<&'a AwaitedInstance>)> {
     let connected = rows.iter().map(|row| (row, None));
     let all = connected.chain(awaited.iter().map(|it| (&it.row, Some(*it))));
     // The last node of an awaited instance may have been removed.
-    let node = |row: &Row| table.node(row.node).map_or("", |it| &*it.name);
+    let node = |row: &ComponentRow| table.node(row.node).map_or("", |it| &*it.name);
     let mut named: Vec<_> = all
         .map(|(row, awaited)| (node(row), row, awaited))
         .collect();
@@ -280,12 +280,12 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::table::NodeRow;
+    use crate::table::NodeRecord;
     use crate::{Incarnation, NodeId, RegistrationId};
 
     /// `d0` to `d4` on nodes `b` and `a`, as domain and as prefix. Every other domain is hidden.
-    fn state() -> State {
-        let node = |name: &str| NodeRow {
+    fn state() -> ReplicaState {
+        let node = |name: &str| NodeRecord {
             name: name.into(),
             address: "127.0.0.1:1".into(),
             boot: 1,
@@ -301,7 +301,7 @@ mod tests {
                 domain: DomainKey::prepared(format!("d{}", number / 4)),
                 is_subdomain: number % 4 >= 2,
             };
-            let row = Row {
+            let row = ComponentRow {
                 node: NodeId(1 + number % 2),
                 id: RegistrationId(number),
                 hidden: (number / 4) % 2 == 0,
@@ -310,13 +310,13 @@ mod tests {
                 exclusive: false,
                 placement: Default::default(),
                 rank: Default::default(),
-                seat: None,
+                record: None,
             };
             (name, row)
         });
-        State {
-            table: Table::restore(nodes, rows),
-            ..State::default()
+        ReplicaState {
+            table: RegistryTable::restore(nodes, rows),
+            ..ReplicaState::default()
         }
     }
 
@@ -331,15 +331,15 @@ mod tests {
         let mut state = state();
         let template = state.table.components().next().unwrap().1[0];
         for (id, domain) in (100..).zip(["a", "d1", "d1", "d2x", "z"]) {
-            let awaited = Awaited {
-                row: Row {
+            let awaited = AwaitedInstance {
+                row: ComponentRow {
                     id: RegistrationId(id),
                     ..template
                 },
                 incarnation: Incarnation(1),
             };
             let name = Name::of_domain(DomainKey::prepared(domain));
-            state.table.vacancies.add_awaited(name, awaited);
+            state.table.absent.add_awaited(name, awaited);
         }
         let all = pb::ListRequest::default();
         let of_prefix = pb::ListRequest {
@@ -381,7 +381,7 @@ mod tests {
     }
 
     /// All pages, `size` rows each.
-    fn pages(state: &State, size: u32, request: &pb::ListRequest) -> Vec<String> {
+    fn pages(state: &ReplicaState, size: u32, request: &pb::ListRequest) -> Vec<String> {
         let mut all = Vec::new();
         let mut token = String::new();
         loop {

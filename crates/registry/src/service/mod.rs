@@ -20,11 +20,11 @@ use tonic::service::RoutesBuilder;
 use crate::pb::cluster::cluster_server::ClusterServer;
 use crate::pb::registry::registry_server::RegistryServer;
 
-pub(crate) use self::cluster::{Changing, ClusterService};
+pub(crate) use self::cluster::{ChangeRunner, ClusterService};
 pub use self::registry::Balancer;
 pub(crate) use self::registry::RegistryService;
-pub(crate) use self::status::Observer;
-pub(crate) use self::watch::Pulse;
+pub(crate) use self::status::StatusCollector;
+pub(crate) use self::watch::FreshnessCheck;
 
 /// The encoded descriptors of the API's protocol files, for gRPC reflection.
 pub const API_DESCRIPTOR_SET: &[u8] =
@@ -38,7 +38,7 @@ pub const API_SERVICES: [&str; 2] = [
 
 /// The maximum size of an API request, in bytes. Valid requests are small, and a caller can keep a
 /// partial one buffered indefinitely.
-pub const LONGEST_QUESTION: usize = 16 * 1024;
+pub const MAX_REQUEST_BYTES: usize = 16 * 1024;
 
 /// The gRPC services for operators and programs (contract A1).
 #[derive(Clone)]
@@ -64,7 +64,7 @@ impl ApiServices {
         let registry = RegistryServer::new(self.registry);
         let cluster = ClusterServer::new(self.cluster);
         routes
-            .add_service(registry.max_decoding_message_size(LONGEST_QUESTION))
-            .add_service(cluster.max_decoding_message_size(LONGEST_QUESTION));
+            .add_service(registry.max_decoding_message_size(MAX_REQUEST_BYTES))
+            .add_service(cluster.max_decoding_message_size(MAX_REQUEST_BYTES));
     }
 }

@@ -7,8 +7,8 @@ use tonic::{Request, Response, Status};
 
 use super::listing::ListQuery;
 use super::response_queue::ResponseQueue;
-use super::watch::{self, Pulse, SnapshotCache};
-use crate::cluster::{NoQuorum, ReadGate};
+use super::watch::{self, FreshnessCheck, SnapshotCache};
+use crate::cluster::{NoQuorum, ReadCoalescer};
 use crate::pb::registry as pb;
 use crate::pb::registry::registry_server;
 use crate::raft::Replica;
@@ -35,8 +35,8 @@ pub trait Balancer: Send + Sync {
 #[derive(Clone)]
 pub(crate) struct RegistryService {
     replica: Arc<Replica>,
-    confirmation: ReadGate<Result<u64, NoQuorum>>,
-    freshness_check: Pulse,
+    confirmation: ReadCoalescer<Result<u64, NoQuorum>>,
+    freshness_check: FreshnessCheck,
     snapshots: Arc<SnapshotCache>,
     responses: ResponseQueue,
     prepare: PrepareDomain,
@@ -46,8 +46,8 @@ pub(crate) struct RegistryService {
 impl RegistryService {
     pub(crate) fn new(
         replica: Arc<Replica>,
-        confirmation: ReadGate<Result<u64, NoQuorum>>,
-        freshness_check: Pulse,
+        confirmation: ReadCoalescer<Result<u64, NoQuorum>>,
+        freshness_check: FreshnessCheck,
         prepare: PrepareDomain,
     ) -> Self {
         Self {
@@ -166,14 +166,16 @@ mod tests {
 
     use super::*;
     use crate::DomainKey;
-    use crate::tasks::Tasks;
+    use crate::tasks::BackgroundTasks;
 
     #[tokio::test(start_paused = true)]
     async fn contract_a1_a_watcher_that_has_seen_more_than_this_node_is_waited_for() {
         let replica = Arc::new(Replica::new());
-        let confirmation = ReadGate::new(async || Ok(0), Duration::ZERO, &Tasks::default());
+        let confirmation =
+            ReadCoalescer::new(async || Ok(0), Duration::ZERO, &BackgroundTasks::default());
         let prepare = |domain: &str| Ok(DomainKey::prepared(domain));
-        let freshness_check = Pulse::new(confirmation.clone(), || 1, &Tasks::default());
+        let freshness_check =
+            FreshnessCheck::new(confirmation.clone(), || 1, &BackgroundTasks::default());
         let service =
             RegistryService::new(Arc::clone(&replica), confirmation, freshness_check, prepare);
         let behind = tokio::spawn(async move {

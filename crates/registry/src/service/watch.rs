@@ -13,11 +13,11 @@ use tonic::Status;
 
 use super::convert;
 use super::response_queue::ResponseQueue;
-use crate::cluster::{NoQuorum, ReadGate};
+use crate::cluster::{NoQuorum, ReadCoalescer};
 use crate::pb::registry as pb;
-use crate::raft::{OutOfRange, Replica, State};
+use crate::raft::{OutOfRange, Replica, ReplicaState};
 use crate::table::{Delta, FullRow};
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTasks;
 
 type WatchItem = Result<pb::WatchResponse, Status>;
 
@@ -34,7 +34,7 @@ pub(super) fn watch(
     replica: &Arc<Replica>,
     snapshots: &SnapshotCache,
     responses: &ResponseQueue,
-    freshness_check: &Pulse,
+    freshness_check: &FreshnessCheck,
     revision: u64,
 ) -> Result<BoxStream<'static, WatchItem>, Status> {
     let (snapshot, after) = if revision == 0 {
@@ -70,7 +70,7 @@ pub(super) fn watch(
 /// revision does not exist.
 pub(super) async fn catch_up(
     replica: &Replica,
-    freshness_check: &Pulse,
+    freshness_check: &FreshnessCheck,
     revision: u64,
 ) -> Result<(), Status> {
     // A node that has applied nothing must not present its table as empty.
@@ -82,7 +82,7 @@ pub(super) async fn catch_up(
     )
     .await;
     let is_current = freshness_check.confirm().await;
-    match replica.read(State::revision) {
+    match replica.read(ReplicaState::revision) {
         own if is_current || own >= wanted => Ok(()),
         own => Err(Status::unavailable(format!(
             "this node is behind, at revision {own}, and cannot catch up now; watch another node from the same revision"
@@ -199,7 +199,7 @@ impl WatchCursor {
 
     fn heartbeat(&mut self) -> Result<pb::WatchResponse, Status> {
         // Read the revision first: a delta is in the channel by the time that the table shows it.
-        let revision = self.replica.read(State::revision);
+        let revision = self.replica.read(ReplicaState::revision);
         if self.sent >= self.subscribed && self.deltas.is_empty() {
             self.advance(revision)?;
         }
@@ -271,7 +271,8 @@ impl SnapshotCache {
                 None => *snapshot.rows.write() = None,
             }
         }
-        let is_latest = |last: &&Arc<TableSnapshot>| last.revision == replica.read(State::revision);
+        let is_latest =
+            |last: &&Arc<TableSnapshot>| last.revision == replica.read(ReplicaState::revision);
         if let Some(last) = alive
             .last()
             .filter(|last| alive.len() == MAX_SNAPSHOTS || is_latest(last))
@@ -295,7 +296,7 @@ impl SnapshotCache {
 }
 
 impl TableSnapshot {
-    fn new(state: &State) -> Self {
+    fn new(state: &ReplicaState) -> Self {
         let table = &state.table;
         let rows = table
             .components()
@@ -322,8 +323,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Measures the staleness of the local table for all watchers, with periodic quorum reads. Idle
 /// while there are no watchers.
 #[derive(Clone)]
-pub(crate) struct Pulse {
-    confirmation: ReadGate<Result<u64, NoQuorum>>,
+pub(crate) struct FreshnessCheck {
+    confirmation: ReadCoalescer<Result<u64, NoQuorum>>,
     freshness: watch::Sender<Freshness>,
     cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
@@ -337,12 +338,12 @@ struct Freshness {
     confirmed: Option<(u64, Instant)>,
 }
 
-impl Pulse {
+impl FreshnessCheck {
     /// Spawns the periodic check on `tasks`.
     pub(crate) fn new(
-        confirmation: ReadGate<Result<u64, NoQuorum>>,
+        confirmation: ReadCoalescer<Result<u64, NoQuorum>>,
         cluster_id: impl Fn() -> u64 + Send + Sync + 'static,
-        tasks: &Tasks,
+        tasks: &BackgroundTasks,
     ) -> Self {
         let freshness_check = Self {
             confirmation,
@@ -395,22 +396,22 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::raft::{HISTORY, HISTORY_CHANGES};
-    use crate::table::{Batch, Changes, Command, Name, RowChange};
+    use crate::raft::{MAX_HISTORY_CHANGES, MAX_HISTORY_DELTAS};
+    use crate::table::{CommandBatch, Name, RowChange, RowChanges, TableCommand};
     use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
 
     const NODE: NodeId = NodeId(1);
     /// Log index at which the node joins in [`replica`].
     const JOINED: u64 = 1;
 
-    fn apply(replica: &Replica, index: u64, command: Command) {
+    fn apply(replica: &Replica, index: u64, command: TableCommand) {
         let log_id = LogId::new(CommittedLeaderId::new(1, 1), index);
-        replica.apply(log_id, None, Some(&Batch::from(command)));
+        replica.apply(log_id, None, Some(&CommandBatch::from(command)));
     }
 
     fn replica() -> Arc<Replica> {
         let replica = Arc::new(Replica::new());
-        let joined = Command::NodeJoined {
+        let joined = TableCommand::NodeJoined {
             node: NODE,
             name: "n1".to_owned(),
             address: "127.0.0.1:1".to_owned(),
@@ -437,13 +438,19 @@ mod tests {
         )
     }
 
-    fn freshness_check(leader: impl Fn() -> Result<u64, NoQuorum> + Send + 'static) -> Pulse {
-        let tasks = Tasks::default();
+    fn freshness_check(
+        leader: impl Fn() -> Result<u64, NoQuorum> + Send + 'static,
+    ) -> FreshnessCheck {
+        let tasks = BackgroundTasks::default();
         let ask = move || std::future::ready(leader());
-        Pulse::new(ReadGate::new(ask, Duration::ZERO, &tasks), || 7, &tasks)
+        FreshnessCheck::new(
+            ReadCoalescer::new(ask, Duration::ZERO, &tasks),
+            || 7,
+            &tasks,
+        )
     }
 
-    fn cut_off() -> Pulse {
+    fn cut_off() -> FreshnessCheck {
         freshness_check(|| Err(NoQuorum))
     }
 
@@ -464,13 +471,13 @@ mod tests {
                 claim: Claim::Shared,
             })
         };
-        let changes = Changes {
+        let changes = RowChanges {
             node: NODE,
             incarnation: Incarnation(JOINED),
             sequence: index,
             changes: domains.into_iter().map(change).collect(),
         };
-        apply(replica, index, Command::Changes(changes));
+        apply(replica, index, TableCommand::Changes(changes));
     }
 
     async fn next(
@@ -497,7 +504,7 @@ mod tests {
         register(&replica, 2);
         let mut stream = watch(&replica, 0).ok().unwrap();
         register(&replica, 3);
-        let left = Command::NodeLeft {
+        let left = TableCommand::NodeLeft {
             node: NODE,
             incarnation: Incarnation(JOINED),
         };
@@ -512,10 +519,10 @@ mod tests {
     #[tokio::test]
     async fn contract_a1_a_watch_resumes_from_a_revision_while_it_is_known() {
         let replica = replica();
-        for index in 2..HISTORY as u64 + 10 {
+        for index in 2..MAX_HISTORY_DELTAS as u64 + 10 {
             register(&replica, index);
         }
-        let last = HISTORY as u64 + 9;
+        let last = MAX_HISTORY_DELTAS as u64 + 9;
         let mut stream = watch(&replica, last - 1).ok().unwrap();
         let domain = format!("+d{last}.example");
         assert_eq!(next(&mut stream).await, (last, vec![domain], false));
@@ -598,7 +605,7 @@ mod tests {
     async fn contract_a1_a_node_that_skips_entries_sends_its_watchers_elsewhere() {
         let replica = replica();
         let mut stream = watch(&replica, JOINED).ok().unwrap();
-        let state = replica.read(State::clone);
+        let state = replica.read(ReplicaState::clone);
         let later = LogId::new(CommittedLeaderId::new(1, 1), 9);
         replica.install(state.table, Some(later), state.membership);
         assert_eq!(
@@ -611,7 +618,7 @@ mod tests {
     async fn the_history_is_also_bounded_in_changes() {
         let replica = replica();
         let domains = |index| (0..1000).map(move |number| format!("d{number}.r{index}.example"));
-        let last = JOINED + HISTORY_CHANGES as u64 / 1000 + 2;
+        let last = JOINED + MAX_HISTORY_CHANGES as u64 / 1000 + 2;
         for index in JOINED + 1..=last {
             register_some(&replica, index, domains(index));
         }
@@ -621,7 +628,7 @@ mod tests {
         assert_eq!(next(&mut stream).await.1.len(), 1000);
 
         // A single entry may exceed the limit. It is kept, so that current watchers can continue.
-        let many = (0..=HISTORY_CHANGES).map(|number| format!("m{number}.example"));
+        let many = (0..=MAX_HISTORY_CHANGES).map(|number| format!("m{number}.example"));
         register_some(&replica, last + 1, many);
         assert!(watch(&replica, last).is_ok());
         assert!(watch(&replica, last - 1).is_err());
@@ -631,7 +638,7 @@ mod tests {
     async fn a_watcher_that_reads_too_slowly_is_ended() {
         let replica = replica();
         let stream = watch(&replica, JOINED).ok().unwrap();
-        for index in 2..HISTORY as u64 + 10 {
+        for index in 2..MAX_HISTORY_DELTAS as u64 + 10 {
             register(&replica, index);
         }
         drop(replica);
@@ -700,7 +707,7 @@ mod tests {
             .ok()
             .unwrap();
         next(&mut slow).await;
-        for index in JOINED + 2..JOINED + 3 + HISTORY as u64 {
+        for index in JOINED + 2..JOINED + 3 + MAX_HISTORY_DELTAS as u64 {
             register(&replica, index);
         }
         let _later = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)

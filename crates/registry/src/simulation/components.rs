@@ -229,7 +229,7 @@ fn holders(registry: &Registry, at: usize) -> Vec<(NodeId, RegistrationId)> {
 async fn follow_lease(node: Rc<Node>, registry: Registry) {
     let (mut ran, mut was_late) = (false, false);
     loop {
-        let runs = registry.lease_runs();
+        let runs = registry.has_valid_lease();
         if ran && !runs {
             node.record.borrow_mut().lease_ended(node.index);
         }

@@ -21,9 +21,9 @@ use super::plan::{AdminRequest, Plan};
 use super::record::{Record, Sample};
 use super::rng::SeededRng;
 use super::{components, network, operators};
-use crate::raft::State;
-use crate::raft::disk::{Environment, LogDb, LogDbError};
-use crate::{Config, Founder, OnNoQuorum, Registry, Timings};
+use crate::raft::ReplicaState;
+use crate::raft::disk::{LogDb, LogDbError, RegistryEnvironment};
+use crate::{Config, InitialMember, OnNoQuorum, Registry, Timings};
 
 /// The state of a simulated node that survives its restarts.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Node {
 
     fn config(&self, rng: &mut SeededRng) -> Config {
         let address = |index| format!("{}:{PORT}", name(index));
-        let initial_members = (0..self.plan.initial_members).map(|index| Founder {
+        let initial_members = (0..self.plan.initial_members).map(|index| InitialMember {
             name: name(index),
             address: address(index),
         });
@@ -182,7 +182,7 @@ impl Node {
         loop {
             let metrics = registry.core.raft.metrics().borrow().clone();
             let membership = metrics.membership_config.membership();
-            registry.core.replica.read(|state: &State| {
+            registry.core.replica.read(|state: &ReplicaState| {
                 if state.applied != applied {
                     applied = state.applied;
                     table = Rc::new(state.table.clone());
@@ -202,7 +202,7 @@ impl Node {
                 applied,
                 table: Rc::clone(&table),
                 alive: *alive.borrow(),
-                lease_runs: registry.lease_runs(),
+                lease_runs: registry.has_valid_lease(),
                 members: membership.nodes().map(|(id, _)| *id).collect(),
                 voters: membership.get_joint_config().clone(),
             };
@@ -219,7 +219,7 @@ struct SimulatedMachine {
     disk: SimulatedDisk,
 }
 
-impl Environment for SimulatedMachine {
+impl RegistryEnvironment for SimulatedMachine {
     fn random(&self) -> io::Result<u64> {
         Ok(self.rng.lock().next())
     }

@@ -10,7 +10,7 @@ use super::components::DOMAINS;
 use super::history::History;
 use super::linearizability::Action;
 use crate::raft::{LogId, Vote};
-use crate::table::Table;
+use crate::table::RegistryTable;
 use crate::{Incarnation, NodeId, RegistrationId};
 
 /// What has happened in a run: written by the nodes and the driver, read by the checks.
@@ -48,7 +48,7 @@ pub(super) struct Sample {
     pub(super) vote: Vote,
     pub(super) leads: bool,
     pub(super) applied: Option<LogId>,
-    pub(super) table: Rc<Table>,
+    pub(super) table: Rc<RegistryTable>,
     /// What [`crate::Registry::incarnation`] shows.
     pub(super) alive: Option<Incarnation>,
     pub(super) lease_runs: bool,

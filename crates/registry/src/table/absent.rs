@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rows::Row;
+use super::rows::ComponentRow;
 use crate::{ConnectionKey, Incarnation, Name, Policy};
 
 /// Expired instances are kept on a best-effort basis, and dropped beyond these bounds.
@@ -19,14 +19,14 @@ const RETENTION_HOURS: u64 = 2;
 /// Each list is in order of departure and never empty. Every row has an instance record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AbsentInstances {
-    awaited: BTreeMap<Name, Vec<Awaited>>,
+    awaited: BTreeMap<Name, Vec<AwaitedInstance>>,
     expired: BTreeMap<Name, Vec<Expired>>,
 }
 
 /// An instance whose hold is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Awaited {
-    pub(crate) row: Row,
+pub(crate) struct AwaitedInstance {
+    pub(crate) row: ComponentRow,
     /// The incarnation of the row's node.
     pub(crate) incarnation: Incarnation,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Awaited {
 /// An instance that has lost its role and share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Expired {
-    pub(crate) row: Row,
+    pub(crate) row: ComponentRow,
     /// The hour in which it expired.
     pub(crate) hour: u64,
     /// It was the active instance under `standby`.
@@ -42,7 +42,7 @@ pub(crate) struct Expired {
 }
 
 impl AbsentInstances {
-    pub(crate) fn awaited(&self, name: &Name) -> &[Awaited] {
+    pub(crate) fn awaited(&self, name: &Name) -> &[AwaitedInstance] {
         self.awaited.get(name).map_or(&[], Vec::as_slice)
     }
 
@@ -50,7 +50,7 @@ impl AbsentInstances {
         self.expired.get(name).map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn all_awaited(&self) -> impl Iterator<Item = (&Name, &Awaited)> {
+    pub(crate) fn all_awaited(&self) -> impl Iterator<Item = (&Name, &AwaitedInstance)> {
         flatten(&self.awaited)
     }
 
@@ -62,7 +62,7 @@ impl AbsentInstances {
         !self.awaited.is_empty()
     }
 
-    pub(crate) fn add_awaited(&mut self, name: Name, awaited: Awaited) {
+    pub(crate) fn add_awaited(&mut self, name: Name, awaited: AwaitedInstance) {
         self.awaited.entry(name).or_default().push(awaited);
     }
 
@@ -74,7 +74,7 @@ impl AbsentInstances {
         );
         let is_useful = expired
             .row
-            .seat
+            .record
             .is_some_and(|record| is_hashed || record.token.is_some());
         if is_useful && (self.expired.len() < MAX_EXPIRED_NAMES || self.expired.contains_key(&name))
         {
@@ -86,7 +86,11 @@ impl AbsentInstances {
         }
     }
 
-    pub(super) fn take_awaited(&mut self, name: &Name, key: ConnectionKey) -> Option<Awaited> {
+    pub(super) fn take_awaited(
+        &mut self,
+        name: &Name,
+        key: ConnectionKey,
+    ) -> Option<AwaitedInstance> {
         let awaited = *self.awaited(name).iter().find(|it| it.row.key() == key)?;
         retain(&mut self.awaited, name, |it| it.row.key() != key);
         Some(awaited)

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::command::{Changes, Command, RowChange};
-use super::component_table::Table;
-use super::delta::{Delta, Ending};
-use super::rows::{NodeRow, Row, ServedHosts};
-use crate::{Claim, ClusterVersion, Incarnation, NodeId, Placement, Rank, Vacancy};
+use super::command::{RowChange, RowChanges, TableCommand};
+use super::component_table::RegistryTable;
+use super::delta::{Delta, IncarnationEnd};
+use super::rows::{ComponentRow, NodeRecord, ServedHosts};
+use crate::{Claim, ClusterVersion, Hold, Incarnation, NodeId, Placement, Rank};
 
-impl Table {
+impl RegistryTable {
     /// Applies the command at log index `revision` and appends its effects to `delta`.
-    pub(crate) fn apply(&mut self, revision: u64, command: &Command, delta: &mut Delta) {
+    pub(crate) fn apply(&mut self, revision: u64, command: &TableCommand, delta: &mut Delta) {
         let start = delta.changes.len();
         match command {
-            Command::NodeJoined {
+            TableCommand::NodeJoined {
                 node,
                 name,
                 address,
@@ -22,7 +22,7 @@ impl Table {
                 secret,
                 version,
             } => {
-                let row = NodeRow {
+                let row = NodeRecord {
                     name: name.as_str().into(),
                     address: address.as_str().into(),
                     boot: *boot,
@@ -34,26 +34,28 @@ impl Table {
                 };
                 self.join(Incarnation(revision), *node, row, delta);
             }
-            Command::NodeLeft { node, incarnation } => {
-                self.end_if_current(*node, *incarnation, Ending::Left, delta);
+            TableCommand::NodeLeft { node, incarnation } => {
+                self.end_if_current(*node, *incarnation, IncarnationEnd::Left, delta);
             }
-            Command::NodeExpired { node, incarnation } => {
-                self.end_if_current(*node, *incarnation, Ending::LeaseEnded, delta);
+            TableCommand::NodeExpired { node, incarnation } => {
+                self.end_if_current(*node, *incarnation, IncarnationEnd::LeaseExpired, delta);
             }
-            Command::NodeRemoved { node, name } => self.remove(*node, name, delta),
-            Command::HourPassed => {
+            TableCommand::NodeRemoved { node, name } => self.remove(*node, name, delta),
+            TableCommand::HourPassed => {
                 self.away.hour_passed();
-                self.vacancies.prune(self.away.hour());
+                self.absent.prune(self.away.hour());
             }
-            Command::Expected(domains) => {
+            TableCommand::Expected(domains) => {
                 for (domain, hold_ms) in domains {
                     if self.instances(domain).is_empty() {
                         self.away.insert(domain.clone(), *hold_ms);
                     }
                 }
             }
-            Command::Changes(changes) => self.change(changes, delta),
-            Command::Lapse(expiries) => expiries.iter().for_each(|it| self.end_hold(it, delta)),
+            TableCommand::Changes(changes) => self.change(changes, delta),
+            TableCommand::ExpireHolds(expiries) => {
+                expiries.iter().for_each(|it| self.end_hold(it, delta))
+            }
         }
         self.repeat_affected(delta, start);
     }
@@ -74,7 +76,7 @@ impl Table {
             .is_some_and(|row| row.incarnation == Some(incarnation))
     }
 
-    fn join(&mut self, incarnation: Incarnation, node: NodeId, row: NodeRow, delta: &mut Delta) {
+    fn join(&mut self, incarnation: Incarnation, node: NodeId, row: NodeRecord, delta: &mut Delta) {
         if let Some(known) = self.nodes.get_mut(&node)
             && known.boot == row.boot
             && known.version < row.version
@@ -85,7 +87,7 @@ impl Table {
         if self.is_removed(node) || self.node(node).is_some_and(|old| old.boot >= row.boot) {
             return;
         }
-        self.end_incarnation(node, Ending::Renewed, delta);
+        self.end_incarnation(node, IncarnationEnd::Rejoined, delta);
         self.remove_same_name(node, &row.name, delta);
         if row.version < ClusterVersion::V4 {
             self.remove_records(delta);
@@ -109,7 +111,7 @@ impl Table {
 
     /// Removes a node permanently. An id that never joined is banned too, under `name`.
     fn remove(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
-        self.end_incarnation(node, Ending::Removed, delta);
+        self.end_incarnation(node, IncarnationEnd::Removed, delta);
         let row = self.nodes.remove(&node);
         let name = row.map_or_else(|| name.into(), |row| row.name);
         self.removed.entry(node).or_insert(name);
@@ -119,7 +121,7 @@ impl Table {
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
-        ending: Ending,
+        ending: IncarnationEnd,
         delta: &mut Delta,
     ) {
         if self.is_current(node, incarnation) {
@@ -128,10 +130,10 @@ impl Table {
     }
 
     /// Ends the node's current incarnation, if it has one, and removes its rows.
-    fn end_incarnation(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
+    fn end_incarnation(&mut self, node: NodeId, ending: IncarnationEnd, delta: &mut Delta) {
         for name in self.held.remove(&node).unwrap_or_default() {
             while let Some(row) = self.rows_on(&name, node).last() {
-                let hold = Vacancy::new(row.hold_ms, true);
+                let hold = Hold::new(row.hold_ms, true);
                 self.disconnect(&name, row.key(), Some(hold), delta);
             }
         }
@@ -143,7 +145,7 @@ impl Table {
         }
     }
 
-    fn change(&mut self, changes: &Changes, delta: &mut Delta) {
+    fn change(&mut self, changes: &RowChanges, delta: &mut Delta) {
         let Some(node) = self.nodes.get_mut(&changes.node) else {
             return;
         };
@@ -167,7 +169,7 @@ impl Table {
                     continue;
                 }
             };
-            let row = Row {
+            let row = ComponentRow {
                 node: changes.node,
                 id: new.id,
                 hidden: new.hidden,
@@ -176,7 +178,7 @@ impl Table {
                 exclusive: new.claim.is_exclusive(),
                 placement,
                 rank: Rank::default(),
-                seat: None,
+                record: None,
             };
             self.register(&new.name, row, new.claim == Claim::TakeOver, request, delta);
         }

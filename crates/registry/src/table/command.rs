@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 pub(crate) use crate::name::Name;
 use crate::{
-    ClusterVersion, ConnectionKey, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret,
-    Placement, RegistrationId, SeatRequest, Vacancy,
+    ClusterVersion, ConnectionKey, DomainKey, Hold, Incarnation, InstanceRequest, NewRegistration,
+    NodeId, NodeSecret, Placement, RegistrationId,
 };
 
 /// A change to the component table. Commands are conditional, so duplicates, late arrivals and
 /// commands from ended incarnations have no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Command {
+pub(crate) enum TableCommand {
     /// Starts an incarnation of a node, numbered by the command's log index.
     ///
     /// Ignored unless `boot` is higher than in the node's last incarnation, except that a repeat
@@ -44,21 +44,21 @@ pub(crate) enum Command {
     /// Those without a holder are marked as away from the current hour.
     Expected(Vec<(DomainKey, u32)>),
     /// A node changes its own registrations.
-    Changes(Changes),
+    Changes(RowChanges),
     /// Ends the holds of these instances.
-    Lapse(Vec<Lapse>),
+    ExpireHolds(Vec<HoldExpiry>),
 }
 
 /// Ends the hold of the instance whose last connection was `key`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Lapse {
+pub(crate) struct HoldExpiry {
     pub(crate) name: Name,
     pub(crate) key: ConnectionKey,
     /// An operator has dismissed it, so it cannot resume either.
     pub(crate) is_final: bool,
 }
 
-impl Command {
+impl TableCommand {
     /// The lowest cluster version whose nodes can read this command.
     pub(crate) fn required_version(&self) -> ClusterVersion {
         match self {
@@ -70,7 +70,7 @@ impl Command {
                 let versions = changes.changes.iter().map(RowChange::required_version);
                 versions.max().unwrap_or(ClusterVersion::V1)
             }
-            Self::Lapse(_) => ClusterVersion::V4,
+            Self::ExpireHolds(_) => ClusterVersion::V4,
             Self::HourPassed | Self::Expected(_) => ClusterVersion::V2,
         }
     }
@@ -81,7 +81,7 @@ impl Command {
 /// Ignored unless `incarnation` is current and `sequence` is higher than the last one applied. A
 /// proposal that timed out may be committed after its successor, and must not undo it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Changes {
+pub(crate) struct RowChanges {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) sequence: u64,
@@ -99,12 +99,12 @@ pub(crate) enum RowChange {
     Place(NewRegistration, Placement),
     /// Like [`Self::Place`], for an instance that can outlive its connection. Repeating it can also
     /// give the row an instance record, or end its wait as a pending successor.
-    RegisterWithRecord(NewRegistration, Placement, SeatRequest),
+    RegisterWithRecord(NewRegistration, Placement, InstanceRequest),
     /// Like [`Self::Unregister`], but an instance with a record is awaited.
     UnregisterWithHold {
         name: Name,
         id: RegistrationId,
-        hold: Vacancy,
+        hold: Hold,
     },
     /// Removes the row `id`. A newer registration of the name is unaffected (contract R5).
     Unregister { name: Name, id: RegistrationId },
@@ -130,10 +130,10 @@ impl RowChange {
 
 /// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Batch(pub(crate) Vec<Command>);
+pub(crate) struct CommandBatch(pub(crate) Vec<TableCommand>);
 
-impl From<Command> for Batch {
-    fn from(command: Command) -> Self {
+impl From<TableCommand> for CommandBatch {
+    fn from(command: TableCommand) -> Self {
         Self(vec![command])
     }
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 
-use super::absent::{AbsentInstances, Awaited};
+use super::absent::{AbsentInstances, AwaitedInstance};
 use super::away::AwayDomains;
 use super::command::Name;
-use super::delta::{Change, Delta, Ending, FullRow, NodeInfo};
-use super::rows::{NodeRow, Row, ServedHosts};
+use super::delta::{Delta, FullRow, IncarnationEnd, NodeInfo, TableChange};
+use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy, Registration,
-    RegistrationId, Seated,
+    ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
+    RegisteredInstance, Registration, RegistrationId,
 };
 
 /// The replicated state machine: each node's incarnation, and the names that it holds.
@@ -27,27 +27,27 @@ use crate::{
 /// - An exclusive row is the only row of its name.
 /// - Node names are unique, and no node is also in `removed`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Table {
-    pub(super) nodes: BTreeMap<NodeId, NodeRow>,
-    /// Each vector is non-empty and sorted by [`Row::key`].
-    pub(super) rows: BTreeMap<Name, Vec<Row>>,
+pub(crate) struct RegistryTable {
+    pub(super) nodes: BTreeMap<NodeId, NodeRecord>,
+    /// Each vector is non-empty and sorted by [`ComponentRow::key`].
+    pub(super) rows: BTreeMap<Name, Vec<ComponentRow>>,
     /// The names that each node holds. Derived from `rows`.
     pub(crate) held: BTreeMap<NodeId, BTreeSet<Name>>,
     /// Permanently banned node ids, with the names that their nodes had.
     pub(super) removed: BTreeMap<NodeId, Arc<str>>,
     /// Domains that lost their last holder recently (contract P1).
     pub(crate) away: AwayDomains,
-    pub(crate) vacancies: AbsentInstances,
+    pub(crate) absent: AbsentInstances,
 }
 
 // === reading ===
 
-impl Table {
-    pub(crate) fn node(&self, id: NodeId) -> Option<&NodeRow> {
+impl RegistryTable {
+    pub(crate) fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&id)
     }
 
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRow)> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
         self.nodes.iter().map(|(id, row)| (*id, row))
     }
 
@@ -62,12 +62,12 @@ impl Table {
     }
 
     /// The rows of `name`, sorted by node.
-    pub(crate) fn holders(&self, name: &Name) -> &[Row] {
+    pub(crate) fn holders(&self, name: &Name) -> &[ComponentRow] {
         self.rows.get(name).map_or(&[], Vec::as_slice)
     }
 
     /// The rows of `name` on `node`, oldest first.
-    pub(crate) fn rows_on(&self, name: &Name, node: NodeId) -> &[Row] {
+    pub(crate) fn rows_on(&self, name: &Name, node: NodeId) -> &[ComponentRow] {
         let rows = self.holders(name);
         &rows[rows.partition_point(|row| row.node < node)
             ..rows.partition_point(|row| row.node <= node)]
@@ -90,7 +90,7 @@ impl Table {
     }
 
     /// The connected instances that are reached at `domain`, by name or by prefix.
-    pub(crate) fn instances(&self, domain: &DomainKey) -> Vec<(Name, &Row)> {
+    pub(crate) fn instances(&self, domain: &DomainKey) -> Vec<(Name, &ComponentRow)> {
         let name = Name::of_domain(domain.clone());
         let mut instances: Vec<_> = self
             .holders(&name)
@@ -98,7 +98,7 @@ impl Table {
             .map(|row| (name.clone(), row))
             .collect();
         for (prefix, host) in Name::prefixes_of(domain) {
-            let serves = |row: &&Row| {
+            let serves = |row: &&ComponentRow| {
                 let node = self.node(row.node);
                 node.is_some_and(|node| node.hosts.contains(host))
             };
@@ -109,23 +109,27 @@ impl Table {
     }
 
     /// The awaited instances that were reached at `domain`.
-    pub(crate) fn awaited_at(&self, domain: &DomainKey) -> Vec<(Name, &Awaited)> {
-        if !self.vacancies.has_awaited() {
+    pub(crate) fn awaited_at(&self, domain: &DomainKey) -> Vec<(Name, &AwaitedInstance)> {
+        if !self.absent.has_awaited() {
             return Vec::new();
         }
         let mut found = Vec::new();
         for name in Name::all_with(domain) {
             let is_reached =
-                |it: &&Awaited| name.domains(&*self.hosts(it.row.node)).contains(domain);
-            let awaited = self.vacancies.awaited(&name).iter().filter(is_reached);
+                |it: &&AwaitedInstance| name.domains(&*self.hosts(it.row.node)).contains(domain);
+            let awaited = self.absent.awaited(&name).iter().filter(is_reached);
             found.extend(awaited.map(|it| (name.clone(), it)));
         }
         found
     }
 
     /// Like [`Self::overlapping`], for awaited instances. The result may contain duplicates.
-    pub(super) fn awaited_overlapping(&self, name: &Name, node: NodeId) -> Vec<(Name, Row)> {
-        let same = self.vacancies.awaited(name).iter();
+    pub(super) fn awaited_overlapping(
+        &self,
+        name: &Name,
+        node: NodeId,
+    ) -> Vec<(Name, ComponentRow)> {
+        let same = self.absent.awaited(name).iter();
         let domains = name.domains(&*self.hosts(node));
         let others = domains.iter().flat_map(|domain| self.awaited_at(domain));
         same.map(|it| (name.clone(), it))
@@ -135,29 +139,33 @@ impl Table {
     }
 
     /// The connected and awaited instances at `domain` that have an instance record.
-    pub(crate) fn registered_instances(&self, domain: &DomainKey) -> Vec<Seated> {
+    pub(crate) fn registered_instances(&self, domain: &DomainKey) -> Vec<RegisteredInstance> {
         let connected = self
             .instances(domain)
             .into_iter()
             .filter_map(|(name, row)| {
-                let record = row.seat?;
-                Some(Seated::new(self.registration(&name, row), record, false))
+                let record = row.record?;
+                Some(RegisteredInstance::new(
+                    self.registration(&name, row),
+                    record,
+                    false,
+                ))
             });
         let awaited = self
             .awaited_at(domain)
             .into_iter()
             .filter_map(|(name, it)| {
                 let registration = self.awaited_row(&name, it).registration;
-                Some(Seated::new(registration, it.row.seat?, true))
+                Some(RegisteredInstance::new(registration, it.row.record?, true))
             });
         connected.chain(awaited).collect()
     }
 
     /// The id by which operators refer to the instance of `row`: the node and number of its first
     /// connection.
-    pub(crate) fn instance_name(&self, row: &Row) -> String {
+    pub(crate) fn instance_name(&self, row: &ComponentRow) -> String {
         let (node, id) = row
-            .seat
+            .record
             .map_or_else(|| row.key(), |record| record.instance.0);
         let name = self.node(node).map(|it| &it.name);
         let name = name.or_else(|| self.removed.get(&node));
@@ -167,8 +175,8 @@ impl Table {
     /// The lowest cluster version whose nodes route the connected instances correctly, and the
     /// names that need it.
     pub(crate) fn required_version(&self) -> (ClusterVersion, Vec<&Name>) {
-        let version = |row: &Row| {
-            if row.seat.is_some_and(|it| it.has_inherited_rank) {
+        let version = |row: &ComponentRow| {
+            if row.record.is_some_and(|it| it.has_inherited_rank) {
                 ClusterVersion::V4
             } else if row.placement != Placement::default() {
                 ClusterVersion::V3
@@ -186,11 +194,11 @@ impl Table {
 
     /// The result of a lookup: the rows reached at `domain`, and those that have it as their
     /// prefix.
-    pub(crate) fn find(&self, domain: &DomainKey) -> BTreeMap<Name, Vec<Row>> {
+    pub(crate) fn find(&self, domain: &DomainKey) -> BTreeMap<Name, Vec<ComponentRow>> {
         let prefix = Name::of_prefix(domain.clone());
         let holders = self.holders(&prefix).iter();
         let holders = holders.map(|row| (prefix.clone(), row));
-        let mut found = BTreeMap::<Name, Vec<Row>>::new();
+        let mut found = BTreeMap::<Name, Vec<ComponentRow>>::new();
         for (name, row) in holders.chain(self.instances(domain)) {
             found.entry(name).or_default().push(*row);
         }
@@ -202,7 +210,7 @@ impl Table {
         &self,
         name: &Name,
         node: NodeId,
-    ) -> BTreeMap<(Name, (NodeId, RegistrationId)), Row> {
+    ) -> BTreeMap<(Name, (NodeId, RegistrationId)), ComponentRow> {
         let same = self.holders(name).iter().map(|row| (name.clone(), row));
         let domains = name.domains(&*self.hosts(node));
         let others = domains.iter().flat_map(|domain| self.instances(domain));
@@ -219,24 +227,27 @@ impl Table {
     }
 
     /// The names of components in order, with their rows.
-    pub(crate) fn components(&self) -> impl Iterator<Item = (&Name, &[Row])> {
+    pub(crate) fn components(&self) -> impl Iterator<Item = (&Name, &[ComponentRow])> {
         self.names().filter(|(name, _)| name.domain.is_domain())
     }
 
     /// Like [`Self::components`], starting at `start`.
-    pub(crate) fn components_from(&self, start: &Name) -> impl Iterator<Item = (&Name, &[Row])> {
+    pub(crate) fn components_from(
+        &self,
+        start: &Name,
+    ) -> impl Iterator<Item = (&Name, &[ComponentRow])> {
         let rows = self.rows.range(start..);
         let components = rows.filter(|(name, _)| name.domain.is_domain());
         components.map(|(name, rows)| (name, rows.as_slice()))
     }
 
     /// All names in order, with their rows. Includes internal keys, such as those of uplinks.
-    pub(crate) fn names(&self) -> impl Iterator<Item = (&Name, &[Row])> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = (&Name, &[ComponentRow])> {
         self.rows.iter().map(|(name, rows)| (name, rows.as_slice()))
     }
 
     /// Converts a row to its public form.
-    pub(crate) fn registration(&self, name: &Name, row: &Row) -> Registration {
+    pub(crate) fn registration(&self, name: &Name, row: &ComponentRow) -> Registration {
         // A row never outlives its node's incarnation (see the invariants).
         let incarnation = self.node(row.node).and_then(|node| node.incarnation);
         Registration {
@@ -254,8 +265,8 @@ impl Table {
     }
 
     /// Derives the role of `row` from the ranks. An older awaited instance keeps a standby waiting.
-    pub(crate) fn role(&self, name: &Name, row: &Row) -> InstanceRole {
-        let is_ahead = |other: &Row| other.rank.order < row.rank.order;
+    pub(crate) fn role(&self, name: &Name, row: &ComponentRow) -> InstanceRole {
+        let is_ahead = |other: &ComponentRow| other.rank.order < row.rank.order;
         let has_older = || {
             let awaited = self.awaited_overlapping(name, row.node);
             let mut others = self.oldest(name, row.node).into_iter().chain(awaited);
@@ -263,7 +274,7 @@ impl Table {
         };
         if row.placement.is_draining {
             InstanceRole::Draining
-        } else if row.seat.is_some_and(|it| it.heir_to.is_some())
+        } else if row.record.is_some_and(|it| it.heir_to.is_some())
             || row.placement.policy == Policy::Standby && has_older()
         {
             InstanceRole::Standby
@@ -273,7 +284,7 @@ impl Table {
     }
 
     /// The oldest [overlapping](Self::overlapping) row that is not draining.
-    fn oldest(&self, name: &Name, node: NodeId) -> Option<(Name, Row)> {
+    fn oldest(&self, name: &Name, node: NodeId) -> Option<(Name, ComponentRow)> {
         let overlapping = self
             .overlapping(name, node)
             .into_iter()
@@ -289,7 +300,8 @@ impl Table {
     pub(super) fn repeat_affected(&self, delta: &mut Delta, start: usize) {
         let mut affected = BTreeMap::new();
         for change in &delta.changes[start..] {
-            let (Change::Removed(row) | Change::Updated(row) | Change::Awaited(row)) = change
+            let (TableChange::Removed(row) | TableChange::Updated(row) | TableChange::Awaited(row)) =
+                change
             else {
                 continue;
             };
@@ -315,22 +327,22 @@ impl Table {
         let rows = affected
             .iter()
             .map(|((name, _), row)| self.full_row(name, row));
-        delta.changes.extend(rows.map(Change::Updated));
+        delta.changes.extend(rows.map(TableChange::Updated));
     }
 
-    pub(crate) fn full_row(&self, name: &Name, row: &Row) -> FullRow {
+    pub(crate) fn full_row(&self, name: &Name, row: &ComponentRow) -> FullRow {
         let node_name = self.node(row.node).map(|node| Arc::clone(&node.name));
         FullRow {
             registration: self.registration(name, row),
             role: self.role(name, row),
             node_name: node_name.unwrap_or_default(),
-            seat: row.seat,
+            record: row.record,
             instance: self.instance_name(row),
             hosts: self.hosts(row.node),
         }
     }
 
-    pub(crate) fn awaited_row(&self, name: &Name, awaited: &Awaited) -> FullRow {
+    pub(crate) fn awaited_row(&self, name: &Name, awaited: &AwaitedInstance) -> FullRow {
         let mut row = self.full_row(name, &awaited.row);
         row.registration.incarnation = awaited.incarnation;
         row.role = InstanceRole::Awaited;
@@ -340,9 +352,9 @@ impl Table {
 
 // === rows ===
 
-impl Table {
+impl RegistryTable {
     /// Adds a row. The caller has checked that no other row blocks it.
-    pub(super) fn insert_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
+    pub(super) fn insert_row(&mut self, name: &Name, row: ComponentRow, delta: &mut Delta) {
         // Most names have one holder.
         let rows = self.rows.entry(name.clone());
         let rows = rows.or_insert_with(|| Vec::with_capacity(1));
@@ -352,7 +364,9 @@ impl Table {
         for domain in name.domains(&*self.hosts(row.node)) {
             self.away.remove(&domain);
         }
-        delta.changes.push(Change::Added(self.full_row(name, &row)));
+        delta
+            .changes
+            .push(TableChange::Added(self.full_row(name, &row)));
     }
 
     /// Removes a row, if the table has it.
@@ -375,7 +389,7 @@ impl Table {
             }
         }
         let removed = self.full_row(name, &row);
-        delta.changes.push(Change::Removed(removed));
+        delta.changes.push(TableChange::Removed(removed));
         if let Some(rows) = self.rows.get_mut(name) {
             rows.retain(|row| row.key() != (node, id));
             if rows.is_empty() {
@@ -393,13 +407,13 @@ impl Table {
 // === deltas ===
 
 impl Delta {
-    pub(super) fn push_joined(&mut self, id: NodeId, row: &NodeRow, incarnation: Incarnation) {
+    pub(super) fn push_joined(&mut self, id: NodeId, row: &NodeRecord, incarnation: Incarnation) {
         let info = NodeInfo {
             name: Arc::clone(&row.name),
             address: Arc::clone(&row.address),
             incarnation,
         };
-        self.changes.push(Change::NodeJoined { id, info });
+        self.changes.push(TableChange::NodeJoined { id, info });
     }
 
     pub(super) fn push_gone(
@@ -407,9 +421,9 @@ impl Delta {
         id: NodeId,
         incarnation: Incarnation,
         name: &Arc<str>,
-        ending: Ending,
+        ending: IncarnationEnd,
     ) {
-        self.changes.push(Change::NodeGone {
+        self.changes.push(TableChange::NodeGone {
             id,
             incarnation,
             name: Arc::clone(name),
@@ -420,12 +434,12 @@ impl Delta {
 
 // === snapshots ===
 
-impl Table {
+impl RegistryTable {
     /// Rebuilds a table from the output of [`Self::nodes`] and [`Self::names`]. Skips rows that
     /// break an invariant, which a valid table cannot have produced.
     pub(crate) fn restore(
-        nodes: impl IntoIterator<Item = (NodeId, NodeRow)>,
-        rows: impl IntoIterator<Item = (Name, Row)>,
+        nodes: impl IntoIterator<Item = (NodeId, NodeRecord)>,
+        rows: impl IntoIterator<Item = (Name, ComponentRow)>,
     ) -> Self {
         let mut table = Self {
             nodes: nodes.into_iter().collect(),
@@ -464,7 +478,7 @@ impl Table {
         for (name, rows) in self.names() {
             for row in rows.iter().filter(|row| !newer.holds(self, name, row)) {
                 let removed = self.full_row(name, row);
-                delta.changes.push(Change::Removed(removed));
+                delta.changes.push(TableChange::Removed(removed));
             }
         }
         for (id, row) in self.nodes() {
@@ -473,8 +487,8 @@ impl Table {
             };
             if !newer.is_current(id, incarnation) {
                 let ending = match newer.is_removed(id) {
-                    true => Ending::Removed,
-                    false => Ending::Unknown,
+                    true => IncarnationEnd::Removed,
+                    false => IncarnationEnd::Unknown,
                 };
                 delta.push_gone(id, incarnation, &row.name, ending);
             }
@@ -489,25 +503,27 @@ impl Table {
         }
         for (name, rows) in newer.names() {
             for row in rows.iter().filter(|row| !self.holds(newer, name, row)) {
-                delta.changes.push(Change::Added(newer.full_row(name, row)));
+                delta
+                    .changes
+                    .push(TableChange::Added(newer.full_row(name, row)));
             }
         }
         for (table, other) in [(self, newer), (newer, self)] {
-            let awaited = table.vacancies.all_awaited();
-            let changed = awaited.filter(|(name, it)| !other.vacancies.awaited(name).contains(it));
+            let awaited = table.absent.all_awaited();
+            let changed = awaited.filter(|(name, it)| !other.absent.awaited(name).contains(it));
             let rows = changed.map(|(name, it)| table.awaited_row(name, it));
-            delta.changes.extend(rows.map(Change::Awaited));
+            delta.changes.extend(rows.map(TableChange::Awaited));
         }
         newer.repeat_affected(&mut delta, 0);
         delta
     }
 
     /// Whether `self` also has `row` of `other`, in the same incarnation of its node.
-    fn holds(&self, other: &Self, name: &Name, row: &Row) -> bool {
+    fn holds(&self, other: &Self, name: &Name, row: &ComponentRow) -> bool {
         let incarnation_in = |table: &Self| table.node(row.node).and_then(|node| node.incarnation);
         // Older releases do not store ranks in their snapshots.
-        let is_same = |it: &Row| {
-            Row {
+        let is_same = |it: &ComponentRow| {
+            ComponentRow {
                 rank: row.rank,
                 ..*it
             } == *row

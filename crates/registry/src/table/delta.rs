@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use super::command::Name;
 use super::rows::ServedHosts;
-use crate::{Incarnation, InstanceRole, NodeId, Registration, RegistrationId, Seat};
+use crate::{Incarnation, InstanceRecord, InstanceRole, NodeId, Registration, RegistrationId};
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Delta {
     pub(crate) revision: u64,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<TableChange>,
 }
 
 /// One change to the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum TableChange {
     /// A row was added.
     Added(FullRow),
     /// A row was removed. The role is [`InstanceRole::Awaited`] if the instance is expected back.
@@ -32,7 +32,7 @@ pub(crate) enum Change {
         id: NodeId,
         incarnation: Incarnation,
         name: Arc<str>,
-        ending: Ending,
+        ending: IncarnationEnd,
     },
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct FullRow {
     pub(crate) registration: Registration,
     pub(crate) role: InstanceRole,
     pub(crate) node_name: Arc<str>,
-    pub(crate) seat: Option<Seat>,
+    pub(crate) record: Option<InstanceRecord>,
     /// See [`Table::instance_name`](super::Table::instance_name).
     pub(crate) instance: String,
     /// The node's served hosts.
@@ -63,13 +63,13 @@ pub struct NodeInfo {
 
 /// Why an incarnation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum IncarnationEnd {
     /// The node left gracefully.
     Left,
     /// The node's lease expired.
-    LeaseEnded,
+    LeaseExpired,
     /// The node started another incarnation.
-    Renewed,
+    Rejoined,
     /// An operator removed the node, or a node with an empty data directory took its name.
     Removed,
     /// It ended in log entries that a snapshot skipped.
@@ -100,7 +100,7 @@ impl Delta {
             .changes
             .iter()
             .filter_map(|change| match change {
-                Change::Added(row) if row.registration.exclusive => {
+                TableChange::Added(row) if row.registration.exclusive => {
                     Some(row.same_names().map(|name| (name, row.registration.node)))
                 }
                 _ => None,
@@ -111,7 +111,7 @@ impl Delta {
             return Vec::new();
         }
         let lost = self.changes.iter().filter_map(|change| match change {
-            Change::Removed(row) => {
+            TableChange::Removed(row) => {
                 let (registration, names) = (&row.registration, row.same_names());
                 let mut by = names.filter_map(|name| new_owners.get(&name).copied());
                 let by = by.find(|by| *by != registration.node)?;

@@ -1,14 +1,14 @@
 //! The replicated state machine: which node holds which name, and which instance is active.
 //!
-//! Owns [`Table`], its [`Command`]s, the [`Delta`] that each log entry yields, and [`Routes`], the
+//! Owns [`RegistryTable`], its [`TableCommand`]s, the [`Delta`] that each log entry yields, and [`Routes`], the
 //! index that routing reads. It uses no Raft and no I/O, and calls no other folder. Start at
-//! [`Table`] in `component_table.rs`, then read [`Table::apply`] in `apply.rs`.
+//! [`RegistryTable`] in `component_table.rs`, then read [`RegistryTable::apply`] in `apply.rs`.
 //!
-//! [`Table`] decides which instance is active, in two steps:
+//! [`RegistryTable`] decides which instance is active, in two steps:
 //!
-//! 1. [`Table::register`] (`succession.rs`) gives each instance a [`Rank`](crate::Rank), and passes
+//! 1. [`RegistryTable::register`] (`succession.rs`) gives each instance a [`Rank`](crate::Rank), and passes
 //!    it on to the connection that continues the instance.
-//! 2. [`Table::role`] derives the role from the ranks. Under `standby`, the oldest instance that is
+//! 2. [`RegistryTable::role`] derives the role from the ranks. Under `standby`, the oldest instance that is
 //!    not draining is active, or keeps that role while it is awaited. Under the other policies,
 //!    every connected instance is active unless it is draining or a pending successor.
 //!
@@ -32,11 +32,13 @@ pub(crate) mod seating_test;
 mod succession;
 
 pub(crate) use self::away::{Absence, AwayDomains};
-pub(crate) use self::command::{Batch, Changes, Command, Lapse, Name, RowChange};
-pub(crate) use self::component_table::Table;
+pub(crate) use self::command::{
+    CommandBatch, HoldExpiry, Name, RowChange, RowChanges, TableCommand,
+};
+pub(crate) use self::component_table::RegistryTable;
 pub use self::delta::NodeInfo;
-pub(crate) use self::delta::{Change, Delta, Ending, FullRow};
+pub(crate) use self::delta::{Delta, FullRow, IncarnationEnd, TableChange};
 pub use self::routes::{Listing, NodeEvent, Routes};
-pub(crate) use self::rows::{NodeRow, Row, ServedHosts};
-pub(crate) use absent::{Awaited, Expired};
+pub(crate) use self::rows::{ComponentRow, NodeRecord, ServedHosts};
+pub(crate) use absent::{AwaitedInstance, Expired};
 pub use delta::Loss;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::command::{Changes, Command, Name, RowChange};
-use super::component_table::Table;
-use super::delta::{Change, Delta, FullRow};
-use super::rows::{NodeRow, Row, ServedHosts};
+use super::command::{Name, RowChange, RowChanges, TableCommand};
+use super::component_table::RegistryTable;
+use super::delta::{Delta, FullRow, TableChange};
+use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, Registration, RegistrationId};
 
 /// A row as a tuple: name, node, incarnation, connection, hidden, exclusive.
@@ -43,26 +43,27 @@ fn domains_of(name: &Name, hosts: &BTreeSet<DomainKey>) -> BTreeSet<String> {
 }
 
 impl Model {
-    fn apply(&mut self, index: u64, command: &Command) {
+    fn apply(&mut self, index: u64, command: &TableCommand) {
         match command {
-            Command::NodeJoined {
+            TableCommand::NodeJoined {
                 node,
                 name,
                 boot,
                 hosts,
                 ..
             } => self.join(index, node.0, name, *boot, hosts),
-            Command::HourPassed | Command::Expected(_) | Command::Lapse(_) => {}
-            Command::NodeLeft { node, incarnation }
-            | Command::NodeExpired { node, incarnation } => {
+            TableCommand::HourPassed | TableCommand::Expected(_) | TableCommand::ExpireHolds(_) => {
+            }
+            TableCommand::NodeLeft { node, incarnation }
+            | TableCommand::NodeExpired { node, incarnation } => {
                 let current = self.nodes.get(&node.0).and_then(|node| node.incarnation);
                 if current == Some(incarnation.0) {
                     self.model_rows.retain(|model_row| model_row.1 != node.0);
                     self.nodes.get_mut(&node.0).unwrap().incarnation = None;
                 }
             }
-            Command::NodeRemoved { node, .. } => self.remove(node.0),
-            Command::Changes(changes) => self.change(changes),
+            TableCommand::NodeRemoved { node, .. } => self.remove(node.0),
+            TableCommand::Changes(changes) => self.change(changes),
         }
     }
 
@@ -97,7 +98,7 @@ impl Model {
         self.removed.insert(node);
     }
 
-    fn change(&mut self, changes: &Changes) {
+    fn change(&mut self, changes: &RowChanges) {
         let (node, incarnation) = (changes.node.0, changes.incarnation.0);
         let Some(known) = self.nodes.get_mut(&node) else {
             return;
@@ -171,7 +172,7 @@ fn model_row(registration: &Registration) -> ModelRow {
     )
 }
 
-fn model_rows(table: &Table) -> BTreeSet<ModelRow> {
+fn model_rows(table: &RegistryTable) -> BTreeSet<ModelRow> {
     let rows = table
         .names()
         .flat_map(|(name, rows)| rows.iter().map(move |row| (name, row)));
@@ -179,8 +180,8 @@ fn model_rows(table: &Table) -> BTreeSet<ModelRow> {
         .collect()
 }
 
-fn nodes(table: &Table) -> BTreeMap<u64, ModelNode> {
-    let node = |row: &NodeRow| ModelNode {
+fn nodes(table: &RegistryTable) -> BTreeMap<u64, ModelNode> {
+    let node = |row: &NodeRecord| ModelNode {
         name: row.name.to_string(),
         boot: row.boot,
         incarnation: row.incarnation.map(|incarnation| incarnation.0),
@@ -201,7 +202,7 @@ impl Follower {
     fn follow(&mut self, delta: &Delta) {
         for change in &delta.changes {
             match change {
-                Change::Added(FullRow { registration, .. }) => {
+                TableChange::Added(FullRow { registration, .. }) => {
                     assert!(
                         self.model_rows.insert(model_row(registration)),
                         "added twice"
@@ -209,20 +210,20 @@ impl Follower {
                     let node = registration.node.0;
                     assert_eq!(self.joined.get(&node), Some(&registration.incarnation.0));
                 }
-                Change::Removed(FullRow { registration, .. }) => {
+                TableChange::Removed(FullRow { registration, .. }) => {
                     assert!(
                         self.model_rows.remove(&model_row(registration)),
                         "removed twice"
                     );
                 }
-                Change::Updated(row) | Change::Awaited(row) => {
+                TableChange::Updated(row) | TableChange::Awaited(row) => {
                     panic!("{row:?} is repeated without a placement")
                 }
-                Change::NodeJoined { id, info } => {
+                TableChange::NodeJoined { id, info } => {
                     let before = self.joined.insert(id.0, info.incarnation.0);
                     assert_eq!(before, None, "joined twice");
                 }
-                Change::NodeGone {
+                TableChange::NodeGone {
                     id, incarnation, ..
                 } => {
                     assert_eq!(self.joined.remove(&id.0), Some(incarnation.0));
@@ -234,10 +235,10 @@ impl Follower {
     }
 }
 
-/// Invariants of `Table` that the comparison with the model does not see.
-fn check_invariants(table: &Table) {
+/// Invariants of `RegistryTable` that the comparison with the model does not see.
+fn check_invariants(table: &RegistryTable) {
     let mut held: BTreeMap<NodeId, BTreeSet<Name>> = BTreeMap::new();
-    let mut reached: BTreeMap<String, Vec<Row>> = BTreeMap::new();
+    let mut reached: BTreeMap<String, Vec<ComponentRow>> = BTreeMap::new();
     for (name, rows) in table.names() {
         assert!(!rows.is_empty(), "a name without holders");
         assert!(
@@ -262,7 +263,7 @@ fn check_invariants(table: &Table) {
         let is_exclusive = rows.iter().any(|row| row.exclusive);
         assert!(!is_exclusive || rows.len() == 1, "one owner of {domain}");
         let instances = table.instances(&DomainKey::prepared(&*domain));
-        let mut instances: Vec<Row> = instances.into_iter().map(|(_, row)| *row).collect();
+        let mut instances: Vec<ComponentRow> = instances.into_iter().map(|(_, row)| *row).collect();
         let mut rows = rows;
         for rows in [&mut instances, &mut rows] {
             rows.sort_by_key(|row| row.node);
@@ -286,13 +287,13 @@ fn check_takeovers(delta: &Delta) {
         let name = &registration.name;
         let lost = domains_of(name, hosts);
         changes().any(|change| {
-            matches!(change, Change::Added(FullRow { registration: new, hosts, .. })
+            matches!(change, TableChange::Added(FullRow { registration: new, hosts, .. })
                 if new.node != registration.node
                     && (new.name == *name || !domains_of(&new.name, hosts).is_disjoint(&lost)))
         })
     };
     let expected = changes().filter_map(|change| match change {
-        Change::Removed(FullRow {
+        TableChange::Removed(FullRow {
             registration,
             hosts,
             ..
@@ -391,7 +392,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
+fn command(step: Step, model: &Model, past: &[TableCommand]) -> Option<TableCommand> {
     let current = |node: u64| {
         let known = model.nodes.get(&node)?;
         Some((Incarnation(known.incarnation?), known.sequence))
@@ -403,7 +404,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             name,
             boot,
             hosts,
-        } => Command::NodeJoined {
+        } => TableCommand::NodeJoined {
             node: NodeId(node),
             name: format!("n{name}"),
             address: "127.0.0.1:1".to_owned(),
@@ -425,9 +426,9 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             };
             let node = NodeId(node);
             if expired {
-                Command::NodeExpired { node, incarnation }
+                TableCommand::NodeExpired { node, incarnation }
             } else {
-                Command::NodeLeft { node, incarnation }
+                TableCommand::NodeLeft { node, incarnation }
             }
         }
         Step::Change {
@@ -437,7 +438,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             changes,
         } => {
             let (incarnation, sequence) = current(node)?;
-            Command::Changes(Changes {
+            TableCommand::Changes(RowChanges {
                 node: NodeId(node),
                 incarnation: if late {
                     earlier(incarnation)
@@ -448,7 +449,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
                 changes,
             })
         }
-        Step::Remove { node } => Command::NodeRemoved {
+        Step::Remove { node } => TableCommand::NodeRemoved {
             node: NodeId(node),
             name: format!("n{node}"),
         },
@@ -460,7 +461,7 @@ proptest! {
     #[test]
     fn contract_r5_the_table_follows_its_rules(steps in prop::collection::vec(step(), 1..60)) {
         let (mut table, mut model, mut follower) =
-            (Table::default(), Model::default(), Follower::default());
+            (RegistryTable::default(), Model::default(), Follower::default());
         let (mut past, mut checkpoint) = (Vec::new(), None);
         for (step, index) in steps.into_iter().zip(10_u64..) {
             let Some(command) = command(step, &model, &past) else { continue };
@@ -486,9 +487,9 @@ proptest! {
         }
         // A snapshot restores the whole table, and a follower that skips to it sees every change.
         let rows = table.names().flat_map(|(name, rows)| {
-            rows.iter().map(|row| (name.clone(), *row)).collect::<Vec<(Name, Row)>>()
+            rows.iter().map(|row| (name.clone(), *row)).collect::<Vec<(Name, ComponentRow)>>()
         });
-        let mut restored = Table::restore(table.nodes().map(|(id, row)| (id, row.clone())), rows);
+        let mut restored = RegistryTable::restore(table.nodes().map(|(id, row)| (id, row.clone())), rows);
         restored.restore_removed(table.removed().map(|(id, name)| (id, name.clone())));
         restored.away = table.away.clone();
         prop_assert_eq!(&restored, &table);

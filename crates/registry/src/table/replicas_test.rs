@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::{Change, Changes, Command, Delta, RowChange, Table};
+use super::{Delta, RegistryTable, RowChange, RowChanges, TableChange, TableCommand};
 use crate::pb::peer as pb;
 use crate::{
     Claim, ClusterVersion, DomainKey, Incarnation, InstanceRole, Name, NewRegistration, NodeId,
@@ -18,10 +18,10 @@ fn name() -> Name {
     Name::of_domain(DomainKey::prepared("a.test"))
 }
 
-fn two_nodes() -> Table {
-    let mut table = Table::default();
+fn two_nodes() -> RegistryTable {
+    let mut table = RegistryTable::default();
     for node in 0..2 {
-        let joined = Command::NodeJoined {
+        let joined = TableCommand::NodeJoined {
             node: NodeId(node),
             name: node.to_string(),
             address: String::new(),
@@ -36,7 +36,7 @@ fn two_nodes() -> Table {
 }
 
 /// Registers instance `id` on node `id % 2`, or removes it if there is no `policy`.
-fn change(table: &mut Table, id: u64, policy: Option<Policy>, is_draining: bool) -> Delta {
+fn change(table: &mut RegistryTable, id: u64, policy: Option<Policy>, is_draining: bool) -> Delta {
     let (node, id, name) = (NodeId(id % 2), RegistrationId(id), name());
     let change = match policy {
         Some(policy) => RowChange::register(
@@ -60,7 +60,7 @@ fn change(table: &mut Table, id: u64, policy: Option<Policy>, is_draining: bool)
     let (sequence, mut delta) = (table.node(node).unwrap().sequence + 1, Delta::new(2));
     table.apply(
         2,
-        &Command::Changes(Changes {
+        &TableCommand::Changes(RowChanges {
             node,
             incarnation: Incarnation(1),
             sequence,
@@ -75,10 +75,12 @@ fn change(table: &mut Table, id: u64, policy: Option<Policy>, is_draining: bool)
 fn follow(roles: &mut Roles, delta: &Delta, key: fn(RegistrationId) -> RegistrationId) {
     for change in &delta.changes {
         match change {
-            Change::Added(it) | Change::Updated(it) => {
+            TableChange::Added(it) | TableChange::Updated(it) => {
                 roles.insert((it.registration.node, key(it.registration.id)), it.role)
             }
-            Change::Removed(it) => roles.remove(&(it.registration.node, key(it.registration.id))),
+            TableChange::Removed(it) => {
+                roles.remove(&(it.registration.node, key(it.registration.id)))
+            }
             _ => None,
         };
     }
@@ -133,7 +135,7 @@ proptest! {
             prop_assert_eq!((&watched, &from_snapshots), (&expected, &expected));
             prop_assert!(by_node.keys().map(|it| &it.0).eq(table.held.keys()));
             let nodes = table.nodes().map(|(id, it)| (id, it.clone()));
-            let restored = Table::restore(nodes, table.holders(&name()).iter().map(|it| (name(), *it)));
+            let restored = RegistryTable::restore(nodes, table.holders(&name()).iter().map(|it| (name(), *it)));
             prop_assert_eq!(restored.holders(&name()), table.holders(&name()));
         }
     }

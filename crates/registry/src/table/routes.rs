@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use super::component_table::Table;
-use super::delta::{Change, Delta, FullRow, NodeInfo};
-use crate::{DomainKey, Incarnation, NodeId, Registration, Seated};
+use super::component_table::RegistryTable;
+use super::delta::{Delta, FullRow, NodeInfo, TableChange};
+use crate::{DomainKey, Incarnation, NodeId, RegisteredInstance, Registration};
 
 /// The routing index over this node's copy of the component table, as of the last applied log
 /// entry. Reads never wait for Raft.
@@ -38,13 +38,13 @@ pub struct Listing {
     /// The connected ones.
     pub rows: Arc<[Registration]>,
     /// Those that have an instance record, including the awaited ones.
-    pub seats: Arc<[Seated]>,
+    pub seats: Arc<[RegisteredInstance]>,
 }
 
 impl Listing {
     /// Creates a listing.
     #[must_use]
-    pub fn new(rows: Vec<Registration>, seats: Vec<Seated>) -> Self {
+    pub fn new(rows: Vec<Registration>, seats: Vec<RegisteredInstance>) -> Self {
         Self {
             rows: rows.into(),
             // The default needs no allocation.
@@ -197,22 +197,24 @@ impl Routes {
     }
 
     /// Updates the index for `delta`. `table` is the state after it.
-    pub(crate) fn apply(&self, table: &Table, delta: &Delta) {
+    pub(crate) fn apply(&self, table: &RegistryTable, delta: &Delta) {
         for change in &delta.changes {
             match change {
-                Change::Added(row) => {
+                TableChange::Added(row) => {
                     self.refresh(table, row, false);
                     self.count
                         .fetch_add(component_count(row), Ordering::Relaxed);
                 }
-                Change::Removed(row) => {
+                TableChange::Removed(row) => {
                     self.refresh(table, row, true);
                     self.count
                         .fetch_sub(component_count(row), Ordering::Relaxed);
                 }
-                Change::Updated(row) | Change::Awaited(row) => self.refresh(table, row, false),
-                Change::NodeJoined { id, info } => self.nodes.lock().join(*id, info),
-                Change::NodeGone {
+                TableChange::Updated(row) | TableChange::Awaited(row) => {
+                    self.refresh(table, row, false)
+                }
+                TableChange::NodeJoined { id, info } => self.nodes.lock().join(*id, info),
+                TableChange::NodeGone {
                     id, incarnation, ..
                 } => self.nodes.lock().end(*id, *incarnation),
             }
@@ -224,7 +226,7 @@ impl Routes {
     }
 
     /// Rebuilds the listings for the name of `row`, which was added, changed or removed.
-    fn refresh(&self, table: &Table, row: &FullRow, has_left: bool) {
+    fn refresh(&self, table: &RegistryTable, row: &FullRow, has_left: bool) {
         let name = &row.registration.name;
         for domain in name.domains(&*row.hosts) {
             let mut routes: Vec<Registration> = table
@@ -310,12 +312,12 @@ impl JoinedNodes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::command::{Changes, Command, Name, RowChange};
+    use super::super::command::{Name, RowChange, RowChanges, TableCommand};
     use super::*;
     use crate::{Claim, NewRegistration, RegistrationId};
 
     /// Applies `command` at log index `revision`.
-    fn apply(routes: &Routes, table: &mut Table, revision: u64, command: &Command) {
+    fn apply(routes: &Routes, table: &mut RegistryTable, revision: u64, command: &TableCommand) {
         let mut delta = Delta::new(revision);
         table.apply(revision, command, &mut delta);
         routes.apply(table, &delta);
@@ -324,8 +326,8 @@ mod tests {
 
     #[test]
     fn the_count_follows_every_kind_of_change() {
-        let (routes, mut table) = (Routes::default(), Table::default());
-        let joined = |node| Command::NodeJoined {
+        let (routes, mut table) = (Routes::default(), RegistryTable::default());
+        let joined = |node| TableCommand::NodeJoined {
             node: NodeId(node),
             name: format!("n{node}"),
             address: String::new(),
@@ -355,7 +357,7 @@ mod tests {
             id: RegistrationId(3),
         };
         let changes = |node, sequence, change| {
-            Command::Changes(Changes {
+            TableCommand::Changes(RowChanges {
                 node: NodeId(node),
                 incarnation: Incarnation(node),
                 sequence,
@@ -370,7 +372,7 @@ mod tests {
         assert_eq!(routes.count(), 3);
         apply(&routes, &mut table, 7, &changes(1, 3, unregister));
         assert_eq!(routes.count(), 2);
-        let left = Command::NodeLeft {
+        let left = TableCommand::NodeLeft {
             node: NodeId(2),
             incarnation: Incarnation(2),
         };
@@ -380,9 +382,9 @@ mod tests {
 
     #[test]
     fn a_hidden_uplink_row_does_not_count_as_a_departure() {
-        let (routes, mut table) = (Routes::default(), Table::default());
+        let (routes, mut table) = (Routes::default(), RegistryTable::default());
         let uplink = Name::of_domain(DomainKey::prepared("uplink/host.test:5347/a.host.test"));
-        let joined = Command::NodeJoined {
+        let joined = TableCommand::NodeJoined {
             node: NodeId(1),
             name: "n1".to_owned(),
             address: String::new(),
@@ -404,7 +406,7 @@ mod tests {
                 claim: Claim::Exclusive,
             });
             let name = uplink.clone();
-            let changes = Command::Changes(Changes {
+            let changes = TableCommand::Changes(RowChanges {
                 node: NodeId(1),
                 incarnation: Incarnation(1),
                 sequence,
@@ -421,7 +423,7 @@ mod tests {
 
     #[test]
     fn contract_r4_lookup_finds_holders_by_name_and_by_prefix() {
-        let (routes, mut table) = (Routes::default(), Table::default());
+        let (routes, mut table) = (Routes::default(), RegistryTable::default());
         let found = |domain| {
             let routes = routes.lookup(domain).unwrap_or_default();
             let routes = routes
@@ -430,7 +432,7 @@ mod tests {
             routes.collect::<Vec<_>>()
         };
         for node in 1..=2 {
-            let joined = Command::NodeJoined {
+            let joined = TableCommand::NodeJoined {
                 node: NodeId(node),
                 name: format!("n{node}"),
                 address: String::new(),
@@ -442,7 +444,7 @@ mod tests {
             apply(&routes, &mut table, node, &joined);
         }
         let register = |node, name, is_subdomain| {
-            Command::Changes(Changes {
+            TableCommand::Changes(RowChanges {
                 node: NodeId(node),
                 incarnation: Incarnation(node),
                 sequence: 1,
@@ -469,7 +471,7 @@ mod tests {
         let elsewhere = DomainKey::prepared("p.elsewhere.org");
         assert_eq!(names("p.elsewhere.org"), [Name::of_domain(elsewhere)]);
         // Removing a node also drops its hosts.
-        let removed = Command::NodeRemoved {
+        let removed = TableCommand::NodeRemoved {
             node: NodeId(2),
             name: String::new(),
         };

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, NodeId, NodeSecret, Placement, Rank, RegistrationId,
-    Seat,
+    ClusterVersion, DomainKey, Incarnation, InstanceRecord, NodeId, NodeSecret, Placement, Rank,
+    RegistrationId,
 };
 
 /// The table's record of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NodeRow {
+pub(crate) struct NodeRecord {
     pub(crate) name: Arc<str>,
     pub(crate) address: Arc<str>,
     /// The node's own counter of its incarnations.
@@ -31,7 +31,7 @@ pub(crate) type ServedHosts = Arc<BTreeSet<DomainKey>>;
 
 /// One registration of a name by a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct ComponentRow {
     pub(crate) node: NodeId,
     pub(crate) id: RegistrationId,
     pub(crate) hidden: bool,
@@ -44,10 +44,10 @@ pub(crate) struct Row {
     pub(crate) placement: Placement,
     pub(crate) rank: Rank,
     /// Present if the instance can outlive this connection.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) record: Option<InstanceRecord>,
 }
 
-impl Row {
+impl ComponentRow {
     /// Identifies the row among those of one name, and orders them.
     pub(crate) const fn key(&self) -> (NodeId, RegistrationId) {
         (self.node, self.id)

@@ -6,20 +6,23 @@ use std::net::IpAddr;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::{Change, Changes, Command, Delta, Lapse, Routes, Row, RowChange, Table};
+use super::{
+    ComponentRow, Delta, HoldExpiry, RegistryTable, Routes, RowChange, RowChanges, TableChange,
+    TableCommand,
+};
 use crate::pb::peer as pb;
-use crate::raft::State;
+use crate::raft::ReplicaState;
 use crate::raft::disk::{SnapshotContent, encode_snapshot};
 use crate::{
-    Claim, ClusterVersion, ConnectionKey, DomainKey, InstanceId, InstanceRole, Name,
-    NewRegistration, NodeId, Placement, Policy, Rank, RegistrationId, SeatRequest, Succession,
-    Vacancy,
+    Claim, ClusterVersion, ConnectionKey, DomainKey, Hold, InstanceId, InstanceRequest,
+    InstanceRole, Name, NewRegistration, NodeId, Placement, Policy, Rank, RegistrationId,
+    Succession,
 };
 
-const HOLD: Vacancy = Vacancy::new(15_000, true);
+const HOLD: Hold = Hold::new(15_000, true);
 
 pub(crate) struct World {
-    pub(crate) table: Table,
+    pub(crate) table: RegistryTable,
     routes: Routes,
     /// The roles as a watcher derives them from deltas.
     roles: BTreeMap<ConnectionKey, InstanceRole>,
@@ -33,12 +36,12 @@ fn name() -> Name {
     Name::of_domain(DomainKey::prepared("a.test"))
 }
 
-pub(crate) fn plain(host: u8, succession: Succession) -> SeatRequest {
-    SeatRequest::new(IpAddr::from([10, 0, 0, host]), None, succession)
+pub(crate) fn plain(host: u8, succession: Succession) -> InstanceRequest {
+    InstanceRequest::new(IpAddr::from([10, 0, 0, host]), None, succession)
 }
 
-fn with_token(token: u8, succession: Succession) -> SeatRequest {
-    SeatRequest {
+fn with_token(token: u8, succession: Succession) -> InstanceRequest {
+    InstanceRequest {
         token: Some([token; 32]),
         ..plain(1, succession)
     }
@@ -47,7 +50,7 @@ fn with_token(token: u8, succession: Succession) -> SeatRequest {
 impl World {
     pub(crate) fn new(policy: Policy) -> Self {
         let mut world = Self {
-            table: Table::default(),
+            table: RegistryTable::default(),
             routes: Routes::default(),
             roles: BTreeMap::new(),
             policy,
@@ -58,7 +61,7 @@ impl World {
         world
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply(&mut self, command: &TableCommand) {
         self.count += 1;
         let decoded = pb::Command::from(command).try_into().unwrap();
         assert_eq!(*command, decoded);
@@ -67,10 +70,10 @@ impl World {
         self.routes.apply(&self.table, &delta);
         for change in &delta.changes {
             match change {
-                Change::Added(it) | Change::Updated(it) => self
+                TableChange::Added(it) | TableChange::Updated(it) => self
                     .roles
                     .insert((it.registration.node, it.registration.id), it.role),
-                Change::Removed(it) => self
+                TableChange::Removed(it) => self
                     .roles
                     .remove(&(it.registration.node, it.registration.id)),
                 _ => None,
@@ -79,7 +82,7 @@ impl World {
     }
 
     fn join(&mut self, node: u64, version: ClusterVersion) {
-        self.apply(&Command::NodeJoined {
+        self.apply(&TableCommand::NodeJoined {
             node: NodeId(node),
             name: node.to_string(),
             address: String::new(),
@@ -95,7 +98,7 @@ impl World {
     }
 
     fn change(&mut self, node: NodeId, change: RowChange) {
-        self.apply(&Command::Changes(Changes {
+        self.apply(&TableCommand::Changes(RowChanges {
             node,
             incarnation: self.table.node(node).unwrap().incarnation.unwrap(),
             sequence: self.count + 1,
@@ -103,7 +106,12 @@ impl World {
         }));
     }
 
-    fn register(&mut self, key: ConnectionKey, request: SeatRequest, is_draining: bool) -> bool {
+    fn register(
+        &mut self,
+        key: ConnectionKey,
+        request: InstanceRequest,
+        is_draining: bool,
+    ) -> bool {
         let new = NewRegistration {
             name: name(),
             id: key.1,
@@ -124,7 +132,7 @@ impl World {
         self.roles.contains_key(&key)
     }
 
-    pub(crate) fn connect(&mut self, node: u64, request: SeatRequest) -> Option<ConnectionKey> {
+    pub(crate) fn connect(&mut self, node: u64, request: InstanceRequest) -> Option<ConnectionKey> {
         let key = (NodeId(node), RegistrationId(self.count));
         self.register(key, request, false).then_some(key)
     }
@@ -134,7 +142,7 @@ impl World {
         self.connect(node, with_token(token, Succession::Resumes(last)))
     }
 
-    pub(crate) fn leave(&mut self, (node, id): ConnectionKey, hold: Option<Vacancy>) {
+    pub(crate) fn leave(&mut self, (node, id): ConnectionKey, hold: Option<Hold>) {
         let name = name();
         let change = match hold {
             Some(hold) => RowChange::UnregisterWithHold { name, id, hold },
@@ -145,14 +153,14 @@ impl World {
 
     fn end_hold(&mut self, key: ConnectionKey, is_final: bool) {
         let name = name();
-        self.apply(&Command::Lapse(vec![Lapse {
+        self.apply(&TableCommand::ExpireHolds(vec![HoldExpiry {
             name,
             key,
             is_final,
         }]));
     }
 
-    fn row(&self, key: ConnectionKey) -> Row {
+    fn row(&self, key: ConnectionKey) -> ComponentRow {
         let rows = self.table.holders(&name());
         *rows.iter().find(|it| it.key() == key).unwrap()
     }
@@ -186,7 +194,7 @@ fn contract_c1_c2_only_the_same_source_continues_an_awaited_instance() {
     world.restart(2);
     world.end_hold(second, false);
     assert_eq!(world.roles, [(standby, InstanceRole::Active)].into());
-    assert_eq!(world.table.vacancies.awaited(&name())[0].row.key(), other);
+    assert_eq!(world.table.absent.awaited(&name())[0].row.key(), other);
 }
 
 #[test]
@@ -203,7 +211,7 @@ fn contract_c2_a_pending_successor_takes_no_traffic_until_its_predecessor_leaves
             (world.row(successor).rank, world.roles[&successor]),
             (rank, InstanceRole::Active)
         );
-        assert!(!world.table.vacancies.has_awaited());
+        assert!(!world.table.absent.has_awaited());
     }
 }
 
@@ -222,7 +230,7 @@ fn contract_b2_connections_that_outlive_their_nodes_lease_get_ids_of_their_own()
             assert!(world.register(key, plain(1, Succession::Any), false));
         }
         assert_eq!(world.ranks().len(), 3);
-        let last = world.row(keys[2]).seat.unwrap();
+        let last = world.row(keys[2]).record.unwrap();
         assert_eq!(last.instance, InstanceId(keys[0]));
     }
 }
@@ -263,14 +271,14 @@ fn contract_c3_a_resumption_fences_the_old_connection_permanently() {
     // The same address is not enough for an instance that has a token.
     world.leave(new, Some(HOLD));
     let other = world.connect(2, plain(1, Succession::Any)).unwrap();
-    assert_eq!(world.row(other).seat.unwrap().instance, InstanceId(other));
+    assert_eq!(world.row(other).record.unwrap().instance, InstanceId(other));
 }
 
 #[test]
 fn contract_c3_an_ended_instance_cannot_resume() {
     let endings: [fn(&mut World, ConnectionKey); 6] = [
         |world, key| world.leave(key, None),
-        |world, key| world.leave(key, Some(Vacancy::new(1, false))),
+        |world, key| world.leave(key, Some(Hold::new(1, false))),
         |world, key| assert!(world.register(key, with_token(7, Succession::Resumes(key)), true)),
         |world, key| {
             world.restart(0);
@@ -303,7 +311,7 @@ fn contract_c3_a_sole_instance_resumes_after_its_hold_until_it_is_forgotten() {
     for hours in [1, 2] {
         world.leave(key.unwrap(), Some(HOLD));
         world.end_hold(key.unwrap(), false);
-        (0..hours).for_each(|_| world.apply(&Command::HourPassed));
+        (0..hours).for_each(|_| world.apply(&TableCommand::HourPassed));
         key = world.resume(1, 7);
         assert_eq!(key.is_some(), hours == 1);
     }
@@ -343,7 +351,7 @@ proptest! {
                 (2, _) => world.restart(node),
                 (3 | 4, Some(it)) => if let Some(token) = it.seat.token {
                     let key = world.resume(node, token[0]).unwrap();
-                    prop_assert_eq!(world.row(key).seat.unwrap().instance, it.seat.instance);
+                    prop_assert_eq!(world.row(key).record.unwrap().instance, it.seat.instance);
                 },
                 (5, Some(it)) => drop(world.connect(node, plain(host, Succession::Replaces(it.key())))),
                 (6 | 7, Some(it)) => world.leave(it.key(), Some(HOLD)),
@@ -370,11 +378,11 @@ proptest! {
             }).collect();
             prop_assert_eq!(&world.roles, &expected);
 
-            let state = State { table: world.table.clone(), ..State::default() };
+            let state = ReplicaState { table: world.table.clone(), ..ReplicaState::default() };
             let restored = SnapshotContent::decode(&encode_snapshot(1, &state).1).unwrap().table;
             prop_assert_eq!(&restored, &world.table);
             let routes = Routes::default();
-            routes.apply(&before, &Table::default().difference(&before, 1));
+            routes.apply(&before, &RegistryTable::default().difference(&before, 1));
             routes.apply(&restored, &before.difference(&restored, 2));
             prop_assert_eq!(routes.listing("a.test").seats, world.routes.listing("a.test").seats);
         }

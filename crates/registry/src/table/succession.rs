@@ -1,28 +1,28 @@
 //! Decides which instance a connection belongs to, and what remains of an instance when its
 //! connection ends.
 
-use super::absent::{Awaited, Expired};
-use super::command::{Lapse, Name};
-use super::component_table::Table;
-use super::delta::{Change, Delta};
-use super::rows::Row;
+use super::absent::{AwaitedInstance, Expired};
+use super::command::{HoldExpiry, Name};
+use super::component_table::RegistryTable;
+use super::delta::{Delta, TableChange};
+use super::rows::ComponentRow;
 use crate::{
-    ConnectionKey, InstanceId, InstanceRole, Policy, Rank, Seat, SeatRequest, Succession,
-    TokenDigest, Vacancy,
+    ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, InstanceRole, Policy, Rank,
+    Succession, TokenDigest,
 };
 
 /// The last row of the instance that a connection continues.
 #[derive(Clone, Copy)]
 struct Predecessor {
-    row: Row,
+    row: ComponentRow,
     /// The instance is connected or awaited, so it still has its rank.
     has_rank: bool,
 }
 
-impl Table {
+impl RegistryTable {
     /// The last connection of the instance of `name` that has `token`.
     pub(crate) fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
-        let has_token = |it: &Predecessor| it.row.seat.and_then(|it| it.token) == Some(*token);
+        let has_token = |it: &Predecessor| it.row.record.and_then(|it| it.token) == Some(*token);
         Some(self.known(name).find(has_token)?.row.key())
     }
 
@@ -30,24 +30,24 @@ impl Table {
     pub(super) fn register(
         &mut self,
         name: &Name,
-        mut new: Row,
+        mut new: ComponentRow,
         takes_over: bool,
-        request: Option<SeatRequest>,
+        request: Option<InstanceRequest>,
         delta: &mut Delta,
     ) {
         if self.update(name, new, request, delta) {
             return;
         }
         let predecessor = request.and_then(|it| self.predecessor(name, &new, &it));
-        let is_other = |row: &Row| predecessor.is_none_or(|it| it.row.key() != row.key());
+        let is_other = |row: &ComponentRow| predecessor.is_none_or(|it| it.row.key() != row.key());
         let mut overlapping = self.overlapping(name, new.node);
         overlapping.retain(|_, row| is_other(row));
         let mut awaited = self.awaited_overlapping(name, new.node);
         awaited.retain(|(_, row)| is_other(row));
 
-        let has_other_policy = |row: &Row| row.placement.policy != new.placement.policy;
-        let is_displaced = |row: &Row| takes_over || has_other_policy(row);
-        let excludes = |row: &Row| (row.exclusive || new.exclusive) && !is_displaced(row);
+        let has_other_policy = |row: &ComponentRow| row.placement.policy != new.placement.policy;
+        let is_displaced = |row: &ComponentRow| takes_over || has_other_policy(row);
+        let excludes = |row: &ComponentRow| (row.exclusive || new.exclusive) && !is_displaced(row);
         let must_resume = request.is_some_and(|it| matches!(it.succession, Succession::Resumes(_)));
         if overlapping.values().any(|it| it.blocks(&new, takes_over))
             || awaited.iter().any(|(_, it)| excludes(it))
@@ -79,13 +79,13 @@ impl Table {
             _ => self.next_rank(name, &new, request.as_ref(), predecessor),
         };
         let is_hashed = matches!(new.placement.policy, Policy::Sender | Policy::Recipient);
-        self.vacancies.retain_expired(name, |it| {
+        self.absent.retain_expired(name, |it| {
             let has_lost_slot = is_hashed && it.row.rank.slot == new.rank.slot;
             is_other(&it.row) && !is_displaced(&it.row) && !has_lost_slot
         });
-        new.seat = request.map(|request| {
-            let former = predecessor.and_then(|it| Some((it.row.key(), it.row.seat?)));
-            Seat {
+        new.record = request.map(|request| {
+            let former = predecessor.and_then(|it| Some((it.row.key(), it.row.record?)));
+            InstanceRecord {
                 resumptions: former.map_or(0, |(key, record)| {
                     record
                         .resumptions
@@ -101,7 +101,7 @@ impl Table {
                     _ => None,
                 },
                 has_inherited_rank: differs_from_version_3(&new, &version_3_rows),
-                ..Seat::new(
+                ..InstanceRecord::new(
                     former.map_or_else(|| self.free_id(name, new.key()), |(_, it)| it.instance),
                     request.source,
                     request.token,
@@ -115,8 +115,8 @@ impl Table {
     fn update(
         &mut self,
         name: &Name,
-        new: Row,
-        request: Option<SeatRequest>,
+        new: ComponentRow,
+        request: Option<InstanceRequest>,
         delta: &mut Delta,
     ) -> bool {
         let Some(before) = self.row(name, new.key()) else {
@@ -125,8 +125,8 @@ impl Table {
         let mut row = before;
         row.placement.is_draining |= new.placement.is_draining;
         if let Some(request) = request {
-            let first = Seat::new(InstanceId(new.key()), request.source, request.token);
-            let record = row.seat.get_or_insert(first);
+            let first = InstanceRecord::new(InstanceId(new.key()), request.source, request.token);
+            let record = row.record.get_or_insert(first);
             record
                 .heir_to
                 .take_if(|_| !matches!(request.succession, Succession::HeirTo(_)));
@@ -135,22 +135,27 @@ impl Table {
             self.set_row(name, row, delta);
             return true;
         }
-        let (rank, record) = (row.rank, row.seat);
-        row == Row {
+        let (rank, record) = (row.rank, row.record);
+        row == ComponentRow {
             rank,
-            seat: record,
+            record,
             ..new
         }
     }
 
-    fn predecessor(&self, name: &Name, new: &Row, request: &SeatRequest) -> Option<Predecessor> {
+    fn predecessor(
+        &self,
+        name: &Name,
+        new: &ComponentRow,
+        request: &InstanceRequest,
+    ) -> Option<Predecessor> {
         let find = |key| self.known(name).find(|it| it.row.key() == key);
         // A node that was declared dead registers its connections again.
         let own = find(new.key());
         if let Succession::Resumes(key) = request.succession {
             return own.or_else(|| find(key)).filter(|it| {
                 it.row
-                    .seat
+                    .record
                     .is_some_and(|record| record.token == request.token)
                     && !it.row.placement.is_draining
                     && !self.has_lost_role(name, &it.row)
@@ -160,7 +165,7 @@ impl Table {
             Succession::Replaces(key) => self.rows_until(name, key),
             _ => &[],
         };
-        let awaited = self.vacancies.awaited(name).iter().map(|it| &it.row);
+        let awaited = self.absent.awaited(name).iter().map(|it| &it.row);
         let oldest = oldest_open(awaited.chain(dead), new, request);
         own.or_else(|| {
             Some(Predecessor {
@@ -177,7 +182,7 @@ impl Table {
     fn free_id(&self, name: &Name, key: ConnectionKey) -> InstanceId {
         let holder = |key: &ConnectionKey| {
             let mut rows = self.known(name).map(|it| it.row);
-            let row = rows.find(|it| it.seat.is_some_and(|it| it.instance.0 == *key))?;
+            let row = rows.find(|it| it.record.is_some_and(|it| it.instance.0 == *key))?;
             Some(row.key()).filter(|it| it != key)
         };
         let keys = std::iter::successors(Some(key), holder);
@@ -188,8 +193,8 @@ impl Table {
 
     /// Whether `row` expired as the active instance under `standby`, and another has taken its
     /// place.
-    fn has_lost_role(&self, name: &Name, row: &Row) -> bool {
-        let mut expired = self.vacancies.expired(name).iter();
+    fn has_lost_role(&self, name: &Name, row: &ComponentRow) -> bool {
+        let mut expired = self.absent.expired(name).iter();
         expired.any(|it| it.row.key() == row.key() && it.was_active)
             && !(self.overlapping(name, row.node).is_empty()
                 && self.awaited_overlapping(name, row.node).is_empty())
@@ -200,8 +205,8 @@ impl Table {
     fn next_rank(
         &self,
         name: &Name,
-        new: &Row,
-        request: Option<&SeatRequest>,
+        new: &ComponentRow,
+        request: Option<&InstanceRequest>,
         predecessor: Option<Predecessor>,
     ) -> Rank {
         let awaited = self.awaited_overlapping(name, new.node).into_iter();
@@ -212,7 +217,7 @@ impl Table {
             .collect();
         let rank = Rank::after(&ranks, new.placement.policy);
         let Some(request) = request else { return rank };
-        let expired = self.vacancies.expired(name).iter().map(|it| it.row);
+        let expired = self.absent.expired(name).iter().map(|it| it.row);
         let free = expired.filter(|row| {
             row.placement.policy == new.placement.policy
                 && ranks.iter().all(|it| it.slot != row.rank.slot)
@@ -220,8 +225,8 @@ impl Table {
         let preferred = free.max_by_key(|row| {
             (
                 predecessor.is_some_and(|it| it.row.key() == row.key()),
-                row.seat.is_some_and(|it| it.token.is_none()),
-                row.seat.is_some_and(|it| it.source == request.source),
+                row.record.is_some_and(|it| it.token.is_none()),
+                row.record.is_some_and(|it| it.source == request.source),
             )
         });
         Rank {
@@ -236,7 +241,7 @@ impl Table {
         &mut self,
         name: &Name,
         key: ConnectionKey,
-        hold: Option<Vacancy>,
+        hold: Option<Hold>,
         delta: &mut Delta,
     ) {
         let Some(mut row) = self.row(name, key) else {
@@ -244,13 +249,13 @@ impl Table {
         };
         let incarnation = self.registration(name, &row).incarnation;
         self.remove_row(name, key, delta);
-        let Some(mut record) = row.seat else { return };
+        let Some(mut record) = row.record else { return };
         let successor = self
             .pending_successors(name, key)
             .min_by_key(|it| it.rank.order);
         if let Some(successor) = successor.filter(|_| !row.placement.is_draining) {
             self.remove_row(name, successor.key(), delta);
-            let record = successor.seat.map(|own| Seat {
+            let record = successor.record.map(|own| InstanceRecord {
                 instance: record.instance,
                 resumptions: record.resumptions.saturating_add(1),
                 heir_to: None,
@@ -260,9 +265,9 @@ impl Table {
             let rank = row.rank;
             self.insert_row(
                 name,
-                Row {
+                ComponentRow {
                     rank,
-                    seat: record,
+                    record,
                     ..successor
                 },
                 delta,
@@ -278,135 +283,150 @@ impl Table {
         record.token = record
             .token
             .filter(|_| hold.is_some_and(|it| it.keeps_token));
-        row.seat = Some(record);
+        row.record = Some(record);
         match hold.filter(|_| record.token.is_some() || row.placement.policy != Policy::Local) {
             Some(hold) => {
                 row.hold_ms = hold.hold_ms;
-                if let Some(Change::Removed(removed)) = last_removal(delta) {
+                if let Some(TableChange::Removed(removed)) = last_removal(delta) {
                     removed.role = InstanceRole::Awaited;
                 }
-                let awaited = Awaited { row, incarnation };
-                self.vacancies.add_awaited(name.clone(), awaited);
+                let awaited = AwaitedInstance { row, incarnation };
+                self.absent.add_awaited(name.clone(), awaited);
             }
             None => self.record_expired(name, row, false),
         }
     }
 
     /// Expires an awaited instance. A final expiry also revokes its token.
-    pub(super) fn end_hold(&mut self, expiry: &Lapse, delta: &mut Delta) {
-        let Lapse { name, key, .. } = expiry;
+    pub(super) fn end_hold(&mut self, expiry: &HoldExpiry, delta: &mut Delta) {
+        let HoldExpiry { name, key, .. } = expiry;
         if let Some(mut row) = self.stop_awaiting(name, *key, delta) {
-            if let Some(record) = row.seat.as_mut().filter(|_| expiry.is_final) {
+            if let Some(record) = row.record.as_mut().filter(|_| expiry.is_final) {
                 record.token = None;
             }
             let was_active = row.placement.policy == Policy::Standby
                 && self.role(name, &row) == InstanceRole::Active;
             self.record_expired(name, row, was_active);
         } else if expiry.is_final {
-            self.vacancies
-                .retain_expired(name, |it| it.row.key() != *key);
+            self.absent.retain_expired(name, |it| it.row.key() != *key);
         }
     }
 
     /// Drops all instance records, because a member that cannot read them has joined.
     pub(super) fn remove_records(&mut self, delta: &mut Delta) {
-        let absent = std::mem::take(&mut self.vacancies);
+        let absent = std::mem::take(&mut self.absent);
         for (name, awaited) in absent.all_awaited() {
             delta
                 .changes
-                .push(Change::Awaited(self.awaited_row(name, awaited)));
+                .push(TableChange::Awaited(self.awaited_row(name, awaited)));
         }
         let rows = self.names().flat_map(|(name, rows)| {
-            let with_record = rows.iter().filter(|it| it.seat.is_some());
+            let with_record = rows.iter().filter(|it| it.record.is_some());
             with_record.map(|row| (name.clone(), *row))
         });
         for (name, row) in rows.collect::<Vec<_>>() {
-            self.set_row(&name, Row { seat: None, ..row }, delta);
+            self.set_row(
+                &name,
+                ComponentRow {
+                    record: None,
+                    ..row
+                },
+                delta,
+            );
         }
     }
 
-    fn record_expired(&mut self, name: &Name, row: Row, was_active: bool) {
+    fn record_expired(&mut self, name: &Name, row: ComponentRow, was_active: bool) {
         let expired = Expired {
             row,
             hour: self.away.hour(),
             was_active,
         };
-        self.vacancies.add_expired(name.clone(), expired);
+        self.absent.add_expired(name.clone(), expired);
     }
 
-    fn stop_awaiting(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) -> Option<Row> {
-        let awaited = self.vacancies.take_awaited(name, key)?;
-        let change = Change::Awaited(self.awaited_row(name, &awaited));
+    fn stop_awaiting(
+        &mut self,
+        name: &Name,
+        key: ConnectionKey,
+        delta: &mut Delta,
+    ) -> Option<ComponentRow> {
+        let awaited = self.absent.take_awaited(name, key)?;
+        let change = TableChange::Awaited(self.awaited_row(name, &awaited));
         delta.changes.push(change);
         Some(awaited.row)
     }
 
-    fn pending_successors(&self, name: &Name, key: ConnectionKey) -> impl Iterator<Item = Row> {
+    fn pending_successors(
+        &self,
+        name: &Name,
+        key: ConnectionKey,
+    ) -> impl Iterator<Item = ComponentRow> {
         let rows = self.holders(name).iter().copied();
-        rows.filter(move |row| row.seat.is_some_and(|it| it.heir_to == Some(key)))
+        rows.filter(move |row| row.record.is_some_and(|it| it.heir_to == Some(key)))
     }
 
     /// Turns the remaining pending successors of `key` into independent instances.
     fn release_successors(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) {
         for mut row in self.pending_successors(name, key).collect::<Vec<_>>() {
-            row.seat.iter_mut().for_each(|it| it.heir_to = None);
+            row.record.iter_mut().for_each(|it| it.heir_to = None);
             self.set_row(name, row, delta);
         }
     }
 
     /// The connected, awaited and expired instances of `name`.
     fn known(&self, name: &Name) -> impl Iterator<Item = Predecessor> {
-        let awaited = self.vacancies.awaited(name).iter().map(|it| &it.row);
+        let awaited = self.absent.awaited(name).iter().map(|it| &it.row);
         let ranked = self.holders(name).iter().chain(awaited);
-        let expired = self.vacancies.expired(name).iter();
+        let expired = self.absent.expired(name).iter();
         ranked
             .map(|row| (*row, true))
             .chain(expired.map(|it| (it.row, false)))
             .map(|(row, has_rank)| Predecessor { row, has_rank })
     }
 
-    fn row(&self, name: &Name, key: ConnectionKey) -> Option<Row> {
+    fn row(&self, name: &Name, key: ConnectionKey) -> Option<ComponentRow> {
         let rows = self.rows_on(name, key.0);
         rows.iter().find(|it| it.key() == key).copied()
     }
 
     /// The rows of the node of `key`, up to `key`.
-    fn rows_until(&self, name: &Name, (node, id): ConnectionKey) -> &[Row] {
+    fn rows_until(&self, name: &Name, (node, id): ConnectionKey) -> &[ComponentRow] {
         let rows = self.rows_on(name, node);
         &rows[..rows.partition_point(|it| it.id <= id)]
     }
 
-    fn set_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
+    fn set_row(&mut self, name: &Name, row: ComponentRow, delta: &mut Delta) {
         let rows = self.rows.get_mut(name).into_iter().flatten();
         rows.filter(|it| it.key() == row.key())
             .for_each(|it| *it = row);
-        let change = Change::Updated(self.full_row(name, &row));
+        let change = TableChange::Updated(self.full_row(name, &row));
         delta.changes.push(change);
     }
 }
 
 /// The oldest of `rows` that `new` may continue without a token.
 fn oldest_open<'a>(
-    rows: impl Iterator<Item = &'a Row>,
-    new: &Row,
-    request: &SeatRequest,
-) -> Option<Row> {
+    rows: impl Iterator<Item = &'a ComponentRow>,
+    new: &ComponentRow,
+    request: &InstanceRequest,
+) -> Option<ComponentRow> {
     let open = rows.filter(|row| {
         row.placement.policy == new.placement.policy
             && !row.placement.is_draining
-            && row.seat.is_some_and(|it| it.is_open_to(request.source))
+            && row.record.is_some_and(|it| it.is_open_to(request.source))
     });
     open.min_by_key(|row| row.rank.order).copied()
 }
 
-fn last_removal(delta: &mut Delta) -> Option<&mut Change> {
+fn last_removal(delta: &mut Delta) -> Option<&mut TableChange> {
     let mut changes = delta.changes.iter_mut();
-    changes.rfind(|it| matches!(it, Change::Removed(_)))
+    changes.rfind(|it| matches!(it, TableChange::Removed(_)))
 }
 
 /// Whether a node of cluster version 3, whose table has the rows `overlapping`, would route
 /// differently after registering `new`.
-fn differs_from_version_3(new: &Row, overlapping: &[Row]) -> bool {
+fn differs_from_version_3(new: &ComponentRow, overlapping: &[ComponentRow]) -> bool {
     let ranks: Vec<_> = overlapping.iter().map(|it| it.rank).collect();
     match new.placement.policy {
         Policy::Local => false,
@@ -415,7 +435,7 @@ fn differs_from_version_3(new: &Row, overlapping: &[Row]) -> bool {
             Rank::after(&ranks, policy).slot != new.rank.slot
                 || overlapping
                     .iter()
-                    .any(|it| it.seat.is_some_and(|it| it.has_inherited_rank))
+                    .any(|it| it.record.is_some_and(|it| it.has_inherited_rank))
         }
     }
 }

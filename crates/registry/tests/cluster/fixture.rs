@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use switchyard_registry::{
-    Claim, Config, DEFAULT_VOTERS, DomainKey, Founder, Incarnation, JoinError, Name,
+    Claim, Config, DEFAULT_VOTERS, DomainKey, Incarnation, InitialMember, JoinError, Name,
     NewRegistration, NodeId, OnNoQuorum, RegistrationId, Registry, TcpDialer, Timings,
 };
 use tempfile::TempDir;
@@ -27,7 +27,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The names, addresses and data directories of a planned cluster.
 pub(crate) struct Plan {
-    pub(crate) initial_members: Vec<Founder>,
+    pub(crate) initial_members: Vec<InitialMember>,
     pub(crate) timings: Timings,
     dir: TempDir,
 }
@@ -50,7 +50,7 @@ impl Plan {
     pub(crate) async fn new(count: usize) -> Self {
         let mut initial_members = Vec::new();
         for number in 1..=count {
-            initial_members.push(Founder {
+            initial_members.push(InitialMember {
                 name: format!("n{number}"),
                 address: free_address().await.to_string(),
             });

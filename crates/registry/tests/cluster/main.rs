@@ -157,7 +157,7 @@ async fn contract_r6_without_quorum_registrations_are_refused_and_local_routes_s
         .await
         .unwrap()
         .unwrap();
-    assert!(!first.registry.lease_runs());
+    assert!(!first.registry.has_valid_lease());
 
     let second = plan.start(1).await;
     eventually("quorum is back", async || {

@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, LazyLock};
 
-use switchyard_listener::fuzzing::StreamId;
+use switchyard_listener::fuzzing::XmppStreamId;
 use switchyard_listener::tls::{
     CertificateChain, CipherSuites, Identity, ListenerTls, PrivateKey, ServerTls, TlsMode,
     TlsVersion,
 };
 
-pub fn fresh_id() -> StreamId {
-    StreamId::random().expect("randomness")
+pub fn fresh_id() -> XmppStreamId {
+    XmppStreamId::random().expect("randomness")
 }
 
 pub fn tls(mode: TlsMode) -> ListenerTls {

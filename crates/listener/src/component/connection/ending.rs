@@ -16,12 +16,12 @@ use crate::component::resumption::Suspension;
 use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
-use crate::port::EventKind;
+use crate::port::PeerEventKind;
 use crate::wire::{
-    Close, Finished, Flush, Input, LAST_ACK, LAST_COUNT, LateInput, ReadEnd, Reader, StanzaAcks,
-    WriterTask, close_stream, closing, listen_during,
+    ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT, Flush, LateInput, ReadEnd,
+    Reader, StanzaAcks, WriterOutcome, WriterTask, close_stream, closing, read_during,
 };
-use crate::xmpp::{Component, Farewell, StreamCondition, StreamError};
+use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError};
 
 /// How long a stopping node waits for a component's last input and the responses to it. Longer than
 /// the time that other connections get to flush.
@@ -124,7 +124,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             Some((reader, _))
                 if suspension == Some(Suspension::Moved)
                     && reader
-                        .party
+                        .handler
                         .resumable
                         .as_ref()
                         .is_some_and(|it| it.is_paused()) =>
@@ -148,7 +148,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             }
         };
         let can_send_error = finished.socket.is_some() && suspension.is_none();
-        let end = match (end, &mut reader.party.resumable) {
+        let end = match (end, &mut reader.handler.resumable) {
             (_, Some(it)) if has_left => it.fault.take().map_or(ReadEnd::Ended, ReadEnd::Refused),
             (ReadEnd::Stopped, _) if finished.is_stuck && can_send_error => {
                 let text = "The component acknowledged nothing within write_timeout";
@@ -188,7 +188,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         suspension: Option<Suspension>,
         reading: impl Future<Output = StoppedReader<Q::Session>>,
         is_reading: bool,
-    ) -> (StoppedReader<Q::Session>, Finished, LateInput) {
+    ) -> (StoppedReader<Q::Session>, WriterOutcome, LateInput) {
         let (outbox, reason) = (&ending.open.outbox, ending.reason());
         let releasing = self.release(&ending.open.authenticated.component, suspension);
         // Unless it is closed already, the outbox stays open for responses to the last stanzas.
@@ -211,7 +211,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 // Without a reset text, the component is no longer authorised to send.
                 Some(CloseReason::Reset) => outbox.reset_text().is_some(),
                 Some(CloseReason::SystemShutdown) => {
-                    reader.party.session.until_answered().is_none()
+                    reader.handler.session.until_answered().is_none()
                 }
                 _ => true,
             };
@@ -224,7 +224,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         ending: ClosingStream<'_>,
         suspension: Option<Suspension>,
         reading: impl Future<Output = StoppedReader<Q::Session>>,
-    ) -> (StoppedReader<Q::Session>, Finished, LateInput) {
+    ) -> (StoppedReader<Q::Session>, WriterOutcome, LateInput) {
         let (outbox, reason) = (&ending.open.outbox, ending.reason());
         // In all other cases, the client may already have declared its remaining stanzas uncertain.
         let has_more = ending.cause != CloseCause::Revoked
@@ -233,10 +233,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let (flushed, abandon) = (CancellationToken::new(), ending.writer.abandon_token());
         let listening = async {
             let (mut reader, end) = reading.await;
-            if let Some(resumable) = reader.party.resumable.as_mut().filter(|_| !has_more) {
+            if let Some(resumable) = reader.handler.resumable.as_mut().filter(|_| !has_more) {
                 resumable.fence();
             }
-            FairShare::new(Box::pin(reader.listen(&flushed))).await;
+            FairShare::new(Box::pin(reader.read_until(&flushed))).await;
             // An abandoned writer closes the outbox too, but without the reason.
             outbox.close(reason);
             abandon.cancel();
@@ -261,7 +261,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     ) {
         let (open, reason) = (ending.open, ending.reason());
         // Other clients that are moving may be waiting for this one's acknowledgements.
-        let (mut reader, mut session) = reader.map_party(|handler| {
+        let (mut reader, mut session) = reader.map_handler(|handler| {
             let paused = ComponentHandler {
                 rule: handler.rule,
                 session: NoSession,
@@ -283,9 +283,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 self.flush_outbox(&open.outbox, reason, ending.writer).await,
             )
         };
-        let (unsent, finished) = listen_during(&mut reader, &abandon, flushing).await;
+        let (unsent, finished) = read_during(&mut reader, &abandon, flushing).await;
         let mut close_frame = self.choose_close_frame(open, ReadEnd::Stopped, &finished);
-        if let Some(resumable) = &reader.party.resumable {
+        if let Some(resumable) = &reader.handler.resumable {
             close_frame.bytes = resumable.hand_over(&unsent, &close_frame.bytes);
         }
         drop(unsent);
@@ -297,9 +297,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     async fn close_and_bounce(
         &self,
         open: &RegisteredStream,
-        finished: Finished,
-        input: impl Input,
-        close_frame: &Farewell,
+        finished: WriterOutcome,
+        input: impl ClosingReader,
+        close_frame: &CloseFrame,
         late: LateInput,
     ) {
         let reason = open.outbox.close_reason();
@@ -307,17 +307,17 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let is_orderly = reason == Some(CloseReason::Ended) && !close_frame.is_fault();
         let deadline = is_orderly.then(|| Instant::now() + self.config.write_timeout);
         let is_stuck = finished.is_stuck;
-        let close = Close {
-            farewell: close_frame,
+        let close = ClosePolicy {
+            frame: close_frame,
             late,
             count_timeout: async {
                 match reason {
                     Some(CloseReason::Replaced) => sleep(REPLACED_FLUSH_TIMEOUT).await,
                     _ if is_stuck => {}
-                    _ => self.linger(sleep(LAST_COUNT), deadline).await,
+                    _ => self.linger(sleep(FINAL_COUNT_TIMEOUT), deadline).await,
                 }
             },
-            tcp_timeout: self.linger(sleep(LAST_ACK), deadline),
+            tcp_timeout: self.linger(sleep(FINAL_ACK_TIMEOUT), deadline),
         };
         let bounce = |unacknowledged| {
             let pings = open.pings.as_ref();
@@ -344,8 +344,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         &mut self,
         open: &RegisteredStream,
         end: ReadEnd,
-        finished: &Finished,
-    ) -> Farewell {
+        finished: &WriterOutcome,
+    ) -> CloseFrame {
         let silent = finished
             .is_silent
             .then(|| "its host stopped acknowledging".to_owned());
@@ -380,11 +380,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         &self,
         component: &Component,
         outbox: &Outbox,
-        close_frame: &Farewell,
+        close_frame: &CloseFrame,
         lost: Option<String>,
         is_stuck: bool,
     ) {
-        self.shared.port.metrics.count_farewell(close_frame);
+        self.shared.port.metrics.count_close(close_frame);
         let description = close_frame
             .error
             .as_ref()
@@ -392,10 +392,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             .or(lost);
         let description = description.as_deref().unwrap_or("closed by the component");
         let (kind, why) = match outbox.close_reason() {
-            Some(CloseReason::Disconnected) => (EventKind::Disconnected, description),
-            _ if is_stuck => (EventKind::Stuck, "it read nothing within write_timeout"),
-            _ if close_frame.is_fault() => (EventKind::StreamFailed, description),
-            _ => (EventKind::Disconnected, description),
+            Some(CloseReason::Disconnected) => (PeerEventKind::Disconnected, description),
+            _ if is_stuck => (PeerEventKind::Stuck, "it read nothing within write_timeout"),
+            _ if close_frame.is_fault() => (PeerEventKind::StreamFailed, description),
+            _ => (PeerEventKind::Disconnected, description),
         };
         self.log(kind, Some(&component.domain), why);
         if let Some(observer) = outbox.meter().observer() {
@@ -403,7 +403,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let fault = close_frame
                 .error
                 .as_ref()
-                .filter(|_| kind == EventKind::StreamFailed);
+                .filter(|_| kind == PeerEventKind::StreamFailed);
             observer.ended(self.peer, fault.map_or(why, |error| error.condition.into()));
         }
     }
@@ -414,16 +414,16 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         (reader, end): StoppedReader<Q::Session>,
         outbox: &Outbox,
     ) -> StoppedReader<Q::Session> {
-        if !matches!(end, ReadEnd::Stopped) || reader.party.session.until_answered().is_none() {
+        if !matches!(end, ReadEnd::Stopped) || reader.handler.session.until_answered().is_none() {
             return (reader, end);
         }
         let (reader, end) = reader.run_until_pause(closing::DRAIN_TIMEOUT).await;
         if !matches!(end, ReadEnd::Lost(_))
-            && let Some(responses) = reader.party.session.until_answered()
+            && let Some(responses) = reader.handler.session.until_answered()
         {
             tokio::select! {
                 () = responses => {}
-                () = outbox.until_standstill(STALL_TIMEOUT) => {}
+                () = outbox.until_stalled(STALL_TIMEOUT) => {}
                 () = sleep(LAST_INPUT_TIMEOUT) => {}
             }
         }
@@ -436,7 +436,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         outbox: &Arc<Outbox>,
         reason: CloseReason,
         writer: WriterTask,
-    ) -> Finished {
+    ) -> WriterOutcome {
         outbox.close(reason);
         // A successor is waiting for whatever this connection does not take at once.
         let limit = match outbox.close_reason() {

@@ -7,7 +7,7 @@ use super::pings::{PingKey, Pings, is_responsive};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
-use crate::wire::{Party, ReadEnd, note_stream_error};
+use crate::wire::{ReadEnd, StreamHandler, note_stream_error};
 use crate::xmpp::xml::Framer;
 use crate::xmpp::{SenderRule, Stanza};
 
@@ -23,7 +23,7 @@ pub(super) struct ComponentHandler<S> {
     pub(super) ping_key: PingKey,
 }
 
-impl<S: RouteSession> Party for ComponentHandler<S> {
+impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         let resumable = self.resumable.as_ref();
         element.is_stream_error()
@@ -65,7 +65,12 @@ impl<S: RouteSession> Party for ComponentHandler<S> {
         }
     }
 
-    fn hear(&mut self, _: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
+    fn handle_element(
+        &mut self,
+        _: &Framer,
+        buffer: &[u8],
+        element: &Stanza,
+    ) -> ControlFlow<ReadEnd> {
         if self.resumable.is_some() && is_responsive(buffer, element) {
             if let Some(pings) = &self.pings {
                 pings.note_responsive();
@@ -106,7 +111,7 @@ impl<S: RouteSession> Party for ComponentHandler<S> {
         &mut self.session
     }
 
-    fn answer(&self, reply: Delivery) -> bool {
+    fn send_bounce(&self, reply: Delivery) -> bool {
         self.outbox.push_reply(reply).is_ok()
     }
 }

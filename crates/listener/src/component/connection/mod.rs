@@ -23,18 +23,18 @@ use tracing::Instrument;
 use super::registrar::{ConnectionId, RegisterError, Registrar};
 use super::resumption::{Admission, Suspension};
 use super::router::{Router, return_undelivered};
-use super::stream::{Authenticated, ResumptionRequest, Stream};
-use crate::guard::{Guest, Printable};
+use super::stream::{Authenticated, ComponentStream, ResumptionRequest};
+use crate::guard::{ConnectionPermit, Printable};
 use crate::outbox::{Delivery, Outbox};
 use crate::port::{
-    Accepted, Event, EventKind, Gauge, Listener, ListenerMetrics, Negotiating, Place, Port,
-    SourceError, proxy_source,
+    AcceptedSocket, ConnectionSlot, Gauge, Listener, ListenerMetrics, ListenerState,
+    NegotiationSlot, PeerEvent, PeerEventKind, ProxyReadError, proxy_source,
 };
 use crate::settings::ListenerConfig;
 use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
-use crate::xmpp::{Component, Domain, Farewell, StreamCondition, StreamId};
+use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::Pings;
 
@@ -68,9 +68,9 @@ impl Listener {
 /// Serves a connection once the port has capacity for it.
 async fn receive<R: Registrar, Q: Router>(
     shared: Arc<ComponentContext<R, Q>>,
-    accepted: Box<Accepted>,
+    accepted: Box<AcceptedSocket>,
 ) {
-    let Some(negotiating) = shared.port.let_in(&accepted).await else {
+    let Some(negotiating) = shared.port.wait_for_admission(&accepted).await else {
         return;
     };
     let peer = accepted.peer;
@@ -97,7 +97,7 @@ async fn receive<R: Registrar, Q: Router>(
 
 /// State shared by the connections of one listener.
 struct ComponentContext<R, Q> {
-    port: Arc<Port>,
+    port: Arc<ListenerState>,
     registrar: Arc<R>,
     router: Arc<Q>,
 }
@@ -111,7 +111,7 @@ struct ComponentConnection<R, Q> {
     peer: SocketAddr,
     /// The deadline for the whole negotiation (contract S7).
     deadline: Instant,
-    stream: Stream,
+    stream: ComponentStream,
     /// Present during negotiation only. The reader takes it over.
     framer: Option<Box<Framer>>,
     buffer: ReadBuffer,
@@ -134,7 +134,7 @@ struct AuthenticatedClient {
     request: Option<ResumptionRequest>,
     transport: Transport,
     /// Held until the socket is closed.
-    slot: Place,
+    slot: ConnectionSlot,
 }
 
 impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
@@ -153,7 +153,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             id: ConnectionId(NEXT.fetch_add(1, Ordering::Relaxed)),
             peer,
             deadline: Instant::now() + config.state_timeout,
-            stream: Stream::new(Arc::clone(&config), StreamId::random()?),
+            stream: ComponentStream::new(Arc::clone(&config), XmppStreamId::random()?),
             framer: None,
             buffer: ReadBuffer::default(),
             config,
@@ -165,7 +165,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     }
 
     /// Runs until the socket is closed. Eviction before authentication closes it at once.
-    async fn run(mut self: Box<Self>, accepted: Box<Accepted>, negotiating: Negotiating) {
+    async fn run(mut self: Box<Self>, accepted: Box<AcceptedSocket>, negotiating: NegotiationSlot) {
         // Boxed so that the negotiation state is freed once the stream is open.
         let Some((open, transport, _slot)) = Box::pin(self.open(*accepted, negotiating)).await
         else {
@@ -177,14 +177,18 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Authenticates and registers the component, or closes the connection.
     async fn open(
         &mut self,
-        Accepted { socket, guest, .. }: Accepted,
-        negotiating: Negotiating,
-    ) -> Option<(Box<RegisteredStream>, Box<Transport>, Place)> {
+        AcceptedSocket {
+            socket,
+            permit: guest,
+            ..
+        }: AcceptedSocket,
+        negotiating: NegotiationSlot,
+    ) -> Option<(Box<RegisteredStream>, Box<Transport>, ConnectionSlot)> {
         let authenticating = Box::pin(self.authenticate_client(socket, &guest));
         let client = tokio::select! {
             biased;
             client = authenticating => client,
-            () = guest.sent_away() => {
+            () = guest.evicted() => {
                 tracing::debug!("Connection closed to make room for others");
                 None
             }
@@ -199,7 +203,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         match Box::pin(self.register(authenticated, request, &mut transport)).await {
             Ok(open) => Some((Box::new(open), Box::new(transport), slot)),
             Err(failure) => {
-                let kind = EventKind::StreamRefused;
+                let kind = PeerEventKind::StreamRefused;
                 self.refuse(transport, failure, kind).await;
                 None
             }
@@ -215,17 +219,17 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     async fn authenticate_client(
         &mut self,
         mut socket: TcpStream,
-        guest: &Guest,
+        guest: &ConnectionPermit,
     ) -> Option<AuthenticatedClient> {
         let direct_tls = self.direct_tls();
         // Read from the bare socket, because the PROXY header precedes TLS.
         if let Err(failure) = self.read_proxy_header(&mut socket).await {
             let transport = Transport::tcp(socket);
-            let kind = EventKind::ProxyRefused;
+            let kind = PeerEventKind::ProxyRefused;
             self.refuse(transport, failure, kind).await;
             return None;
         }
-        guest.comes_from(self.peer.ip());
+        guest.set_source(self.peer.ip());
         let transport = match direct_tls {
             Some(tls) => self.start_tls(socket, &tls).await,
             None => Ok(Transport::tcp(socket)),
@@ -268,7 +272,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 },
                 Err(failure) => failure,
             };
-            let kind = EventKind::StreamRefused;
+            let kind = PeerEventKind::StreamRefused;
             self.refuse(transport, failure, kind).await;
             return None;
         }
@@ -276,12 +280,12 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
     /// Waits for a connection slot. Another component may have taken the one that was free at the
     /// accept.
-    async fn acquire_slot(&mut self) -> Result<Place, NegotiationError> {
+    async fn acquire_slot(&mut self) -> Result<ConnectionSlot, NegotiationError> {
         let stop = &self.shared.port.stop;
         let taken = tokio::select! {
             biased;
             () = stop.token.cancelled() => return Err(self.stream.close(stop.reason()).into()),
-            taken = timeout_at(self.deadline, self.shared.port.places.take()) => taken,
+            taken = timeout_at(self.deadline, self.shared.port.slots.take()) => taken,
         };
         match taken {
             Ok(Some(slot)) => Ok(slot),
@@ -299,14 +303,19 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     }
 
     /// Closes a connection whose negotiation has failed.
-    async fn refuse(&self, mut transport: Transport, failure: NegotiationError, kind: EventKind) {
+    async fn refuse(
+        &self,
+        mut transport: Transport,
+        failure: NegotiationError,
+        kind: PeerEventKind,
+    ) {
         match failure {
             NegotiationError::Close(mut close_frame) => {
                 self.log_refusal(kind, &close_frame);
                 if close_frame.is(StreamCondition::NotAuthorized) {
                     self.delay_refusal(&mut transport.reading).await;
                 }
-                if kind == EventKind::ProxyRefused && self.direct_tls().is_some() {
+                if kind == PeerEventKind::ProxyRefused && self.direct_tls().is_some() {
                     // The client expects TLS and could not read a plain-text error.
                     close_frame.bytes = Bytes::new();
                 }
@@ -333,11 +342,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 tracing::Span::current().record("source", tracing::field::display(source));
                 self.peer = source;
             }
-            Ok(Err(SourceError::Refused(fault))) => {
+            Ok(Err(ProxyReadError::Refused(fault))) => {
                 ListenerMetrics::add(&self.shared.port.metrics.proxy_refused, 1);
                 return Err(self.stream.proxy_refused(&fault).into());
             }
-            Ok(Err(SourceError::Lost(error))) => return Err(error.into()),
+            Ok(Err(ProxyReadError::Lost(error))) => return Err(error.into()),
             Err(_) => return Err(self.stream.timeout().into()),
         }
         Ok(())
@@ -440,7 +449,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let (Some(tls), Some(socket)) = (&self.config.tls, transport.into_tcp()) else {
             return Err(TlsFailure::Lost(io::ErrorKind::NotConnected.into()));
         };
-        let id = StreamId::random().map_err(|error| TlsFailure::Lost(io::Error::other(error)))?;
+        let id =
+            XmppStreamId::random().map_err(|error| TlsFailure::Lost(io::Error::other(error)))?;
         let transport = self.start_tls(socket, tls).await?;
         self.stream.restart(id);
         self.framer = None;
@@ -459,11 +469,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             TlsFailure::Lost(_) | TlsFailure::Stopped => {
                 tracing::debug!(error = %failure, "TLS not negotiated");
             }
-            TlsFailure::TimedOut => self.log(EventKind::TimedOut, None, &reason),
-            _ => self.log(EventKind::StreamRefused, None, &reason),
+            TlsFailure::TimedOut => self.log(PeerEventKind::TimedOut, None, &reason),
+            _ => self.log(PeerEventKind::StreamRefused, None, &reason),
         }
         if let Some(socket) = failure.into_socket() {
-            closing::close_behind_alert(socket).await;
+            closing::close_after_alert(socket).await;
         }
     }
 
@@ -491,15 +501,15 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
     /// Counts and logs a failed negotiation. `kind` applies unless the error has a more specific
     /// one.
-    fn log_refusal(&self, kind: EventKind, close_frame: &Farewell) {
-        self.shared.port.metrics.count_farewell(close_frame);
+    fn log_refusal(&self, kind: PeerEventKind, close_frame: &CloseFrame) {
+        self.shared.port.metrics.count_close(close_frame);
         let Some(error) = &close_frame.error else {
             tracing::debug!("Stream closed");
             return;
         };
         let kind = match error.condition {
-            StreamCondition::NotAuthorized => EventKind::HandshakeFailed,
-            StreamCondition::ConnectionTimeout => EventKind::TimedOut,
+            StreamCondition::NotAuthorized => PeerEventKind::HandshakeFailed,
+            StreamCondition::ConnectionTimeout => PeerEventKind::TimedOut,
             // Not caused by the peer, and logged elsewhere.
             StreamCondition::SystemShutdown | StreamCondition::Reset => {
                 tracing::debug!(error = %Printable(&error.to_string()), "Stream closed");
@@ -510,8 +520,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         self.log(kind, self.stream.requested_domain(), &error.to_string());
     }
 
-    fn log(&self, kind: EventKind, domain: Option<&Domain>, reason: &str) {
-        self.shared.port.log.note(Event {
+    fn log(&self, kind: PeerEventKind, domain: Option<&Domain>, reason: &str) {
+        self.shared.port.log.record(PeerEvent {
             kind,
             peer: self.peer,
             domain,

@@ -12,13 +12,13 @@ use tokio::time::{Instant, timeout_at};
 use super::pings::PingKey;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
 use crate::component::resumption::{Admission, Arrival, Resumption};
-use crate::component::stream::{Authenticated, ResumptionRequest, Stream};
+use crate::component::stream::{Authenticated, ComponentStream, ResumptionRequest};
 use crate::outbox::Outbox;
-use crate::port::Stop;
+use crate::port::StopSignal;
 use crate::settings::{ListenerConfig, LiveConfig};
 use crate::wire::{ReadBuffer, Shaper, Transport, note_stream_error};
 use crate::xmpp::xml::{Framer, Outcome};
-use crate::xmpp::{Component, Farewell};
+use crate::xmpp::{CloseFrame, Component};
 
 /// Bytes that a component may send before its handshake is complete (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
@@ -34,9 +34,9 @@ pub(super) struct ComponentNegotiation<'a, R> {
     pub(super) registrar: &'a R,
     pub(super) connection: ConnectionId,
     pub(super) source: IpAddr,
-    pub(super) stop: &'a Stop,
+    pub(super) stop: &'a StopSignal,
     pub(super) transport: &'a mut Transport,
-    pub(super) stream: &'a mut Stream,
+    pub(super) stream: &'a mut ComponentStream,
     pub(super) framer: &'a mut Framer,
     pub(super) buffer: &'a mut ReadBuffer,
     /// Charged for input here, but enforced only once the stream is open. Until then, the byte
@@ -59,13 +59,13 @@ pub(super) enum NegotiationStep {
 #[derive(Debug)]
 pub(super) enum NegotiationError {
     /// The stream must be closed with these bytes.
-    Close(Farewell),
+    Close(CloseFrame),
     /// The connection broke.
     Lost(io::Error),
 }
 
-impl From<Farewell> for NegotiationError {
-    fn from(close_frame: Farewell) -> Self {
+impl From<CloseFrame> for NegotiationError {
+    fn from(close_frame: CloseFrame) -> Self {
         Self::Close(close_frame)
     }
 }

@@ -20,7 +20,7 @@ use crate::component::stream::Authenticated;
 use crate::guard::FairShare;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;
-use crate::port::{EventKind, Gauge};
+use crate::port::{Gauge, PeerEventKind};
 use crate::wire::{
     AckTracker, ReadHalf, Reader, StanzaAcks, Transport, WriteHalf, Writer, WriterTask,
 };
@@ -36,7 +36,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let component = &open.authenticated.component;
         let shared = Arc::clone(&self.shared);
         let _components = Gauge::new(&shared.port.metrics.components);
-        self.log(EventKind::Connected, Some(&component.domain), "");
+        self.log(PeerEventKind::Connected, Some(&component.domain), "");
         let supervised = self.stream.runs_command().then_some(&shared.registrar);
         let supervision = supervised.and_then(|it| it.supervise(component, self.id));
         let acks = (open.admission == Admission::Resumable).then(|| {
@@ -54,7 +54,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let writer = self.writer(writing, open, acks.clone());
             let writer = WriterTask::spawn(writer, CancellationToken::new());
             let mut reader = self.reader(reading, open);
-            reader.party.resumable = acks
+            reader.handler.resumable = acks
                 .clone()
                 .map(|it| ResumableInput::new(it, supervision, stop.clone()));
             (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
@@ -79,7 +79,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             }
         };
         stop.cancel();
-        let resumable = ended.as_ref().and_then(|it| it.0.party.resumable.as_ref());
+        let resumable = ended
+            .as_ref()
+            .and_then(|it| it.0.handler.resumable.as_ref());
         let ending = ClosingStream {
             open,
             cause: match self.cause(&open.authenticated) {
@@ -155,7 +157,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             metrics: Arc::clone(&self.shared.port.metrics),
             keepalive: self.config.keepalive,
             write_timeout: self.config.write_timeout,
-            longest: None,
+            size_limit: None,
         }
     }
 

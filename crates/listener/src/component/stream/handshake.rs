@@ -6,7 +6,7 @@ use crate::client::digest;
 use crate::guard::Secret;
 use crate::settings::{Candidates, ListenerConfig};
 use crate::xmpp::xml::COMPONENT_ACCEPT;
-use crate::xmpp::{Component, StreamId, Tree};
+use crate::xmpp::{Component, Tree, XmppStreamId};
 
 /// Length of a digest in hexadecimal.
 const DIGEST_LEN: usize = 40;
@@ -23,7 +23,9 @@ pub struct Authenticated {
 impl Authenticated {
     /// Whether the connection may stay open after a reload has installed `config` (contract A4).
     pub(crate) fn is_valid_under(&self, config: &ListenerConfig) -> bool {
-        let candidates = config.secrets.of(&self.component, &config.hosts);
+        let candidates = config
+            .secrets
+            .candidates_for(&self.component, &config.hosts);
         match config.disconnect_revoked {
             true => candidates.contains(&self.secret),
             false => !candidates.is_empty(),
@@ -45,7 +47,7 @@ pub(super) enum DigestCheck {
 ///
 /// Does the same work for two, one or no secrets, so that timing does not reveal which names are
 /// configured.
-pub(super) fn verify(id: &StreamId, candidates: &Candidates, text: &str) -> DigestCheck {
+pub(super) fn verify(id: &XmppStreamId, candidates: &Candidates, text: &str) -> DigestCheck {
     const NO_SECRET: &str = "0123456789abcdef";
     let given = text.trim_matches([' ', '\t', '\r', '\n']);
     let mut proven = None;
@@ -81,7 +83,7 @@ mod tests {
     /// Verifies against a primary and a secondary secret.
     fn verify(id: &str, secrets: [Option<&str>; 2], text: &str) -> DigestCheck {
         let candidates = Candidates::from(secrets.map(|secret| secret.map(Secret::new)));
-        super::verify(&StreamId(id.to_owned()), &candidates, text)
+        super::verify(&XmppStreamId(id.to_owned()), &candidates, text)
     }
 
     #[test]

@@ -22,7 +22,9 @@ use crate::wire::SM;
 use crate::xmpp::xml::{
     COMPONENT_ACCEPT, Protocol, STREAMS, StreamHeader, XmlError, XmlErrorKind, escape,
 };
-use crate::xmpp::{Component, Domain, Farewell, StreamCondition, StreamError, StreamId, Tree};
+use crate::xmpp::{
+    CloseFrame, Component, Domain, StreamCondition, StreamError, Tree, XmppStreamId,
+};
 use handshake::{DigestCheck, text_of_handshake, verify};
 
 pub(super) use handshake::Authenticated;
@@ -38,11 +40,11 @@ const END: &[u8] = b"</stream:stream>";
 /// The server's side of one component stream.
 ///
 /// Call [`Self::header`], [`Self::handshake`] and [`Self::registered`], in that order, to open it.
-/// Methods that end the stream return the [`Farewell`] to write.
+/// Methods that end the stream return the [`CloseFrame`] to write.
 #[derive(Debug)]
-pub struct Stream {
+pub struct ComponentStream {
     config: Arc<ListenerConfig>,
-    id: StreamId,
+    id: XmppStreamId,
     state: State,
     /// Set once the client's header has named a valid domain.
     requested_domain: Option<Domain>,
@@ -64,9 +66,9 @@ enum State {
     Closed,
 }
 
-impl Stream {
+impl ComponentStream {
     /// A stream that awaits the client's header.
-    pub fn new(config: Arc<ListenerConfig>, id: StreamId) -> Self {
+    pub fn new(config: Arc<ListenerConfig>, id: XmppStreamId) -> Self {
         let tls = config.tls.as_ref();
         let in_tls = tls.is_some_and(|tls| tls.mode == TlsMode::Tls);
         Self {
@@ -81,7 +83,7 @@ impl Stream {
     }
 
     /// Resets the state for the new stream that follows STARTTLS.
-    pub fn restart(&mut self, id: StreamId) {
+    pub fn restart(&mut self, id: XmppStreamId) {
         self.id = id;
         self.state = State::AwaitHeader;
         self.in_tls = true;
@@ -96,7 +98,7 @@ impl Stream {
 
     /// Handles the client's header and returns the response header, to be sent at once (contract
     /// S1).
-    pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, Farewell> {
+    pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, CloseFrame> {
         if self.state != State::AwaitHeader {
             return Err(self.fail(out_of_order()));
         }
@@ -122,7 +124,7 @@ impl Stream {
         if header.is_empty {
             out.put_slice(END);
             self.state = State::Closed;
-            return Err(Farewell {
+            return Err(CloseFrame {
                 bytes: out.freeze(),
                 error: None,
             });
@@ -141,7 +143,7 @@ impl Stream {
         &mut self,
         element: &[u8],
         secrets: &Secrets,
-    ) -> Result<Authenticated, Farewell> {
+    ) -> Result<Authenticated, CloseFrame> {
         let State::AwaitHandshake(component) = &self.state else {
             return Err(self.fail(out_of_order()));
         };
@@ -159,7 +161,7 @@ impl Stream {
                 "The first element must be <handshake/> (XEP-0114 section 3)",
             )));
         };
-        let candidates = secrets.of(&component, &self.config.hosts);
+        let candidates = secrets.candidates_for(&component, &self.config.hosts);
         let secret = match verify(&self.id, &candidates, &text) {
             DigestCheck::Valid(secret) => secret,
             DigestCheck::NotLowerCase => {
@@ -187,7 +189,7 @@ impl Stream {
     ///
     /// `ahead` is the input that followed the request. It is unauthenticated plain text, so the
     /// caller must discard it. Anything but keepalive whitespace ends the stream.
-    pub fn start_tls(&mut self, ahead: &[u8]) -> Result<&'static [u8], Farewell> {
+    pub fn start_tls(&mut self, ahead: &[u8]) -> Result<&'static [u8], CloseFrame> {
         if !self.may_start_tls() {
             return Err(self.fail(out_of_order()));
         }
@@ -206,7 +208,7 @@ impl Stream {
     pub fn registered(
         &mut self,
         outcome: Result<(), RegisterError>,
-    ) -> Result<&'static [u8], Farewell> {
+    ) -> Result<&'static [u8], CloseFrame> {
         if !matches!(self.state, State::Registering(_)) {
             return Err(self.fail(out_of_order()));
         }
@@ -225,7 +227,7 @@ impl Stream {
     }
 
     /// Ends the stream after invalid or forbidden XML (contract X1 to X3, S9).
-    pub fn xml_error(&mut self, error: &XmlError) -> Farewell {
+    pub fn xml_error(&mut self, error: &XmlError) -> CloseFrame {
         let text = match error.kind {
             XmlErrorKind::LooksLike(Protocol::Tls) => {
                 let here = match self.offered_tls() {
@@ -247,17 +249,17 @@ impl Stream {
     }
 
     /// Ends the stream after the component has closed it, or has stopped sending.
-    pub fn end(&mut self) -> Farewell {
+    pub fn end(&mut self) -> CloseFrame {
         let bytes = match self.state {
             State::AwaitHeader | State::AwaitTls | State::Closed => Bytes::new(),
             _ => Bytes::from_static(END),
         };
         self.state = State::Closed;
-        Farewell { bytes, error: None }
+        CloseFrame { bytes, error: None }
     }
 
     /// Ends a negotiation that has exceeded `state_timeout` (contract S7).
-    pub fn timeout(&mut self) -> Farewell {
+    pub fn timeout(&mut self) -> CloseFrame {
         let error = match self.state {
             State::Registering(_) => StreamError::new(
                 StreamCondition::ResourceConstraint,
@@ -273,7 +275,7 @@ impl Stream {
 
     /// Ends a connection without a valid PROXY header (contract L). The error tells a component
     /// that bypasses the proxy why it is refused.
-    pub(crate) fn proxy_refused(&mut self, fault: &ProxyFault) -> Farewell {
+    pub(crate) fn proxy_refused(&mut self, fault: &ProxyFault) -> CloseFrame {
         self.fail(StreamError::new(
             StreamCondition::PolicyViolation,
             fault.to_string(),
@@ -281,7 +283,7 @@ impl Stream {
     }
 
     /// Ends a stream that has exceeded the byte limit before authentication (contract S7).
-    pub fn flooded(&mut self) -> Farewell {
+    pub fn flooded(&mut self) -> CloseFrame {
         self.fail(StreamError::new(
             StreamCondition::PolicyViolation,
             "Too many bytes before the handshake",
@@ -289,7 +291,7 @@ impl Stream {
     }
 
     /// Ends the stream on the node's initiative.
-    pub(crate) fn close(&mut self, reason: CloseReason) -> Farewell {
+    pub(crate) fn close(&mut self, reason: CloseReason) -> CloseFrame {
         match reason.stream_error() {
             Some(error) => self.fail(error),
             None => self.end(),
@@ -299,7 +301,7 @@ impl Stream {
     /// Ends the stream with `error`, preceded by a header if none was sent yet. Its `from` is the
     /// requested name, or else the first served host: RFC 6120 §4.9.1.3 leaves the choice to the
     /// server.
-    pub(crate) fn fail(&mut self, error: StreamError) -> Farewell {
+    pub(crate) fn fail(&mut self, error: StreamError) -> CloseFrame {
         let mut out = BytesMut::new();
         match self.state {
             State::AwaitHeader => {
@@ -310,7 +312,7 @@ impl Stream {
                 self.write_header(from, false, &mut out);
             }
             State::AwaitTls | State::Closed => {
-                return Farewell {
+                return CloseFrame {
                     bytes: Bytes::new(),
                     error: None,
                 };
@@ -320,7 +322,7 @@ impl Stream {
         self.state = State::Closed;
         error.write(&mut out);
         out.put_slice(END);
-        Farewell {
+        CloseFrame {
             bytes: out.freeze(),
             error: Some(error),
         }
@@ -384,7 +386,7 @@ impl ResumptionRequest {
 
 // === resumption (`docs/reference/resumption.md`) ===
 
-impl Stream {
+impl ComponentStream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede
     /// [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
@@ -421,7 +423,7 @@ impl Stream {
     pub(crate) fn resumption(
         &mut self,
         request: Option<&ResumptionRequest>,
-    ) -> Result<Option<Resumption>, Farewell> {
+    ) -> Result<Option<Resumption>, CloseFrame> {
         let (condition, text) = match request {
             None | Some(ResumptionRequest::AcksOnly) => return Ok(None),
             Some(ResumptionRequest::Resume(Some(token))) => {
@@ -455,7 +457,7 @@ impl Stream {
         outcome: Result<Admission, RegisterError>,
         request: Option<&ResumptionRequest>,
         arrival: &Arrival,
-    ) -> Result<(Admission, Cow<'static, [u8]>), Farewell> {
+    ) -> Result<(Admission, Cow<'static, [u8]>), CloseFrame> {
         if outcome == Ok(Admission::UplinkDown) {
             let text = "The uplink to the XMPP server is down, and this domain requires it; please try again later";
             return Err(self.fail(StreamError::new(StreamCondition::PolicyViolation, text)));

@@ -7,13 +7,13 @@ use crate::xmpp::xml::{Framer, Limits};
 
 const STREAM: &str = "http://etherx.jabber.org/streams";
 
-fn stream() -> Stream {
+fn stream() -> ComponentStream {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut config = ListenerConfig::new(address, Secret::new("secret"));
     config.hosts = ["example.org", "other.example"]
         .map(|host| Domain::prepare(host).unwrap())
         .into();
-    Stream::new(Arc::new(config), StreamId::random().unwrap())
+    ComponentStream::new(Arc::new(config), XmppStreamId::random().unwrap())
 }
 
 fn header(text: &str) -> StreamHeader {
@@ -31,7 +31,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-fn condition(close_frame: &Farewell) -> StreamCondition {
+fn condition(close_frame: &CloseFrame) -> StreamCondition {
     let error = close_frame.error.as_ref().expect("an error");
     let bytes = text(&close_frame.bytes);
     assert!(bytes.contains(&format!("<stream:error><{} xmlns", error.condition)));
@@ -40,13 +40,16 @@ fn condition(close_frame: &Farewell) -> StreamCondition {
     error.condition
 }
 
-fn proof(stream: &Stream, secret: &str) -> String {
+fn proof(stream: &ComponentStream, secret: &str) -> String {
     use sha1::{Digest, Sha1};
     let digest = Sha1::digest(format!("{}{secret}", stream.id.as_str()));
     format!("<handshake>{}</handshake>", hex::encode(digest))
 }
 
-fn send_handshake(stream: &mut Stream, element: &str) -> Result<Authenticated, Farewell> {
+fn send_handshake(
+    stream: &mut ComponentStream,
+    element: &str,
+) -> Result<Authenticated, CloseFrame> {
     stream.handshake(element.as_bytes(), &Secret::new("secret").into())
 }
 

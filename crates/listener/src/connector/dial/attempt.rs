@@ -18,7 +18,7 @@ use crate::connector::header::{ComponentHeader, NodeCapabilities};
 use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
-use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_tcp};
+use crate::wire::{DialError, Initiator, NegotiationTimeouts, TlsFailure, Transport, with_tcp};
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{Limits, STREAMS};
 
@@ -34,7 +34,7 @@ const STARTTLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 pub(in crate::connector) struct OpenedStream {
     pub(in crate::connector) node: Arc<ConfiguredNode>,
     pub(in crate::connector) address: SocketAddr,
-    conversation: Conversation,
+    conversation: Initiator,
     handshake: ClientHandshake,
     capabilities: NodeCapabilities,
 }
@@ -143,7 +143,7 @@ pub(super) async fn handshake(
     timeout: Duration,
 ) -> Result<AcceptedConnection, AttemptError> {
     let deadline = Instant::now() + timeout;
-    opened.conversation.set_patience(until(deadline));
+    opened.conversation.set_timeouts(until(deadline));
     let outcome = negotiate(&mut opened, &secret, token).await;
     let conversation = opened.conversation;
     match outcome {
@@ -172,7 +172,7 @@ pub(in crate::connector) async fn release(
 ) -> Result<(), AttemptError> {
     let unsupported = || AttemptError::Failed("this node cannot release an instance".to_owned());
     let conversation = &mut opened.conversation;
-    conversation.set_patience(until(Instant::now() + RELEASE_TIMEOUT));
+    conversation.set_timeouts(until(Instant::now() + RELEASE_TIMEOUT));
     if !opened.capabilities.has_resumption {
         return Err(unsupported());
     }
@@ -229,7 +229,7 @@ async fn negotiate(
 
 /// Closes a connection so that the node discards its unread input.
 pub(in crate::connector) fn reset(transport: Transport) {
-    let _best_effort = ask_tcp(&transport.writing, |socket| {
+    let _best_effort = with_tcp(&transport.writing, |socket| {
         SockRef::from(socket).set_linger(Some(Duration::ZERO))
     });
     // A write half that is dropped alone sends FIN first.
@@ -237,7 +237,7 @@ pub(in crate::connector) fn reset(transport: Transport) {
 }
 
 /// The next element other than stream features. Fails on a stream error.
-async fn next_element(conversation: &mut Conversation) -> Result<Tree, AttemptError> {
+async fn next_element(conversation: &mut Initiator) -> Result<Tree, AttemptError> {
     loop {
         let element = checked(conversation.element().await?)?;
         if !element.is("features", STREAMS) {
@@ -293,24 +293,24 @@ async fn request_tls(
     conversation.transport.into_tcp().ok_or_else(no_tls)
 }
 
-fn new_conversation(transport: Transport, deadline: Instant) -> Conversation {
+fn new_conversation(transport: Transport, deadline: Instant) -> Initiator {
     let limits = Limits {
         features: true,
         ..Limits::forwarded()
     };
-    Conversation::new(transport, limits, until(deadline))
+    Initiator::new(transport, limits, until(deadline))
 }
 
-fn until(deadline: Instant) -> Patience {
-    Patience {
-        answer: deadline.saturating_duration_since(Instant::now()),
+fn until(deadline: Instant) -> NegotiationTimeouts {
+    NegotiationTimeouts {
+        response: deadline.saturating_duration_since(Instant::now()),
         deadline,
     }
 }
 
 /// Returns the handshake, which has the stream id, and the node's capabilities.
 async fn exchange_headers(
-    conversation: &mut Conversation,
+    conversation: &mut Initiator,
     own: &ComponentHeader,
 ) -> Result<(ClientHandshake, NodeCapabilities), AttemptError> {
     let not_a_listener = || AttemptError::Failed("this is not a component listener".to_owned());

@@ -251,5 +251,5 @@ impl ConnectorSession {
 fn refusal(element: &FramedElement<'_>, is_from_command: bool) -> Option<StanzaFault> {
     let is_kept =
         is_from_command && element.stanza.is_hazardous() || element.as_control().is_some();
-    is_kept.then(|| StanzaFault::of_form(element.stanza))?
+    is_kept.then(|| StanzaFault::from_structure(element.stanza))?
 }

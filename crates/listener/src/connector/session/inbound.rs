@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::elements::FramedElement;
 use super::fifo::Fifo;
 use super::repeats::RepeatFilter;
-use crate::xmpp::may_be_answered;
+use crate::xmpp::may_bounce;
 
 #[derive(Default)]
 pub(super) struct InboundBuffer {
@@ -136,7 +136,7 @@ impl InboundBuffer {
     /// Queues a stanza from the node.
     pub(super) fn push_stanza(&mut self, element: &FramedElement<'_>, now: Instant) {
         if self.is_closed {
-            if !may_be_answered(element.buffer, element.stanza) {
+            if !may_bounce(element.buffer, element.stanza) {
                 self.push(element.bytes());
             }
             return;

@@ -25,8 +25,8 @@ pub(crate) use self::unconfirmed::Unconfirmed;
 use super::Delivery;
 use super::account::OutboxAccount;
 use super::compactor::unshare;
-use super::queue::Sink;
-use super::receipt::{Consignor, Progress, Receipt};
+use super::queue::DeliverySink;
+use super::receipt::{Progress, Receipt, ReceiptSink};
 use crate::meter::Backlog;
 use retained::{acknowledged_part, scan};
 
@@ -485,7 +485,7 @@ impl Ledger {
     }
 }
 
-impl Sink for Ledger {
+impl DeliverySink for Ledger {
     fn has_room(&self) -> bool {
         self.unwritten < MAX_BYTES && self.queue.len() < MAX_SLICES
     }
@@ -502,7 +502,7 @@ impl Sink for Ledger {
 /// same sink cost one call.
 #[derive(Default)]
 struct LeaseCheck {
-    last: Option<(Arc<dyn Consignor>, bool)>,
+    last: Option<(Arc<dyn ReceiptSink>, bool)>,
 }
 
 impl LeaseCheck {
@@ -511,7 +511,7 @@ impl LeaseCheck {
     }
 
     fn allows(&mut self, receipt: &Receipt) -> bool {
-        let Some(sink) = receipt.consignor() else {
+        let Some(sink) = receipt.sink() else {
             return true;
         };
         if let Some((last, may_write)) = &self.last

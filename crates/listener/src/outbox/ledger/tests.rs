@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::retained::COPIED_BELOW;
 use super::*;
-use crate::outbox::{Consignor, Portion, Receipt};
+use crate::outbox::{DeliveryPart, Receipt, ReceiptSink};
 
 /// The sending node. A delivery has the number of its first stanza.
 #[derive(Default)]
@@ -15,7 +15,7 @@ struct Peer {
     confirmed: Mutex<BTreeMap<u64, Option<u32>>>,
 }
 
-impl Consignor for Peer {
+impl ReceiptSink for Peer {
     fn may_write(&self) -> bool {
         true
     }
@@ -29,7 +29,7 @@ impl Consignor for Peer {
         assert!(before.unwrap_or(Some(0)).unwrap() < progress.stanzas);
     }
 
-    fn denied(&self, _: u64, _: &[Portion]) {
+    fn denied(&self, _: u64, _: &[DeliveryPart]) {
         unreachable!("nothing is denied here");
     }
 
@@ -118,7 +118,7 @@ proptest! {
                     let bytes = model.stanzas[numbers.clone()].concat();
                     let mut delivery = Delivery::reply(bytes.into(), count);
                     if remote {
-                        let sink = Arc::clone(&peer) as Arc<dyn Consignor>;
+                        let sink = Arc::clone(&peer) as Arc<dyn ReceiptSink>;
                         delivery.receipt = Some(Receipt::new(sink, numbers.start as u64));
                         model.remote.push(numbers);
                     }
@@ -179,7 +179,7 @@ fn contract_c5_a_written_stanza_is_not_sent_again_after_the_lease_has_ended() {
     #[derive(Default)]
     struct Expired(Mutex<Vec<(&'static str, u64)>>);
 
-    impl Consignor for Expired {
+    impl ReceiptSink for Expired {
         fn may_write(&self) -> bool {
             false
         }
@@ -190,7 +190,7 @@ fn contract_c5_a_written_stanza_is_not_sent_again_after_the_lease_has_ended() {
 
         fn partly_written(&self, _: u64, _: Progress) {}
 
-        fn denied(&self, _: u64, _: &[Portion]) {}
+        fn denied(&self, _: u64, _: &[DeliveryPart]) {}
 
         fn lost(&self, number: u64) -> bool {
             self.0.lock().push(("lost", number));
@@ -204,7 +204,7 @@ fn contract_c5_a_written_stanza_is_not_sent_again_after_the_lease_has_ended() {
 
     let (mut ledger, peer) = (Ledger::default(), Arc::<Expired>::default());
     let mut delivery = Delivery::reply("<iq id='0'/>".into(), 1);
-    delivery.receipt = Some(Receipt::new(Arc::clone(&peer) as Arc<dyn Consignor>, 7));
+    delivery.receipt = Some(Receipt::new(Arc::clone(&peer) as Arc<dyn ReceiptSink>, 7));
     ledger.push(delivery);
     ledger.wrote(ledger.unwritten_bytes());
     assert!(ledger.into_unacknowledged().is_empty());

@@ -36,7 +36,7 @@ const BOUNCE_OVERHEAD: usize = 256;
 const SLOT_SIZE: usize = 2 * size_of::<Delivery>();
 
 /// Receives the deliveries that a writer takes from an outbox.
-pub(crate) trait Sink {
+pub(crate) trait DeliverySink {
     fn has_room(&self) -> bool;
     fn push(&mut self, delivery: Delivery);
 }
@@ -199,7 +199,11 @@ impl Outbox {
 // === the writer ===
 
 impl Outbox {
-    pub(crate) fn poll_take_into(&self, writer: &Waker, batch: &mut impl Sink) -> Poll<bool> {
+    pub(crate) fn poll_take_into(
+        &self,
+        writer: &Waker,
+        batch: &mut impl DeliverySink,
+    ) -> Poll<bool> {
         let (taken, relieved) = {
             let mut state = self.state.lock();
             state.stalled = Backlog::default();
@@ -233,7 +237,7 @@ impl Outbox {
     /// Moves deliveries into `batch` while it has room. False when the outbox is closed and empty.
     /// Only one task may wait, because a second would replace its waker.
     #[cfg(test)]
-    pub(crate) async fn take_into(&self, batch: &mut impl Sink) -> bool {
+    pub(crate) async fn take_into(&self, batch: &mut impl DeliverySink) -> bool {
         std::future::poll_fn(|cx| self.poll_take_into(cx.waker(), batch)).await
     }
 
@@ -260,7 +264,7 @@ impl Outbox {
     }
 
     /// Waits until the outbox is not empty and nothing was written for `time`.
-    pub(crate) async fn until_standstill(&self, time: Duration) {
+    pub(crate) async fn until_stalled(&self, time: Duration) {
         loop {
             let written = self.meter.bytes_out();
             sleep(time).await;
@@ -422,7 +426,7 @@ impl OutboxState {
         self.queue.push_back(delivery);
     }
 
-    fn take_into(&mut self, batch: &mut impl Sink) {
+    fn take_into(&mut self, batch: &mut impl DeliverySink) {
         let (before, replies) = (self.cost, self.replies);
         while batch.has_room()
             && let Some(delivery) = self.queue.pop_front()

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::meter::Timestamp;
-use crate::outbox::receipt::{Consignor, Portion, Progress, Receipt};
+use crate::outbox::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
 use crate::outbox::{Ledger, Origin, OutboxAccount, Sender, Share};
 use crate::settings::OutboxLimits;
 
@@ -43,7 +43,7 @@ impl RecordingSink {
     }
 }
 
-impl Consignor for RecordingSink {
+impl ReceiptSink for RecordingSink {
     fn may_write(&self) -> bool {
         !self.revoked.load(Ordering::Relaxed)
     }
@@ -57,7 +57,7 @@ impl Consignor for RecordingSink {
         assert!(before < Some(progress.stanzas), "no progress");
     }
 
-    fn denied(&self, _: u64, _: &[Portion]) {
+    fn denied(&self, _: u64, _: &[DeliveryPart]) {
         unreachable!("nothing is denied here");
     }
 
@@ -69,7 +69,7 @@ impl Consignor for RecordingSink {
 
 /// A run from another node.
 fn remote_run(sink: &Arc<RecordingSink>, first: u32, count: u32) -> Delivery {
-    let sink = Arc::clone(sink) as Arc<dyn Consignor>;
+    let sink = Arc::clone(sink) as Arc<dyn ReceiptSink>;
     Delivery {
         receipt: Some(Receipt::new(sink, first.into())),
         since: Timestamp::now(),

@@ -23,7 +23,7 @@ const ROUTINE_BURST: u32 = 50;
 
 /// The kinds of events. Each has its own limit, so that a flood of one cannot hide another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray)]
-pub(crate) enum EventKind {
+pub(crate) enum PeerEventKind {
     /// A component has registered.
     Connected,
     /// A registered component has disconnected.
@@ -50,8 +50,8 @@ pub(crate) enum EventKind {
 
 /// Something that happened on a connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Event<'a> {
-    pub(crate) kind: EventKind,
+pub(crate) struct PeerEvent<'a> {
+    pub(crate) kind: PeerEventKind,
     /// The remote address, taken from the PROXY header if the listener uses one.
     pub(crate) peer: SocketAddr,
     /// The component's domain, or the one requested.
@@ -67,9 +67,9 @@ pub(crate) struct PeerLog {
     limits: Vec<Mutex<EventLimit>>,
 }
 
-// === impl EventKind ===
+// === impl PeerEventKind ===
 
-impl EventKind {
+impl PeerEventKind {
     /// The stable `event` key of the log line.
     const fn event(self) -> &'static str {
         match self {
@@ -124,9 +124,9 @@ impl EventKind {
     }
 }
 
-// === impl Event ===
+// === impl PeerEvent ===
 
-impl Event<'_> {
+impl PeerEvent<'_> {
     fn domain(&self) -> Option<DisplayValue<Printable<'_>>> {
         self.domain
             .map(|domain| display(Printable(domain.as_str())))
@@ -138,7 +138,7 @@ impl Event<'_> {
 }
 
 /// The form used in a summary.
-impl fmt::Display for Event<'_> {
+impl fmt::Display for PeerEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "peer={}", self.peer)?;
         if let Some(domain) = self.domain() {
@@ -157,7 +157,7 @@ impl PeerLog {
     pub(crate) fn new(listener: SocketAddr) -> Self {
         Self {
             listener,
-            limits: EventKind::VARIANTS
+            limits: PeerEventKind::VARIANTS
                 .iter()
                 .map(|kind| Mutex::new(EventLimit::new(kind.burst())))
                 .collect(),
@@ -165,12 +165,12 @@ impl PeerLog {
     }
 
     /// Logs `event`, now or in a summary.
-    pub(crate) fn note(&self, event: Event<'_>) {
+    pub(crate) fn record(&self, event: PeerEvent<'_>) {
         let mut limit = self.limits[event.kind as usize].lock();
         let admitted = limit.admit(Instant::now(), &event);
         drop(limit);
         let Self { listener, .. } = self;
-        let Event { kind, peer, .. } = event;
+        let PeerEvent { kind, peer, .. } = event;
         let (message, domain, reason) = (kind.message(), event.domain(), event.reason());
         if !admitted {
             tracing::debug!(%listener, %peer, domain, reason, "{message}");
@@ -197,7 +197,7 @@ impl PeerLog {
 
     fn log_summaries(&self, take: impl Fn(&mut EventLimit) -> Option<limit::Suppressed>) {
         let Self { listener, .. } = self;
-        for &kind in EventKind::VARIANTS {
+        for &kind in PeerEventKind::VARIANTS {
             let Some(suppressed) = take(&mut self.limits[kind as usize].lock()) else {
                 continue;
             };
@@ -227,8 +227,8 @@ mod tests {
     #[test]
     fn peer_text_cannot_split_an_event_line() {
         let domain = Domain::prepare("a.example").unwrap();
-        let event = Event {
-            kind: EventKind::StreamRefused,
+        let event = PeerEvent {
+            kind: PeerEventKind::StreamRefused,
             peer: "192.0.2.7:4660".parse().unwrap(),
             domain: Some(&domain),
             reason: "got <a\nERROR forged>",

@@ -8,21 +8,21 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::JoinSet;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use super::stream::{Incoming, Reaction};
+use super::stream::{IncomingAction, IncomingNegotiation};
 use crate::component::RouteSession;
 use crate::guard::FairShare;
 use crate::outbox::{Delivery, Outbox};
-use crate::port::{Event, EventKind, Port};
+use crate::port::{ListenerState, PeerEvent, PeerEventKind};
 use crate::server::ServerRouter;
 use crate::server::dialback::{Claim, DialbackElement, Proof, Verdict};
-use crate::server::inbound_session::Visit;
+use crate::server::inbound_session::InboundSession;
 use crate::settings::{ListenerConfig, ServerRules};
 use crate::tls::{check_name, explain};
-use crate::wire::{Party, ReadEnd, note_stream_error};
+use crate::wire::{ReadEnd, StreamHandler, note_stream_error};
 use crate::xmpp::xml::{Framer, StreamHeader};
 use crate::xmpp::{
-    Domain, SenderRule, Stanza, StanzaCondition, StanzaKind, StreamCondition, StreamError,
-    StreamId, Tree, jid,
+    Domain, SenderRule, Stanza, StanzaCondition, StanzaKind, StreamCondition, StreamError, Tree,
+    XmppStreamId, jid,
 };
 
 /// The most input before a domain is authenticated.
@@ -30,8 +30,8 @@ const MAX_UNAUTHENTICATED_BYTES: u64 = 16 * 1024;
 
 /// The stream handler for an incoming connection from a remote server.
 pub(super) struct ServerHandler<F: ServerRouter> {
-    pub(super) stream: Incoming,
-    pub(super) inbound: Arc<Visit>,
+    pub(super) stream: IncomingNegotiation,
+    pub(super) inbound: Arc<InboundSession>,
     verifier: Arc<ClaimVerifier<F>>,
     session: F::Session,
     outbox: Arc<Outbox>,
@@ -57,7 +57,7 @@ pub(super) struct ClaimVerifier<F> {
     /// Caches [`Self::chain_error`]. It is computed once, before the first claim, because an
     /// unauthenticated peer can make it expensive.
     pub(super) chain_error: OnceLock<Option<String>>,
-    pub(super) port: Arc<Port>,
+    pub(super) port: Arc<ListenerState>,
     pub(super) peer: SocketAddr,
 }
 
@@ -132,10 +132,10 @@ impl<F: ServerRouter> ClaimVerifier<F> {
         Err(verdict)
     }
 
-    fn accept(&self, inbound: &Arc<Visit>, domain: &Domain, proof: Proof) {
+    fn accept(&self, inbound: &Arc<InboundSession>, domain: &Domain, proof: Proof) {
         if inbound.add(domain.clone(), proof) {
             self.note(
-                EventKind::ServerConnected,
+                PeerEventKind::ServerConnected,
                 Some(domain),
                 &format!("by {proof}"),
             );
@@ -146,12 +146,12 @@ impl<F: ServerRouter> ClaimVerifier<F> {
     }
 
     fn refuse(&self, domain: &Domain, reason: &str) {
-        self.note(EventKind::ServerRefused, Some(domain), reason);
+        self.note(PeerEventKind::ServerRefused, Some(domain), reason);
     }
 
-    fn note(&self, kind: EventKind, domain: Option<&Domain>, reason: &str) {
+    fn note(&self, kind: PeerEventKind, domain: Option<&Domain>, reason: &str) {
         let peer = self.peer;
-        self.port.log.note(Event {
+        self.port.log.record(PeerEvent {
             kind,
             peer,
             domain,
@@ -163,13 +163,17 @@ impl<F: ServerRouter> ClaimVerifier<F> {
 // === impl ServerHandler ===
 
 impl<F: ServerRouter> ServerHandler<F> {
-    pub(super) fn new(verifier: ClaimVerifier<F>, stream: Incoming, outbox: Arc<Outbox>) -> Self {
+    pub(super) fn new(
+        verifier: ClaimVerifier<F>,
+        stream: IncomingNegotiation,
+        outbox: Arc<Outbox>,
+    ) -> Self {
         Self {
             stream,
-            inbound: Arc::new(Visit::new(verifier.peer, Arc::clone(&outbox))),
+            inbound: Arc::new(InboundSession::new(verifier.peer, Arc::clone(&outbox))),
             session: verifier.federation.session(Arc::clone(outbox.meter())),
             outbox,
-            rule: SenderRule::of_server(),
+            rule: SenderRule::for_server(),
             verifier: Arc::new(verifier),
             authenticated_domain: Vec::new(),
             handled: 0,
@@ -180,7 +184,7 @@ impl<F: ServerRouter> ServerHandler<F> {
 
     /// Validates a stream header, and responds to it.
     pub(super) async fn handle_header(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
-        self.stream.greet(header)?;
+        self.stream.handle_header(header)?;
         self.verifier.chain_error();
         if let Some(own) = self.stream.own()
             && !self.verifier.federation.serves(own).await
@@ -218,15 +222,15 @@ impl<F: ServerRouter> ServerHandler<F> {
         }
     }
 
-    fn react(&mut self, reaction: Reaction) -> ControlFlow<ReadEnd> {
+    fn react(&mut self, reaction: IncomingAction) -> ControlFlow<ReadEnd> {
         match reaction {
-            Reaction::Write(bytes) => self.send(bytes),
-            Reaction::StartTls(bytes) => {
+            IncomingAction::Write(bytes) => self.send(bytes),
+            IncomingAction::StartTls(bytes) => {
                 self.send(bytes);
                 return ControlFlow::Break(ReadEnd::StartTls);
             }
-            Reaction::Restart(bytes, domain) => {
-                let Ok(id) = StreamId::random() else {
+            IncomingAction::Restart(bytes, domain) => {
+                let Ok(id) = XmppStreamId::random() else {
                     return ControlFlow::Break(ReadEnd::Ended);
                 };
                 self.verifier
@@ -235,13 +239,13 @@ impl<F: ServerRouter> ServerHandler<F> {
                 self.stream.restart(id);
                 return ControlFlow::Break(ReadEnd::Restart);
             }
-            Reaction::Judge(claim) => self.spawn_verification(claim),
-            Reaction::Verify(claim) => self.verify(&claim),
-            Reaction::Count(bytes) => {
+            IncomingAction::Authenticate(claim) => self.spawn_verification(claim),
+            IncomingAction::Verify(claim) => self.verify(&claim),
+            IncomingAction::Count(bytes) => {
                 (self.handled, self.is_counting) = (0, true);
                 self.send(bytes);
             }
-            Reaction::Acknowledge => self.send(self.acknowledgement()),
+            IncomingAction::Acknowledge => self.send(self.acknowledgement()),
         }
         ControlFlow::Continue(())
     }
@@ -312,8 +316,8 @@ impl<F: ServerRouter> ServerHandler<F> {
     }
 }
 
-impl<F: ServerRouter> Party for ServerHandler<F> {
-    const SKIPS: bool = true;
+impl<F: ServerRouter> StreamHandler for ServerHandler<F> {
+    const SKIPS_OVERSIZED: bool = true;
 
     fn max_bytes(&self) -> u64 {
         match self.inbound.is_empty() {
@@ -342,7 +346,12 @@ impl<F: ServerRouter> Party for ServerHandler<F> {
         self.handled = self.handled.wrapping_add(1);
     }
 
-    fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
+    fn handle_element(
+        &mut self,
+        framer: &Framer,
+        buffer: &[u8],
+        element: &Stanza,
+    ) -> ControlFlow<ReadEnd> {
         if element.is_stream_error() {
             note_stream_error(buffer, element);
             return ControlFlow::Break(ReadEnd::Ended);
@@ -353,7 +362,7 @@ impl<F: ServerRouter> Party for ServerHandler<F> {
         let mut standalone = BytesMut::new();
         framer.rewrite(buffer, element, &mut standalone);
         let reaction = match Tree::read(&standalone) {
-            Some(element) => self.stream.hear(&element),
+            Some(element) => self.stream.handle_element(&element),
             None => {
                 let text = "An element cannot be parsed";
                 Err(StreamError::new(StreamCondition::BadFormat, text))
@@ -373,7 +382,7 @@ impl<F: ServerRouter> Party for ServerHandler<F> {
         &mut self.session
     }
 
-    fn answer(&self, reply: Delivery) -> bool {
+    fn send_bounce(&self, reply: Delivery) -> bool {
         self.verifier.federation.reply(reply);
         true
     }

@@ -18,23 +18,23 @@ use tracing::Instrument;
 
 use self::handler::{ClaimVerifier, ServerHandler};
 use super::ServerRouter;
-use super::inbound_session::Visit;
-use crate::guard::{FairShare, Guest};
+use super::inbound_session::InboundSession;
+use crate::guard::{ConnectionPermit, FairShare};
 use crate::outbox::Outbox;
 use crate::port::{
-    Accepted, Event, EventKind, Gauge, Listener, ListenerMetrics, Negotiating, Place, Port,
-    proxy_source,
+    AcceptedSocket, ConnectionSlot, Gauge, Listener, ListenerMetrics, ListenerState,
+    NegotiationSlot, PeerEvent, PeerEventKind, proxy_source,
 };
 use crate::settings::ListenerConfig;
 use crate::tls::TlsMode;
 use crate::wire::{
-    AckTracker, Close, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask,
-    close_stream, closing,
+    AckTracker, ClosePolicy, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer,
+    WriterTask, close_stream, closing,
 };
 use crate::xmpp::xml::{Framer, Limits};
-use crate::xmpp::{Domain, StreamCondition, StreamError, StreamId};
+use crate::xmpp::{Domain, StreamCondition, StreamError, XmppStreamId};
 
-pub use stream::{Incoming, Reaction};
+pub use stream::{IncomingAction, IncomingNegotiation};
 
 impl Listener {
     /// Accepts remote servers until `shutdown` is cancelled, and authenticates them as the
@@ -54,19 +54,19 @@ impl Listener {
 }
 
 async fn serve_connection<F: ServerRouter>(
-    port: Arc<Port>,
+    port: Arc<ListenerState>,
     federation: Arc<F>,
-    accepted: Accepted,
+    accepted: AcceptedSocket,
 ) {
-    let Some(negotiating) = port.let_in(&accepted).await else {
+    let Some(negotiating) = port.wait_for_admission(&accepted).await else {
         return;
     };
     let metrics = Arc::clone(&port.metrics);
     let _connections = Gauge::new(&metrics.connections);
-    let Accepted {
+    let AcceptedSocket {
         socket,
         peer,
-        guest: permit,
+        permit,
     } = accepted;
     let connection = ServerConnection::new(port, federation, peer);
     let serving = Box::pin(connection.run(socket, permit, negotiating));
@@ -79,7 +79,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One incoming connection from a remote server.
 struct ServerConnection<F> {
-    port: Arc<Port>,
+    port: Arc<ListenerState>,
     federation: Arc<F>,
     /// The configuration when it was accepted.
     config: Arc<ListenerConfig>,
@@ -96,7 +96,7 @@ struct TlsUpgrade {
 // === impl ServerConnection ===
 
 impl<F: ServerRouter> ServerConnection<F> {
-    fn new(port: Arc<Port>, federation: Arc<F>, peer: SocketAddr) -> Self {
+    fn new(port: Arc<ListenerState>, federation: Arc<F>, peer: SocketAddr) -> Self {
         let config = port.config.current();
         Self {
             port,
@@ -107,16 +107,21 @@ impl<F: ServerRouter> ServerConnection<F> {
     }
 
     /// Runs until the socket is closed.
-    async fn run(mut self, socket: TcpStream, permit: Guest, negotiating: Negotiating) {
+    async fn run(
+        mut self,
+        socket: TcpStream,
+        permit: ConnectionPermit,
+        negotiating: NegotiationSlot,
+    ) {
         let deadline = Instant::now() + self.config.state_timeout;
         let prepared = tokio::select! {
             prepared = self.prepare(socket, deadline) => prepared,
-            () = permit.sent_away() => None,
+            () = permit.evicted() => None,
         };
         let Some((mut transport, mut in_tls)) = prepared else {
             return;
         };
-        permit.comes_from(self.peer.ip());
+        permit.set_source(self.peer.ip());
         let permit = Arc::new(permit);
         let mut gate = AuthGate::new(Arc::clone(&permit), negotiating, deadline);
         let serving = async {
@@ -128,10 +133,10 @@ impl<F: ServerRouter> ServerConnection<F> {
             }
         };
         let evicted = async {
-            permit.sent_away().await;
+            permit.evicted().await;
             // An authenticated server gets time to finish. Otherwise the connection closes at once,
             // because other unauthenticated clients wait for its permit.
-            if permit.is_in(&self.port.known) {
+            if permit.is_in(&self.port.servers) {
                 pending::<()>().await;
             }
         };
@@ -153,7 +158,7 @@ impl<F: ServerRouter> ServerConnection<F> {
                 Ok(Ok(source)) => self.peer = source.unwrap_or(self.peer),
                 Ok(Err(error)) => {
                     ListenerMetrics::add(&self.port.metrics.proxy_refused, 1);
-                    self.note(EventKind::ProxyRefused, None, &error.to_string());
+                    self.note(PeerEventKind::ProxyRefused, None, &error.to_string());
                     return None;
                 }
                 Err(_) => return None,
@@ -172,7 +177,7 @@ impl<F: ServerRouter> ServerConnection<F> {
         let mut server = ServerConfig::clone(&self.config.tls.as_ref()?.server);
         if let Some(rules) = &self.config.servers {
             let own = own.map(|own| own.as_str().to_owned());
-            server.cert_resolver = rules.certificates.choice(own);
+            server.cert_resolver = rules.certificates.resolver(own);
         }
         let server = Arc::new(server);
         match Transport::tls(socket, self.peer.ip(), &server, deadline).await {
@@ -180,9 +185,9 @@ impl<F: ServerRouter> ServerConnection<F> {
             Err(failure) => {
                 ListenerMetrics::add(&self.port.metrics.tls_handshake_failures, 1);
                 let reason = format!("TLS not negotiated: {failure}");
-                self.note(EventKind::ServerRefused, None, &reason);
+                self.note(PeerEventKind::ServerRefused, None, &reason);
                 if let Some(socket) = failure.into_socket() {
-                    closing::close_behind_alert(socket).await;
+                    closing::close_after_alert(socket).await;
                 }
                 None
             }
@@ -215,10 +220,14 @@ impl<F: ServerRouter> ServerConnection<F> {
             metrics: Arc::clone(&self.port.metrics),
             keepalive: self.config.keepalive,
             write_timeout: self.config.write_timeout,
-            longest: None,
+            size_limit: None,
         };
         let writer = WriterTask::spawn(writer, abandon);
-        let stream = Incoming::new(Arc::clone(&self.config), StreamId::random().ok()?, in_tls);
+        let stream = IncomingNegotiation::new(
+            Arc::clone(&self.config),
+            XmppStreamId::random().ok()?,
+            in_tls,
+        );
         let verifier = ClaimVerifier {
             federation: Arc::clone(&self.federation),
             config: Arc::clone(&self.config),
@@ -265,7 +274,7 @@ impl<F: ServerRouter> ServerConnection<F> {
             && pipelined.iter().all(u8::is_ascii_whitespace)
             && let Some(writing) = finished.socket.take()
         {
-            let own = reader.party.stream.own().cloned();
+            let own = reader.handler.stream.own().cloned();
             let transport = Transport {
                 reading: reader.socket,
                 writing,
@@ -274,17 +283,17 @@ impl<F: ServerRouter> ServerConnection<F> {
             return Some(TlsUpgrade { socket, own });
         }
         let error = self.stream_error(end);
-        self.note_end(&reader.party, error.as_ref());
-        let is_counting = reader.party.is_counting;
+        self.note_end(&reader.handler, error.as_ref());
+        let is_counting = reader.handler.is_counting;
         if is_stopped && is_counting {
             // The server is responsible for whatever follows the last acknowledgement.
             reader = reader.run_until_pause(closing::DRAIN_TIMEOUT).await.0;
         }
-        let mut frame = reader.party.stream.close_frame(error);
-        frame.bytes = [reader.party.acknowledgement(), frame.bytes]
+        let mut frame = reader.handler.stream.close_frame(error);
+        frame.bytes = [reader.handler.acknowledgement(), frame.bytes]
             .concat()
             .into();
-        self.port.metrics.count_farewell(&frame);
+        self.port.metrics.count_close(&frame);
         let late = if is_stopped && !is_counting {
             LateInput::Route
         } else {
@@ -292,8 +301,8 @@ impl<F: ServerRouter> ServerConnection<F> {
         };
         if finished.socket.is_some() {
             // This stream carries no stanzas to the server, so none await an acknowledgement.
-            let close = Close {
-                farewell: &frame,
+            let close = ClosePolicy {
+                frame: &frame,
                 late,
                 count_timeout: ready(()),
                 tcp_timeout: ready(()),
@@ -305,7 +314,7 @@ impl<F: ServerRouter> ServerConnection<F> {
 
     /// Revokes the session if one of its domains is no longer admitted, for example because it has
     /// become local.
-    async fn recheck_domains(&self, inbound: &Visit) -> Infallible {
+    async fn recheck_domains(&self, inbound: &InboundSession) -> Infallible {
         loop {
             sleep(RECHECK_INTERVAL).await;
             inbound.check(|domain| self.federation.admits(domain));
@@ -328,7 +337,7 @@ impl<F: ServerRouter> ServerConnection<F> {
                 Ok(header) => header,
                 Err(end) => return (reader, end),
             };
-            if let Err(error) = reader.party.handle_header(&header).await {
+            if let Err(error) = reader.handler.handle_header(&header).await {
                 return (reader, ReadEnd::Refused(error));
             }
             let end;
@@ -364,16 +373,20 @@ impl<F: ServerRouter> ServerConnection<F> {
         let reason = error.map(ToString::to_string).unwrap_or_default();
         let known = handler.inbound.name();
         match (&known, error) {
-            (Some(_), _) => self.note(EventKind::ServerDisconnected, known.as_ref(), &reason),
+            (Some(_), _) => self.note(PeerEventKind::ServerDisconnected, known.as_ref(), &reason),
             (None, Some(_)) => {
-                self.note(EventKind::ServerRefused, handler.stream.remote(), &reason);
+                self.note(
+                    PeerEventKind::ServerRefused,
+                    handler.stream.remote(),
+                    &reason,
+                );
             }
             (None, None) => tracing::debug!("Stream closed"),
         }
     }
 
-    fn note(&self, kind: EventKind, domain: Option<&Domain>, reason: &str) {
-        self.port.log.note(Event {
+    fn note(&self, kind: PeerEventKind, domain: Option<&Domain>, reason: &str) {
+        self.port.log.record(PeerEvent {
             kind,
             peer: self.peer,
             domain,
@@ -385,16 +398,20 @@ impl<F: ServerRouter> ServerConnection<F> {
 /// Decides how long a connection may stay open: briefly until a domain is authenticated, and then
 /// while its domains are admitted.
 struct AuthGate {
-    permit: Arc<Guest>,
+    permit: Arc<ConnectionPermit>,
     /// The authentication deadline. After STARTTLS, the server must authenticate again.
     deadline: Instant,
-    negotiating: Option<Negotiating>,
+    negotiating: Option<NegotiationSlot>,
     /// The connection slot, taken after authentication.
-    slot: Option<Place>,
+    slot: Option<ConnectionSlot>,
 }
 
 impl AuthGate {
-    const fn new(permit: Arc<Guest>, negotiating: Negotiating, deadline: Instant) -> Self {
+    const fn new(
+        permit: Arc<ConnectionPermit>,
+        negotiating: NegotiationSlot,
+        deadline: Instant,
+    ) -> Self {
         Self {
             permit,
             deadline,
@@ -404,7 +421,11 @@ impl AuthGate {
     }
 
     /// Waits until the connection must end, and returns the reason.
-    async fn until_rejected(&mut self, inbound: &Visit, port: &Port) -> StreamError {
+    async fn until_rejected(
+        &mut self,
+        inbound: &InboundSession,
+        port: &ListenerState,
+    ) -> StreamError {
         let Self {
             permit,
             deadline,
@@ -415,13 +436,10 @@ impl AuthGate {
             if let Err(error) = wait_for_auth(deadline, inbound, port).await {
                 return error;
             }
-            permit.join(&port.known);
+            permit.transfer_to(&port.servers);
             if slot.is_none() {
                 let deadline = Instant::now() + port.config.load().state_timeout;
-                *slot = timeout_at(deadline, port.places.take())
-                    .await
-                    .ok()
-                    .flatten();
+                *slot = timeout_at(deadline, port.slots.take()).await.ok().flatten();
                 *negotiating = None;
             }
             if slot.is_none() {
@@ -433,7 +451,7 @@ impl AuthGate {
         };
         tokio::select! {
             error = rejected => error,
-            () = permit.sent_away() => too_many(),
+            () = permit.evicted() => too_many(),
         }
     }
 }
@@ -442,8 +460,8 @@ impl AuthGate {
 /// or waits for a verdict.
 async fn wait_for_auth(
     deadline: &mut Instant,
-    inbound: &Visit,
-    port: &Port,
+    inbound: &InboundSession,
+    port: &ListenerState,
 ) -> Result<(), StreamError> {
     loop {
         tokio::select! {

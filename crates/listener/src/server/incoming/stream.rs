@@ -13,13 +13,13 @@ use crate::server::protocol::{
 use crate::settings::ListenerConfig;
 use crate::tls::TlsMode;
 use crate::xmpp::xml::{STREAMS, StreamHeader};
-use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId, Tree};
+use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, Tree, XmppStreamId};
 
 /// The negotiation of a stream that a remote server opened.
 #[derive(Debug)]
-pub struct Incoming {
+pub struct IncomingNegotiation {
     config: Arc<ListenerConfig>,
-    id: StreamId,
+    id: XmppStreamId,
     in_tls: bool,
     /// A header has been sent.
     has_sent_header: bool,
@@ -35,7 +35,7 @@ pub struct Incoming {
 
 /// What the connection must do in response to an element.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reaction {
+pub enum IncomingAction {
     /// Write these bytes, which may be empty.
     Write(Bytes),
     /// Write these bytes, and start TLS.
@@ -43,7 +43,7 @@ pub enum Reaction {
     /// Write these bytes, and restart the stream. The certificate has authenticated the domain.
     Restart(Bytes, Domain),
     /// Authenticate this claim (`db:result`).
-    Judge(Claim),
+    Authenticate(Claim),
     /// Report whether this cluster generated the claim's key (`db:verify`).
     Verify(Claim),
     /// Send the count of handled stanzas (XEP-0198).
@@ -52,11 +52,11 @@ pub enum Reaction {
     Count(Bytes),
 }
 
-// === impl Incoming ===
+// === impl IncomingNegotiation ===
 
-impl Incoming {
+impl IncomingNegotiation {
     /// Creates a stream that awaits its header.
-    pub fn new(config: Arc<ListenerConfig>, id: StreamId, in_tls: bool) -> Self {
+    pub fn new(config: Arc<ListenerConfig>, id: XmppStreamId, in_tls: bool) -> Self {
         Self {
             config,
             id,
@@ -84,7 +84,7 @@ impl Incoming {
     }
 
     /// Validates a stream header. The caller may check its domains before [`Self::open`].
-    pub fn greet(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
+    pub fn handle_header(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         if header.local != "stream" {
             return Err(StreamError::new(
                 StreamCondition::BadFormat,
@@ -108,7 +108,7 @@ impl Incoming {
     /// Both domains are optional: legacy servers name them only in dialback.
     fn read_domains(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         let domain = |name: &str, value: &Option<String>| {
-            let prepared = value.as_deref().map(Domain::of_address).transpose();
+            let prepared = value.as_deref().map(Domain::prepare_address).transpose();
             prepared.map_err(|error| {
                 let text = format!("The attribute {name} does not name a domain: {error}");
                 StreamError::new(StreamCondition::ImproperAddressing, text)
@@ -140,10 +140,10 @@ impl Incoming {
     }
 
     /// Handles a stream-level element.
-    pub fn hear(&mut self, element: &Tree) -> Result<Reaction, StreamError> {
+    pub fn handle_element(&mut self, element: &Tree) -> Result<IncomingAction, StreamError> {
         if element.is("starttls", TLS) && self.offers_tls() {
             let proceed = Bytes::from_static(b"<proceed xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
-            return Ok(Reaction::StartTls(proceed));
+            return Ok(IncomingAction::StartTls(proceed));
         }
         if self.must_start_tls() {
             let text = "This port requires TLS: ask for it with <starttls/> before anything else";
@@ -156,11 +156,11 @@ impl Incoming {
             // (CVE-2012-3525).
             "result" | "verify" if element.is(element.name(), DIALBACK) && is_response => {
                 tracing::debug!("An answer of dialback to no question is ignored");
-                Ok(Reaction::Write(Bytes::new()))
+                Ok(IncomingAction::Write(Bytes::new()))
             }
             "result" if element.is("result", DIALBACK) => {
                 let [from, to] = addresses(element)?;
-                Ok(Reaction::Judge(Claim {
+                Ok(IncomingAction::Authenticate(Claim {
                     from,
                     to,
                     id: self.id().to_owned(),
@@ -169,7 +169,7 @@ impl Incoming {
             }
             "verify" if element.is("verify", DIALBACK) => {
                 let [from, to] = addresses(element)?;
-                Ok(Reaction::Verify(Claim {
+                Ok(IncomingAction::Verify(Claim {
                     from: to,
                     to: from,
                     id: element.attribute("id").unwrap_or_default().to_owned(),
@@ -178,9 +178,11 @@ impl Incoming {
             }
             "enable" if element.is("enable", ACKS) && self.is_authenticated => {
                 let enabled = Bytes::from_static(b"<enabled xmlns='urn:xmpp:sm:3'/>");
-                Ok(Reaction::Count(enabled))
+                Ok(IncomingAction::Count(enabled))
             }
-            "r" if element.is("r", ACKS) && self.is_authenticated => Ok(Reaction::Acknowledge),
+            "r" if element.is("r", ACKS) && self.is_authenticated => {
+                Ok(IncomingAction::Acknowledge)
+            }
             name => {
                 let name: String = name.chars().take(64).collect();
                 let text = format!("<{name}/> has no meaning here");
@@ -193,10 +195,10 @@ impl Incoming {
     }
 
     /// Handles SASL EXTERNAL, which authenticates by certificate (XEP-0178 §3).
-    fn authenticate(&mut self, auth: &Tree) -> Reaction {
+    fn authenticate(&mut self, auth: &Tree) -> IncomingAction {
         let failure = |condition: &str| {
             let failure = format!("<failure xmlns='{SASL}'><{condition}/></failure>");
-            Reaction::Write(failure.into())
+            IncomingAction::Write(failure.into())
         };
         let Some(remote) = self.remote.clone().filter(|_| self.offers_external()) else {
             return failure("not-authorized");
@@ -210,24 +212,24 @@ impl Incoming {
                 .decode(text)
                 .ok()
                 .and_then(|name| String::from_utf8(name).ok())
-                .and_then(|name| Domain::of_address(&name).ok()),
+                .and_then(|name| Domain::prepare_address(&name).ok()),
         };
         if named.as_ref() != Some(&remote) {
             return failure("invalid-authzid");
         }
         self.is_authenticated = true;
         let success = Bytes::from(format!("<success xmlns='{SASL}'/>"));
-        Reaction::Restart(success, remote)
+        IncomingAction::Restart(success, remote)
     }
 
     /// Restarts the stream on the same connection, with a new id.
-    pub fn restart(&mut self, id: StreamId) {
+    pub fn restart(&mut self, id: XmppStreamId) {
         self.id = id;
         self.has_sent_header = false;
     }
 
     /// The bytes that end the stream, including a header if none was sent.
-    pub(super) fn close_frame(&mut self, error: Option<StreamError>) -> Farewell {
+    pub(super) fn close_frame(&mut self, error: Option<StreamError>) -> CloseFrame {
         let mut out = BytesMut::new();
         if !self.has_sent_header {
             self.write_header(true, &mut out);
@@ -236,7 +238,7 @@ impl Incoming {
             error.write(&mut out);
         }
         out.put_slice(END);
-        Farewell {
+        CloseFrame {
             bytes: out.freeze(),
             error,
         }
@@ -300,7 +302,7 @@ impl Incoming {
 fn addresses(element: &Tree) -> Result<[Domain; 2], StreamError> {
     let domain = |name: &str| {
         let value = element.attribute(name).unwrap_or_default();
-        Domain::of_address(value).map_err(|error| {
+        Domain::prepare_address(value).map_err(|error| {
             let text = format!("The attribute {name} of a dialback element is invalid: {error}");
             StreamError::new(StreamCondition::ImproperAddressing, text)
         })

@@ -11,19 +11,19 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
-use super::stream::Offers;
+use super::stream::ServerFeatures;
 use crate::guard::{FairShare, is_turn_over};
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::port::ListenerMetrics;
 use crate::server::dialback::Proof;
 use crate::server::protocol::{ACKS, END};
 use crate::wire::{
-    AckPolicy, AckTracker, Close, Finished, Flush, Input, LAST_ACK, LAST_COUNT, LateInput,
-    ReadBuffer, ReadHalf, StanzaAcks, StanzaSizeLimit, Transport, Writer, WriterTask, close_stream,
-    request_element,
+    AckPolicy, AckTracker, ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
+    Flush, LateInput, ReadBuffer, ReadHalf, StanzaAcks, StanzaSizeLimit, Transport, Writer,
+    WriterOutcome, WriterTask, close_stream, request_element,
 };
 use crate::xmpp::xml::{Framer, Limits, Outcome};
-use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
+use crate::xmpp::{CloseFrame, SenderRule, Stanza, Tree};
 
 /// The size of a read. The receiving server sends little.
 const READ_SIZE: usize = 4096;
@@ -37,7 +37,7 @@ pub struct Established {
     pub(super) transport: Transport,
     pub(super) framer: Framer,
     pub(super) buffer: ReadBuffer,
-    pub(super) offers: Offers,
+    pub(super) offers: ServerFeatures,
     pub(super) proof: Proof,
     pub(super) on_bounce: Option<OnBounce>,
 }
@@ -52,7 +52,7 @@ const WINDOW: usize = 256 * 1024;
 
 /// The timers of an outgoing stream.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct StreamTimings {
     /// A whitespace keepalive is sent after this long without output.
     pub keepalive: Duration,
     /// The stream is aborted if the server reads or acknowledges nothing for this long.
@@ -125,11 +125,11 @@ impl Established {
         self,
         outbox: Arc<Outbox>,
         metrics: Arc<ListenerMetrics>,
-        timings: Pace,
+        timings: StreamTimings,
         refuse: impl Fn(Vec<Delivery>) + Send + Sync + 'static,
         abandon: CancellationToken,
     ) -> StreamEnd {
-        let Pace {
+        let StreamTimings {
             keepalive,
             write_timeout,
             idle,
@@ -163,9 +163,9 @@ impl Established {
         // Stanzas written after the server has ended the stream would be lost.
         if let Ok(reason) = timeout(Duration::ZERO, reader.until_end()).await {
             outbox.close(CloseReason::Ended);
-            let finished = Finished {
+            let finished = WriterOutcome {
                 socket: Some(writing),
-                ..Finished::default()
+                ..WriterOutcome::default()
             };
             return reader.close(finished, reason, &abandon).await;
         }
@@ -176,7 +176,7 @@ impl Established {
             metrics,
             keepalive,
             write_timeout,
-            longest: self.offers.max_bytes.map(|bytes| StanzaSizeLimit {
+            size_limit: self.offers.max_bytes.map(|bytes| StanzaSizeLimit {
                 bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
                 refuse: Box::new(refuse),
             }),
@@ -237,8 +237,8 @@ struct ResponseReader {
     has_ended: bool,
 }
 
-impl Input for ResponseReader {
-    async fn listen(&mut self, stop: &CancellationToken) {
+impl ClosingReader for ResponseReader {
+    async fn read_until(&mut self, stop: &CancellationToken) {
         if !self.has_ended {
             stop.run_until_cancelled(self.until_end()).await;
         }
@@ -254,12 +254,12 @@ impl ResponseReader {
     /// stanzas on a new connection cannot overtake.
     async fn close(
         self,
-        mut finished: Finished,
+        mut finished: WriterOutcome,
         reason: String,
         abandon: &CancellationToken,
     ) -> StreamEnd {
-        let close = Close {
-            farewell: &Farewell {
+        let close = ClosePolicy {
+            frame: &CloseFrame {
                 bytes: END.into(),
                 error: None,
             },
@@ -269,8 +269,8 @@ impl ResponseReader {
                 Some(_) => LateInput::Discard,
                 None => LateInput::Route,
             },
-            count_timeout: async { sleep(LAST_COUNT).await },
-            tcp_timeout: abandon.run_until_cancelled(sleep(LAST_ACK)),
+            count_timeout: async { sleep(FINAL_COUNT_TIMEOUT).await },
+            tcp_timeout: abandon.run_until_cancelled(sleep(FINAL_ACK_TIMEOUT)),
         };
         StreamEnd {
             unwritten: std::mem::take(&mut finished.unwritten),
@@ -298,13 +298,13 @@ impl ResponseReader {
                 let stanza = self.framer.rewrite(&bytes, &element, &mut standalone);
                 if let Some(route) = &self.on_bounce
                     && element.type_in(&bytes) == "error"
-                    && SenderRule::of_server().check(&bytes, &element).is_ok()
+                    && SenderRule::for_server().check(&bytes, &element).is_ok()
                 {
                     route(standalone.split().freeze(), &stanza);
                 }
                 let tree = Tree::read(&standalone).unwrap_or_default();
                 if element.is_stream_error() {
-                    return tree.error_words();
+                    return tree.error_summary();
                 }
                 match (&self.acks, acknowledged(&tree)) {
                     (Some(acks), Some(handled)) => acks.acknowledge(handled),

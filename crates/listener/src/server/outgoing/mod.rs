@@ -16,12 +16,12 @@ use super::dialback::{Claim, DialbackSecret, Verdict};
 use super::protocol::END;
 use crate::port::sockets;
 use crate::tls::TlsMode;
-use crate::wire::{Conversation, DialError, Patience, Transport};
+use crate::wire::{DialError, Initiator, NegotiationTimeouts, Transport};
 use crate::xmpp::Domain;
 use crate::xmpp::xml::{Framer, Limits};
 
-pub use established::{Established, Pace, StreamEnd};
-pub use stream::{Offers, Outgoing, Purpose, Step};
+pub use established::{Established, StreamEnd, StreamTimings};
+pub use stream::{OutgoingAction, OutgoingNegotiation, ServerFeatures, StreamPurpose};
 
 /// The longest element that a server may send, in bytes.
 const MAX_ELEMENT_SIZE: u32 = 64 * 1024;
@@ -67,12 +67,17 @@ pub async fn dial(
 /// # Errors
 ///
 /// If the server gives no verdict.
-pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict, DialError> {
-    let (mut initiator, step) = negotiate(socket, dial, Purpose::Ask(claim), dial.deadline).await?;
+pub async fn verify_dialback(
+    socket: TcpStream,
+    dial: &Dial,
+    claim: Claim,
+) -> Result<Verdict, DialError> {
+    let (mut initiator, step) =
+        negotiate(socket, dial, StreamPurpose::Verify(claim), dial.deadline).await?;
     // The verdict stands even if this write fails.
     let _best_effort = initiator.write(END).await;
     match step {
-        Step::Answered(verdict) => Ok(verdict),
+        OutgoingAction::Verdict(verdict) => Ok(verdict),
         _ => Err(DialError::Lost(
             "the server sent an unexpected reply".to_owned(),
         )),
@@ -82,13 +87,13 @@ pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict
 async fn negotiate(
     socket: TcpStream,
     dial: &Dial,
-    purpose: Purpose,
+    purpose: StreamPurpose,
     verdict_deadline: Instant,
-) -> Result<(Conversation, Step), DialError> {
+) -> Result<(Initiator, OutgoingAction), DialError> {
     if let Err(error) = sockets::set_options(&socket, dial.write_timeout) {
         tracing::debug!(%error, "Socket options not set");
     }
-    let mut stream = Outgoing::new(
+    let mut stream = OutgoingNegotiation::new(
         dial.own.clone(),
         dial.remote.clone(),
         purpose,
@@ -99,43 +104,45 @@ async fn negotiate(
         TlsMode::Tls => start_tls(socket, dial).await?,
         _ => Transport::tcp(socket),
     };
-    let mut initiator = Conversation::new(transport, limits(), dial.timeouts());
+    let mut initiator = Initiator::new(transport, limits(), dial.timeouts());
     loop {
         initiator.write(&stream.open()).await?;
         let header = initiator.header().await?;
         let mut step = stream.header(&header)?;
         loop {
             match step {
-                Step::Wait => {
+                OutgoingAction::Wait => {
                     if stream.awaits_verdict() {
-                        initiator.set_patience(Patience {
-                            answer: verdict_deadline.saturating_duration_since(Instant::now()),
+                        initiator.set_timeouts(NegotiationTimeouts {
+                            response: verdict_deadline.saturating_duration_since(Instant::now()),
                             deadline: verdict_deadline,
                         });
                     }
                     let element = initiator.element().await;
                     let element = element.map_err(|error| stream.explain(error))?;
-                    step = stream.hear(&element)?;
+                    step = stream.handle_element(&element)?;
                 }
-                Step::Write(bytes) => {
+                OutgoingAction::Write(bytes) => {
                     initiator.write(&bytes).await?;
-                    step = Step::Wait;
+                    step = OutgoingAction::Wait;
                 }
-                Step::StartTls => {
+                OutgoingAction::StartTls => {
                     // Input from before TLS is discarded, because an attacker may have injected it.
                     let lost =
                         || DialError::Lost("the connection was lost during STARTTLS".to_owned());
                     let socket = initiator.transport.into_tcp().ok_or_else(lost)?;
                     let transport = start_tls(socket, dial).await?;
-                    initiator = Conversation::new(transport, limits(), dial.timeouts());
+                    initiator = Initiator::new(transport, limits(), dial.timeouts());
                     stream.secured();
                     break;
                 }
-                Step::Restart => {
+                OutgoingAction::Restart => {
                     initiator.framer = Framer::new(limits());
                     break;
                 }
-                Step::Open(..) | Step::Answered(_) => return Ok((initiator, step)),
+                OutgoingAction::Open(..) | OutgoingAction::Verdict(_) => {
+                    return Ok((initiator, step));
+                }
             }
         }
     }
@@ -170,9 +177,9 @@ impl Dial {
         verdict_deadline: Instant,
     ) -> Result<Established, DialError> {
         let (initiator, step) =
-            negotiate(socket, self, Purpose::Write(secret), verdict_deadline).await?;
+            negotiate(socket, self, StreamPurpose::Write(secret), verdict_deadline).await?;
         match step {
-            Step::Open(offers, proof) => Ok(Established {
+            OutgoingAction::Open(offers, proof) => Ok(Established {
                 proof,
                 transport: initiator.transport,
                 framer: initiator.framer,
@@ -186,9 +193,9 @@ impl Dial {
         }
     }
 
-    const fn timeouts(&self) -> Patience {
-        Patience {
-            answer: self.state_timeout,
+    const fn timeouts(&self) -> NegotiationTimeouts {
+        NegotiationTimeouts {
+            response: self.state_timeout,
             deadline: self.deadline,
         }
     }

@@ -13,16 +13,16 @@ use crate::xmpp::{Domain, StanzaCondition, Tree};
 
 /// The negotiation of a stream that this node opened, until it is authenticated or has a verdict.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingNegotiation {
     own: Domain,
     remote: Domain,
-    purpose: Purpose,
+    purpose: StreamPurpose,
     mode: TlsMode,
     in_tls: bool,
     /// TLS presents a certificate for `own`.
     has_certificate: bool,
     is_authenticated: bool,
-    offers: Offers,
+    offers: ServerFeatures,
     /// The id of the latest stream, from which dialback keys are generated.
     id: String,
     phase: Phase,
@@ -30,17 +30,17 @@ pub struct Outgoing {
 
 /// Why a stream is opened.
 #[derive(Debug, Clone)]
-pub enum Purpose {
+pub enum StreamPurpose {
     /// To send stanzas. `own` is authenticated by certificate, or else by dialback with this
     /// secret.
     Write(DialbackSecret),
     /// To ask the authoritative server whether it generated this key.
-    Ask(Claim),
+    Verify(Claim),
 }
 
 /// The stream features that a server announces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Offers {
+pub struct ServerFeatures {
     /// The maximum stanza size in bytes (XEP-0478).
     pub max_bytes: Option<u64>,
     /// The server acknowledges stanzas (XEP-0198).
@@ -59,7 +59,7 @@ enum Phase {
 
 /// What the connection must do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum OutgoingAction {
     /// Read the next element.
     Wait,
     /// Write these bytes.
@@ -69,19 +69,19 @@ pub enum Step {
     /// Restart the stream on the same connection.
     Restart,
     /// Our domain is authenticated, and stanzas may follow.
-    Open(Offers, Proof),
+    Open(ServerFeatures, Proof),
     /// The authoritative server has given its verdict.
-    Answered(Verdict),
+    Verdict(Verdict),
 }
 
-// === impl Outgoing ===
+// === impl OutgoingNegotiation ===
 
-impl Outgoing {
+impl OutgoingNegotiation {
     /// Creates a stream from `own` to `remote`.
     pub fn new(
         own: Domain,
         remote: Domain,
-        purpose: Purpose,
+        purpose: StreamPurpose,
         mode: TlsMode,
         has_certificate: bool,
     ) -> Self {
@@ -93,7 +93,7 @@ impl Outgoing {
             in_tls: mode == TlsMode::Tls,
             has_certificate,
             is_authenticated: false,
-            offers: Offers::default(),
+            offers: ServerFeatures::default(),
             id: String::new(),
             phase: Phase::Header,
         }
@@ -113,7 +113,7 @@ impl Outgoing {
     }
 
     /// Handles the server's stream header.
-    pub fn header(&mut self, header: &StreamHeader) -> Result<Step, DialError> {
+    pub fn header(&mut self, header: &StreamHeader) -> Result<OutgoingAction, DialError> {
         let is_server = header.content_namespace.as_deref() == Some(SERVER);
         if header.namespace.as_deref() != Some(STREAMS) || !is_server {
             let what = "the port is not an XMPP server-to-server port";
@@ -122,7 +122,7 @@ impl Outgoing {
         self.id = header.id.clone().unwrap_or_default();
         if header.version.is_some() {
             self.phase = Phase::Features;
-            return Ok(Step::Wait);
+            return Ok(OutgoingAction::Wait);
         }
         // A legacy server has no stream features, and so no STARTTLS.
         match self.in_tls || self.mode == TlsMode::StartTls {
@@ -134,33 +134,33 @@ impl Outgoing {
     }
 
     /// Handles an element. Unexpected ones are ignored.
-    pub fn hear(&mut self, element: &Tree) -> Result<Step, DialError> {
+    pub fn handle_element(&mut self, element: &Tree) -> Result<OutgoingAction, DialError> {
         if element.is("error", STREAMS) {
-            return Err(refused(&element.error_words()));
+            return Err(refused(&element.error_summary()));
         }
         match self.phase {
             Phase::Features if element.is("features", STREAMS) => self.features(element),
-            Phase::Proceed if element.is("proceed", TLS) => Ok(Step::StartTls),
+            Phase::Proceed if element.is("proceed", TLS) => Ok(OutgoingAction::StartTls),
             Phase::Proceed if element.is("failure", TLS) => {
                 Err(DialError::Tls("the server refused STARTTLS".to_owned()))
             }
             Phase::Success if element.is("success", SASL) => {
                 self.is_authenticated = true;
-                Ok(Step::Restart)
+                Ok(OutgoingAction::Restart)
             }
             // Dialback may succeed where the certificate did not (XEP-0178 §3).
             Phase::Success if element.is("failure", SASL) => {
-                tracing::debug!(reason = %element.error_words(), "Certificate not accepted");
+                tracing::debug!(reason = %element.error_summary(), "Certificate not accepted");
                 self.start_dialback()
             }
             Phase::Verdict => self.verdict(element),
-            _ => Ok(Step::Wait),
+            _ => Ok(OutgoingAction::Wait),
         }
     }
 
     /// Whether the server is verifying our dialback key.
     pub(super) fn awaits_verdict(&self) -> bool {
-        self.phase == Phase::Verdict && matches!(self.purpose, Purpose::Write(_))
+        self.phase == Phase::Verdict && matches!(self.purpose, StreamPurpose::Write(_))
     }
 
     /// Turns a read error into a TLS error if the response to STARTTLS is outstanding.
@@ -171,7 +171,7 @@ impl Outgoing {
         }
     }
 
-    fn features(&mut self, features: &Tree) -> Result<Step, DialError> {
+    fn features(&mut self, features: &Tree) -> Result<OutgoingAction, DialError> {
         self.offers = offers(features);
         if !self.in_tls {
             // If TLS is required, request it even without an offer, which an attacker may have
@@ -180,27 +180,29 @@ impl Outgoing {
                 self.mode != TlsMode::StartTls || features.child("starttls", TLS).is_some();
             if wants_tls {
                 self.phase = Phase::Proceed;
-                return Ok(Step::Write(format!("<starttls xmlns='{TLS}'/>").into()));
+                return Ok(OutgoingAction::Write(
+                    format!("<starttls xmlns='{TLS}'/>").into(),
+                ));
             }
         }
         if self.is_authenticated {
-            return Ok(Step::Open(self.offers, Proof::Certificate));
+            return Ok(OutgoingAction::Open(self.offers, Proof::Certificate));
         }
         let mechanisms = features.child("mechanisms", SASL);
         let mut mechanisms = mechanisms.map_or(&[][..], |them| &them.children).iter();
         let has_external = mechanisms.any(|it| it.text.trim() == "EXTERNAL");
-        let may_write = matches!(self.purpose, Purpose::Write(_));
+        let may_write = matches!(self.purpose, StreamPurpose::Write(_));
         if has_external && self.has_certificate && may_write && self.in_tls {
             self.phase = Phase::Success;
             let own = STANDARD.encode(self.own.as_str());
             let auth = format!("<auth xmlns='{SASL}' mechanism='EXTERNAL'>{own}</auth>");
-            return Ok(Step::Write(auth.into()));
+            return Ok(OutgoingAction::Write(auth.into()));
         }
         self.start_dialback()
     }
 
     /// Sends `db:result` for `own`, or `db:verify` for another server's claim.
-    fn start_dialback(&mut self) -> Result<Step, DialError> {
+    fn start_dialback(&mut self) -> Result<OutgoingAction, DialError> {
         if self.id.is_empty() {
             return Err(DialError::Lost(
                 "the server's stream header has no id".to_owned(),
@@ -209,7 +211,7 @@ impl Outgoing {
         self.phase = Phase::Verdict;
         let mut out = BytesMut::new();
         match &self.purpose {
-            Purpose::Write(secret) => DialbackElement::Result.write_claim(
+            StreamPurpose::Write(secret) => DialbackElement::Result.write_claim(
                 &Claim {
                     from: self.own.clone(),
                     to: self.remote.clone(),
@@ -218,53 +220,53 @@ impl Outgoing {
                 },
                 &mut out,
             ),
-            Purpose::Ask(claim) => DialbackElement::Verify.write_claim(claim, &mut out),
+            StreamPurpose::Verify(claim) => DialbackElement::Verify.write_claim(claim, &mut out),
         }
-        Ok(Step::Write(out.freeze()))
+        Ok(OutgoingAction::Write(out.freeze()))
     }
 
     /// A verdict counts only on this stream, and only if it matches our request (CVE-2012-3525).
-    fn verdict(&self, element: &Tree) -> Result<Step, DialError> {
+    fn verdict(&self, element: &Tree) -> Result<OutgoingAction, DialError> {
         let is_at = |name: &str, domain: &Domain| {
             let value = element.attribute(name).unwrap_or_default();
-            Domain::of_address(value).is_ok_and(|value| value == *domain)
+            Domain::prepare_address(value).is_ok_and(|value| value == *domain)
         };
         if !is_at("from", &self.remote) || !is_at("to", &self.own) {
-            return Ok(Step::Wait);
+            return Ok(OutgoingAction::Wait);
         }
         let kind = element.attribute("type");
         match &self.purpose {
-            Purpose::Write(_) if element.is("result", DIALBACK) => match kind {
-                Some("valid") => Ok(Step::Open(self.offers, Proof::Dialback)),
+            StreamPurpose::Write(_) if element.is("result", DIALBACK) => match kind {
+                Some("valid") => Ok(OutgoingAction::Open(self.offers, Proof::Dialback)),
                 Some("invalid") => Err(refused(
                     "the dialback key was rejected: check that the DNS records of our domain point to this cluster",
                 )),
-                Some("error") => Err(refused(&element.error_words())),
-                _ => Ok(Step::Wait),
+                Some("error") => Err(refused(&element.error_summary())),
+                _ => Ok(OutgoingAction::Wait),
             },
-            Purpose::Ask(claim) if element.is("verify", DIALBACK) => {
+            StreamPurpose::Verify(claim) if element.is("verify", DIALBACK) => {
                 if element.attribute("id") != Some(&claim.id) {
-                    return Ok(Step::Wait);
+                    return Ok(OutgoingAction::Wait);
                 }
                 match kind {
-                    Some("valid") => Ok(Step::Answered(Verdict::Valid)),
-                    Some("invalid") => Ok(Step::Answered(Verdict::Invalid)),
+                    Some("valid") => Ok(OutgoingAction::Verdict(Verdict::Valid)),
+                    Some("invalid") => Ok(OutgoingAction::Verdict(Verdict::Invalid)),
                     Some("error") => {
                         let condition = StanzaCondition::RemoteServerTimeout;
-                        Ok(Step::Answered(Verdict::Error(condition)))
+                        Ok(OutgoingAction::Verdict(Verdict::Error(condition)))
                     }
-                    _ => Ok(Step::Wait),
+                    _ => Ok(OutgoingAction::Wait),
                 }
             }
-            _ => Ok(Step::Wait),
+            _ => Ok(OutgoingAction::Wait),
         }
     }
 }
 
-fn offers(features: &Tree) -> Offers {
+fn offers(features: &Tree) -> ServerFeatures {
     let limits = features.child("limits", LIMITS);
     let max_bytes = limits.and_then(|limits| limits.child("max-bytes", LIMITS));
-    Offers {
+    ServerFeatures {
         max_bytes: max_bytes.and_then(|bytes| bytes.text.trim().parse().ok()),
         acks: features.child("sm", ACKS).is_some(),
     }

@@ -68,7 +68,7 @@ impl PartTest {
                 fold(value, false).into()
             }
             JidPart::User => jid::prepared_local(value)?.into(),
-            JidPart::Server => Domain::of_address(value)?.as_str().into(),
+            JidPart::Server => Domain::prepare_address(value)?.as_str().into(),
             JidPart::Resource => jid::prepared_resource(value)?.into(),
         };
         Ok(Self::Is(prepared))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use crate::outbox::{Delivery, Ledger, Sink, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Unconfirmed};
 
 /// Adds probes to a writer's output.
 pub(crate) trait Prober: Send + Sync {
@@ -26,7 +26,7 @@ pub(crate) trait Prober: Send + Sync {
 /// Passes deliveries to a ledger through a prober.
 pub(crate) struct Probed<'a>(pub(crate) &'a mut dyn Prober, pub(crate) &'a mut Ledger);
 
-impl Sink for Probed<'_> {
+impl DeliverySink for Probed<'_> {
     fn has_room(&self) -> bool {
         self.1.has_room()
     }

@@ -35,7 +35,7 @@ async fn contract_f8_after_a_refusal_to_count_tcp_acknowledges_earlier_and_later
         metrics: Arc::default(),
         keepalive: WAIT * 2,
         write_timeout: WAIT,
-        longest: None,
+        size_limit: None,
     };
     let writer = WriterTask::spawn(writer, CancellationToken::new());
     let sender = crate::Sender::server(Arc::default(), false);

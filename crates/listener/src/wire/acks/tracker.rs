@@ -17,10 +17,10 @@ use super::prober::Prober;
 use super::sampler::{PeerStatus, TcpSampler, TlsRecords};
 use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
-use crate::meter::Holdup;
-use crate::outbox::{Delivery, Ledger, Outbox, Share, Sink};
+use crate::meter::BlockReason;
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Share};
 use crate::port::sockets::limit_unsent;
-use crate::wire::transport::{WriteHalf, ask_tcp, socket_bytes_written};
+use crate::wire::transport::{WriteHalf, socket_bytes_written, with_tcp};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while another node waits for receipts. It grows if the peer makes no progress.
@@ -188,7 +188,7 @@ impl AckTracker {
                 if !std::mem::replace(&mut active.is_paused, true) && is_under_pressure {
                     ledger.shrink();
                 }
-                let sent = ask_tcp(socket, |tcp| poll_all_sent(cx, tcp));
+                let sent = with_tcp(socket, |tcp| poll_all_sent(cx, tcp));
                 let _reported_by_the_write = ready!(sent);
                 self.sample(socket, ledger);
             }
@@ -293,7 +293,7 @@ impl AckTracker {
             // The reader waits for these replies to drain, so it cannot reach their
             // acknowledgement.
             if actions.is_window_full
-                && outbox.meter().holdup() == Some(Holdup::Replies)
+                && outbox.meter().block_reason() == Some(BlockReason::Replies)
                 && ledger.forget_replies()
             {
                 continue;
@@ -378,7 +378,7 @@ impl AckTracker {
             Some(DetachedTcp {
                 sampler: active.sampler,
                 offset: self.offset?,
-                socket: ask_tcp(socket, |tcp| SockRef::from(tcp).try_clone()).ok()?,
+                socket: with_tcp(socket, |tcp| SockRef::from(tcp).try_clone()).ok()?,
             })
         });
         let counted = self.counted.take().map(|counted| counted.acks);
@@ -426,7 +426,7 @@ impl AckTracker {
     fn resume(&mut self, socket: &WriteHalf) {
         if let Some(active) = self.active.as_mut().filter(|it| it.is_paused) {
             active.is_paused = false;
-            ask_tcp(socket, unlimit_unsent);
+            with_tcp(socket, unlimit_unsent);
         }
     }
 
@@ -481,7 +481,7 @@ impl AckTracker {
 /// The kernel's counters and the writer's count of socket bytes. The TLS lock covers both, because
 /// reading can write.
 fn read_counters(socket: &WriteHalf, written: u64) -> io::Result<(TcpInfo, u64)> {
-    ask_tcp(socket, |tcp| {
+    with_tcp(socket, |tcp| {
         Ok((
             TcpInfo::of(tcp)?,
             socket_bytes_written(socket).unwrap_or(written),

@@ -15,12 +15,12 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::handler::{Party, ReadEnd, RouteSession};
+use super::handler::{ReadEnd, RouteSession, StreamHandler};
 use super::read_buffer::ReadBuffer;
 use super::shaper::Shaper;
 use super::transport::{ReadHalf, has_input, is_reset};
 use crate::guard::is_turn_over;
-use crate::meter::Holdup;
+use crate::meter::BlockReason;
 use crate::outbox::{Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
@@ -42,7 +42,7 @@ pub(crate) struct Reader<H> {
     pub(crate) framer: Framer,
     pub(crate) buffer: ReadBuffer,
     pub(crate) shaper: Shaper,
-    pub(crate) party: H,
+    pub(crate) handler: H,
     partial: PartialStanza,
     /// The memory for input that is not routed yet.
     share: Share,
@@ -73,7 +73,7 @@ struct Rewritten {
 
 // === impl Reader ===
 
-impl<H: Party> Reader<H> {
+impl<H: StreamHandler> Reader<H> {
     /// Creates a reader for `socket`. `outbox` is the one that the same connection writes.
     pub(crate) fn new(
         socket: ReadHalf,
@@ -88,7 +88,7 @@ impl<H: Party> Reader<H> {
             framer,
             buffer: ReadBuffer::default(),
             shaper,
-            party: handler,
+            handler,
             partial: PartialStanza::default(),
             share: Share::new(Arc::clone(outbox.account())),
             outbox,
@@ -133,7 +133,7 @@ impl<H: Party> Reader<H> {
             self.note_fatal(error);
             self.route_rewritten().await;
         }
-        self.party.session().flush().await;
+        self.handler.session().flush().await;
         self.share.set(self.buffer.allocated());
         self.has_ended = !matches!(end, ReadEnd::Stopped);
         end
@@ -149,11 +149,11 @@ impl<H: Party> Reader<H> {
     }
 
     /// Continues a stopped reader with the handler that `replace` makes of the current one.
-    pub(crate) fn map_party<N: Party, T>(
+    pub(crate) fn map_handler<N: StreamHandler, T>(
         self,
         replace: impl FnOnce(H) -> (N, T),
     ) -> (Box<Reader<N>>, T) {
-        let (handler, rest) = replace(self.party);
+        let (handler, rest) = replace(self.handler);
         let (outbox, metrics) = (self.outbox, self.metrics);
         let mut reader = Reader::new(
             self.socket,
@@ -201,7 +201,7 @@ impl<H: Party> Reader<H> {
     async fn read_all(&mut self, stop: &CancellationToken) -> ReadEnd {
         let mut stopped = pin!(stop.cancelled());
         loop {
-            if self.party.note_input() && is_reset(&self.socket) {
+            if self.handler.note_input() && is_reset(&self.socket) {
                 return ReadEnd::Lost(io::ErrorKind::ConnectionReset.into());
             }
             self.route_rewritten().await;
@@ -216,10 +216,10 @@ impl<H: Party> Reader<H> {
             }
             // Stop reading a peer that causes error replies faster than it reads them.
             if self.outbox.is_overfull() {
-                self.party.session().flush().await;
+                self.handler.session().flush().await;
                 self.stanzas = Vec::new();
                 self.share.set(self.input_size());
-                let _held = self.outbox.meter().hold_up(Holdup::Replies);
+                let _held = self.outbox.meter().mark_blocked(BlockReason::Replies);
                 tokio::select! {
                     () = self.outbox.wait_for_reply_room() => {}
                     () = &mut stopped => {}
@@ -239,7 +239,7 @@ impl<H: Party> Reader<H> {
                 },
                 Outcome::Error(error) => return ReadEnd::Xml(error),
             }
-            let left = self.party.max_bytes().saturating_sub(self.bytes_read);
+            let left = self.handler.max_bytes().saturating_sub(self.bytes_read);
             if left == 0 {
                 return ReadEnd::Refused(too_many_bytes());
             }
@@ -250,7 +250,7 @@ impl<H: Party> Reader<H> {
             self.shrink();
             self.partial.note(self.buffer.as_slice().len());
             let is_shaped = self.shaper.wait().is_some();
-            if self.party.session().is_buffering() {
+            if self.handler.session().is_buffering() {
                 // The session keeps coalescing only while more stanzas are ready to be read.
                 let may_read = !is_shaped
                     && !stop.is_cancelled()
@@ -265,10 +265,10 @@ impl<H: Party> Reader<H> {
                         ControlFlow::Break(end) => return end,
                     }
                 }
-                self.party.session().flush().await;
+                self.handler.session().flush().await;
             }
             if is_shaped {
-                let _held = self.outbox.meter().hold_up(Holdup::Shaper);
+                let _held = self.outbox.meter().mark_blocked(BlockReason::Shaper);
                 tokio::select! {
                     biased;
                     () = &mut stopped => return ReadEnd::Stopped,
@@ -283,7 +283,7 @@ impl<H: Party> Reader<H> {
                     if self.partial.restart_timeout(|| has_input(&self.socket)) {
                         continue;
                     }
-                    if !H::SKIPS {
+                    if !H::SKIPS_OVERSIZED {
                         return ReadEnd::Xml(too_slow());
                     }
                     if let ControlFlow::Break(end) = self.start_skip(too_slow()) {
@@ -299,7 +299,7 @@ impl<H: Party> Reader<H> {
                     return end;
                 },
                 () = async {
-                    self.party.note_idle();
+                    self.handler.note_idle();
                     pending().await
                 } => {}
             }

@@ -10,10 +10,10 @@ use super::{HEADER_READ_SIZE, Reader, Rewritten};
 use crate::guard::is_turn_over;
 use crate::outbox::{Delivery, Share};
 use crate::port::ListenerMetrics;
-use crate::wire::handler::{Party, ReadEnd, RouteSession};
+use crate::wire::handler::{ReadEnd, RouteSession, StreamHandler};
 use crate::xmpp::xml::{Framer, Limits, Outcome, XmlError, XmlErrorKind};
 use crate::xmpp::{
-    Passage, Stanza, StanzaBatch, StanzaCondition, StanzaFault, StanzaKind, error_in_place,
+    Forwarding, Stanza, StanzaBatch, StanzaCondition, StanzaFault, StanzaKind, error_in_place,
     error_reply,
 };
 
@@ -25,7 +25,7 @@ const SMALL_BATCH: usize = 16;
 /// The approximate size of a blocked reader's boxed futures.
 const FUTURES_SIZE: usize = 4 * 1024;
 
-impl<H: Party> Reader<H> {
+impl<H: StreamHandler> Reader<H> {
     /// Processes one batch of complete stanzas from the buffer.
     pub(super) async fn route_buffered(&mut self) -> ControlFlow<ReadEnd, Outcome> {
         let mut stanzas = std::mem::take(&mut self.stanzas);
@@ -56,21 +56,21 @@ impl<H: Party> Reader<H> {
         // The stanzas from `start` on need no change, and wait to be routed together.
         let (mut start, mut passed) = (0, None);
         for (index, stanza) in stanzas.iter().enumerate() {
-            if self.party.uncertain() == Some(0) {
+            if self.handler.uncertain() == Some(0) {
                 self.route_rewritten().await;
                 self.route(chunk, &stanzas[start..index]).await;
                 start = index;
-                self.party.end_uncertain();
+                self.handler.end_uncertain();
             }
-            if self.party.is_for_stream(chunk, stanza) {
+            if self.handler.is_for_stream(chunk, stanza) {
                 self.route_rewritten().await;
                 self.route(chunk, &stanzas[start..index]).await;
                 start = index + 1;
-                self.party.session().flush().await;
-                self.party.hear(&self.framer, chunk, stanza)?;
+                self.handler.session().flush().await;
+                self.handler.handle_element(&self.framer, chunk, stanza)?;
                 continue;
             }
-            self.party.note_stanza();
+            self.handler.note_stanza();
             if self.framer.needs_rewrite(stanza) {
                 self.route(chunk, &stanzas[start..index]).await;
                 start = index + 1;
@@ -80,8 +80,8 @@ impl<H: Party> Reader<H> {
             if !self.rewritten.stanzas.is_empty() {
                 self.route_rewritten().await;
             }
-            let checked = self.party.rule().check_after(chunk, stanza, passed);
-            if matches!(checked, Ok(Passage::AsItIs)) {
+            let checked = self.handler.rule().check_after(chunk, stanza, passed);
+            if matches!(checked, Ok(Forwarding::AsItIs)) {
                 passed = Some(stanza);
                 continue;
             }
@@ -111,7 +111,7 @@ impl<H: Party> Reader<H> {
         // Bytes inherited from the stream header count against the rate limit (contract G3).
         let added = rewritten.span.len().saturating_sub(stanza.span.len());
         self.shaper.charge(added);
-        match self.party.rule().check(&self.rewritten.bytes, &rewritten) {
+        match self.handler.rule().check(&self.rewritten.bytes, &rewritten) {
             Ok(_) => self.rewritten.stanzas.push(rewritten),
             Err(fault) => {
                 self.bounce(&self.rewritten.bytes, &rewritten, &fault);
@@ -139,23 +139,23 @@ impl<H: Party> Reader<H> {
         if let Some(observer) = meter.observer() {
             observer.received(batch);
         }
-        if self.party.uncertain().is_some() {
-            return self.party.session().bounce_uncertain(batch);
+        if self.handler.uncertain().is_some() {
+            return self.handler.session().bounce_uncertain(batch);
         }
         self.has_fed = true;
-        self.party.session().feed(batch).await;
+        self.handler.session().feed(batch).await;
     }
 }
 
 /// Enough for most error replies.
 const REPLY_CAPACITY: usize = 512;
 
-impl<H: Party> Reader<H> {
+impl<H: StreamHandler> Reader<H> {
     /// Rejects a stanza for its content or size.
     fn reject_payload(&mut self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         let is_broadcast = stanza.kind == StanzaKind::Presence
             && matches!(&*stanza.type_in(buffer), "" | "unavailable");
-        if H::SKIPS && is_broadcast {
+        if H::SKIPS_OVERSIZED && is_broadcast {
             // A room removes an occupant that bounces presence, so any other occupant could remove
             // the component.
             self.count_invalid(buffer, stanza, fault);
@@ -183,7 +183,7 @@ impl<H: Party> Reader<H> {
         // The error carries the same addresses, so it must pass the same checks.
         if let Some(found) = found
             .pop()
-            .filter(|it| self.party.rule().check(&error, it).is_ok())
+            .filter(|it| self.handler.rule().check(&error, it).is_ok())
         {
             self.rewrite(&error.freeze(), &found);
         }
@@ -206,8 +206,8 @@ impl<H: Party> Reader<H> {
         // The copy drops spare capacity, which the outbox budget does not count.
         let bounced = error_reply(buffer, stanza, fault.condition, text, &mut reply)
             && self
-                .party
-                .answer(Delivery::reply(Bytes::copy_from_slice(&reply), 1));
+                .handler
+                .send_bounce(Delivery::reply(Bytes::copy_from_slice(&reply), 1));
         let count = if bounced {
             &self.metrics.stanza_errors
         } else {
@@ -229,7 +229,7 @@ impl<H: Party> Reader<H> {
         if let Some(observer) = self.outbox.meter().observer() {
             observer.fatal(&bytes, &head, error.kind.condition());
         }
-        if error.kind == XmlErrorKind::Policy && !self.party.is_for_stream(&bytes, &head) {
+        if error.kind == XmlErrorKind::Policy && !self.handler.is_for_stream(&bytes, &head) {
             self.replace_response(&bytes, &head, StanzaCondition::PolicyViolation, &error.text);
         }
     }
@@ -239,7 +239,7 @@ impl<H: Party> Reader<H> {
         let is_stanza = !self.buffer.as_slice().starts_with(b"</");
         // Prosody and ejabberd write `<xml:x/>` in a way that no namespace permits.
         let is_bounded = matches!(error.kind, XmlErrorKind::Policy | XmlErrorKind::Namespace);
-        H::SKIPS && is_stanza && is_bounded
+        H::SKIPS_OVERSIZED && is_stanza && is_bounded
     }
 
     /// Bounces the stanza at the front of the buffer, and starts to discard it.
@@ -248,8 +248,8 @@ impl<H: Party> Reader<H> {
             Some((_, element)) if element.kind == StanzaKind::Other => {
                 return ControlFlow::Break(ReadEnd::Xml(error));
             }
-            Some((bytes, stanza)) if self.party.is_for_stream(&bytes, &stanza) => {
-                self.party.hear(&self.framer, &bytes, &stanza)?;
+            Some((bytes, stanza)) if self.handler.is_for_stream(&bytes, &stanza) => {
+                self.handler.handle_element(&self.framer, &bytes, &stanza)?;
             }
             Some((bytes, stanza)) => {
                 let fault = StanzaFault {
@@ -266,7 +266,7 @@ impl<H: Party> Reader<H> {
                 ListenerMetrics::add(&self.metrics.faults_unanswered, 1);
             }
         }
-        self.party.note_stanza();
+        self.handler.note_stanza();
         self.skipper = Some(Box::default());
         ControlFlow::Continue(())
     }

@@ -37,7 +37,7 @@ pub fn check(raw: &[u8]) -> Result<JidParts<'_>, JidError> {
         PrepProfile::Local.check(local)?;
     }
     if !Domain::is_plainly_prepared(parts.domain()) {
-        Domain::of_address(parts.domain())?;
+        Domain::prepare_address(parts.domain())?;
     }
     if let Some(resource) = parts.resource() {
         PrepProfile::Resource.check(resource)?;
@@ -52,7 +52,7 @@ pub fn check(raw: &[u8]) -> Result<JidParts<'_>, JidError> {
 /// When the domain is invalid.
 pub fn prepared_domain(raw: &[u8]) -> Result<Domain, JidError> {
     let parts = JidParts::split(unescape_attribute(raw));
-    Ok(Domain::of_address(parts.domain())?)
+    Ok(Domain::prepare_address(parts.domain())?)
 }
 
 /// The prepared bare JID of `raw`, which is equal for all spellings of one address. The resource is
@@ -66,7 +66,7 @@ pub fn bare_prepared(raw: &[u8]) -> Result<Cow<'_, str>, JidError> {
         return Ok(Cow::Borrowed(bare));
     }
     let parts = JidParts::split(unescape_attribute(raw));
-    let domain = Domain::of_address(parts.domain())?;
+    let domain = Domain::prepare_address(parts.domain())?;
     let Some(local) = parts.local() else {
         return Ok(Cow::Owned(domain.as_str().to_owned()));
     };
@@ -215,7 +215,7 @@ impl<'a> PreparedJid<'a> {
             },
             domain: match Domain::is_plainly_prepared(domain) {
                 true => Cow::Borrowed(domain),
-                false => Cow::Owned(Domain::of_address(domain)?.as_str().to_owned()),
+                false => Cow::Owned(Domain::prepare_address(domain)?.as_str().to_owned()),
             },
             resource: match parts.resource() {
                 Some(resource) => prepared_resource(resource)?,

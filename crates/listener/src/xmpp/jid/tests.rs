@@ -144,7 +144,7 @@ fn slow_path(raw: &str) -> Result<(String, String), JidError> {
         .local()
         .map(|it| PrepProfile::Local.prepare(it))
         .transpose()?;
-    let domain = Domain::of_address(parts.domain())?;
+    let domain = Domain::prepare_address(parts.domain())?;
     let resource = parts
         .resource()
         .map(|it| PrepProfile::Resource.prepare(it))

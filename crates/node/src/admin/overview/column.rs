@@ -92,7 +92,7 @@ enum CellValue<'a> {
 
 impl Column {
     /// The columns that only some tables need. See [`Self::for_instances`].
-    pub(crate) const OF_INSTANCES: [Self; 4] =
+    pub(crate) const INSTANCE_COLUMNS: [Self; 4] =
         [Self::Instance, Self::Policy, Self::Role, Self::Resumed];
 
     /// All columns, from left to right.
@@ -113,7 +113,10 @@ impl Column {
             Self::Resumed => rows.iter().any(|it| it.resumptions > 0),
             _ => is_replicated,
         };
-        Self::OF_INSTANCES.into_iter().filter(is_needed).collect()
+        Self::INSTANCE_COLUMNS
+            .into_iter()
+            .filter(is_needed)
+            .collect()
     }
 
     pub(crate) fn heading(self) -> String {
@@ -128,7 +131,7 @@ impl Column {
     }
 
     /// A short description, taken from the command-line help.
-    pub(crate) fn meaning(self) -> String {
+    pub(crate) fn description(self) -> String {
         let help = self
             .to_possible_value()
             .and_then(|it| it.get_help().map(ToString::to_string));
@@ -136,7 +139,7 @@ impl Column {
     }
 
     /// Whether the column is numeric. Such columns are right-aligned and sort in descending order.
-    pub(crate) fn is_figure(self) -> bool {
+    pub(crate) fn is_numeric(self) -> bool {
         !matches!(self.value(&Connection::default()), CellValue::Text(_))
     }
 
@@ -227,7 +230,7 @@ pub(crate) struct Selection {
 impl Selection {
     /// Filters and sorts `connections`. Ties are ordered by name, so that rows keep their position
     /// between refreshes.
-    pub(crate) fn of<'a>(&self, connections: &'a [Connection]) -> Vec<&'a Connection> {
+    pub(crate) fn apply<'a>(&self, connections: &'a [Connection]) -> Vec<&'a Connection> {
         let search = self.search.to_lowercase();
         let words: Vec<_> = search.split_whitespace().collect();
         let is_wanted = |it: &&Connection| words.is_empty() || has_all(it, &words);
@@ -244,7 +247,7 @@ impl Selection {
 
     /// Whether the largest or most severe row comes first.
     pub(crate) fn is_descending(&self) -> bool {
-        (self.sort.is_figure() || self.sort == Column::State) != self.reverse
+        (self.sort.is_numeric() || self.sort == Column::State) != self.reverse
     }
 }
 

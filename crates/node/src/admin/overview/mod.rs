@@ -7,4 +7,4 @@ mod snapshot;
 
 pub(crate) use column::{Column, Selection};
 pub(crate) use details::{details, identity, title};
-pub(crate) use snapshot::{Finding, Level, NodeRow, Snapshot};
+pub(crate) use snapshot::{ClusterSnapshot, Finding, Level, NodeSummary};

@@ -22,7 +22,7 @@ const CONNECTIONS_PER_SECOND: f64 = 2_500.0;
 
 /// Cluster status and connections, as one node reported them at one moment.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct Snapshot {
+pub(crate) struct ClusterSnapshot {
     pub(crate) status: StatusResponse,
     #[serde(flatten)]
     pub(crate) traffic: ConnectionsResponse,
@@ -59,7 +59,7 @@ fn keep_one_row_per_uplink(rows: &mut Vec<Connection>) {
     });
 }
 
-impl Snapshot {
+impl ClusterSnapshot {
     /// A request for all connections, since any of them may match a search or sort to the top.
     pub(crate) fn request() -> ConnectionsRequest {
         ConnectionsRequest {
@@ -93,11 +93,11 @@ impl Snapshot {
     }
 
     /// Returns the node table, most severe first.
-    pub(crate) fn nodes(&self) -> Vec<NodeRow> {
+    pub(crate) fn nodes(&self) -> Vec<NodeSummary> {
         let traffic = |name: &str| self.traffic.nodes.iter().find(|it| it.node == name);
         let nodes = self.status.nodes.iter();
         let mut rows: Vec<_> = nodes
-            .map(|node| NodeRow::new(node, traffic(&node.node)))
+            .map(|node| NodeSummary::new(node, traffic(&node.node)))
             .collect();
         rows.sort_by_key(|row| Reverse(row.level));
         rows
@@ -133,7 +133,7 @@ impl Snapshot {
     }
 
     /// A one-line summary, such as "1 problem, 2 slow".
-    pub(crate) fn verdict(&self) -> Finding {
+    pub(crate) fn summary(&self) -> Finding {
         let findings = self.findings();
         let found = |level| findings.iter().filter(|it| it.level == level).count();
         let count_where = |is: fn(&Connection) -> bool| {
@@ -190,13 +190,13 @@ fn pluralize(count: usize, what: &str) -> String {
 
 /// One row of the table of nodes.
 #[derive(Debug, Serialize)]
-pub(crate) struct NodeRow {
+pub(crate) struct NodeSummary {
     pub(crate) level: Level,
     /// One for each of [`Self::HEADINGS`].
     pub(crate) cells: [String; 11],
 }
 
-impl NodeRow {
+impl NodeSummary {
     /// Each heading, and whether its column is numeric. The least important columns are on the
     /// right.
     pub(crate) const HEADINGS: [(&str, bool); 11] = [

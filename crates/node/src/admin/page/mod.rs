@@ -5,6 +5,6 @@ mod recorder;
 mod reporter;
 mod routes;
 
-pub(crate) use recorder::Recorder;
-pub(crate) use reporter::Reporter;
+pub(crate) use recorder::HistoryRecorder;
+pub(crate) use reporter::PageReporter;
 pub(crate) use routes::routes;

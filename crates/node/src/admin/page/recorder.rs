@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_registry::{Caller, LONGEST_QUESTION, NodeId, Registry};
+use switchyard_registry::{Caller, MAX_REQUEST_BYTES, NodeId, Registry};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::{Request, Response, Status};
 
@@ -22,13 +22,13 @@ const MAX_SAMPLES: usize = (RETENTION.as_secs() / SAMPLE_INTERVAL.as_secs()) as 
 
 /// Keeps the history of the whole cluster on every node, so that it survives a node's failure.
 #[derive(Clone)]
-pub(crate) struct Recorder {
+pub(crate) struct HistoryRecorder {
     registry: Registry,
     traffic: TrafficService,
     history: Arc<Mutex<SampleHistory>>,
 }
 
-impl Recorder {
+impl HistoryRecorder {
     /// Creates a recorder, which is idle until [`Self::run`].
     pub(crate) fn new(registry: Registry, traffic: TrafficService) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl Recorder {
 
     /// The gRPC service that other nodes' recorders call.
     pub(crate) fn service(&self) -> HistoryServer<Self> {
-        HistoryServer::new(self.clone()).max_decoding_message_size(LONGEST_QUESTION)
+        HistoryServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     /// Returns the samples of the last hour, oldest first.
@@ -100,7 +100,7 @@ impl Recorder {
 }
 
 #[tonic::async_trait]
-impl history_server::History for Recorder {
+impl history_server::History for HistoryRecorder {
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
         let caller = Caller::of(request.extensions());
         let ReadRequest { node, samples } = request.into_inner();

@@ -8,10 +8,10 @@ use switchyard_registry::Registry;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Recorder;
+use super::HistoryRecorder;
 use super::proto::Sample;
 use crate::admin::overview::{
-    Column, Level, NodeRow, Selection, Snapshot, details, identity, title,
+    ClusterSnapshot, Column, Level, NodeSummary, Selection, details, identity, title,
 };
 use crate::admin::traffic::TrafficService;
 use crate::admin::traffic::proto::Connection;
@@ -35,10 +35,10 @@ const COLUMNS: [Column; 10] = [
 ];
 
 /// Serves the page's viewers one at a time, from one shared snapshot.
-pub(crate) struct Reporter {
+pub(crate) struct PageReporter {
     registry: Registry,
     traffic: TrafficService,
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     requests: mpsc::Receiver<ViewerRequest>,
 }
 
@@ -48,12 +48,12 @@ pub(crate) struct ViewerRequest {
     pub(super) response: oneshot::Sender<String>,
 }
 
-impl Reporter {
+impl PageReporter {
     /// Returns a reporter and the sender for its requests.
     pub(crate) fn new(
         registry: Registry,
         traffic: TrafficService,
-        recorder: Recorder,
+        recorder: HistoryRecorder,
     ) -> (Self, mpsc::Sender<ViewerRequest>) {
         let (sender, requests) = mpsc::channel(1);
         (
@@ -81,13 +81,13 @@ impl Reporter {
         }
     }
 
-    async fn snapshot(&self) -> Snapshot {
-        let traffic = self.traffic.cluster_connections(Snapshot::request());
+    async fn snapshot(&self) -> ClusterSnapshot {
+        let traffic = self.traffic.cluster_connections(ClusterSnapshot::request());
         let (status, traffic) = tokio::join!(self.registry.status(), traffic);
-        Snapshot::new(status, traffic.map_err(|it| it.message().to_owned()))
+        ClusterSnapshot::new(status, traffic.map_err(|it| it.message().to_owned()))
     }
 
-    async fn respond(&self, request: ViewerRequest, snapshot: &Snapshot) {
+    async fn respond(&self, request: ViewerRequest, snapshot: &ClusterSnapshot) {
         let start = Instant::now();
         let json = content(snapshot, &request.selection, &self.recorder.samples()).to_string();
         // The viewer may have disconnected.
@@ -97,16 +97,16 @@ impl Reporter {
 }
 
 /// Builds the page's data for `selection`.
-fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Value {
-    let rows = selection.of(&snapshot.traffic.connections);
+fn content(snapshot: &ClusterSnapshot, selection: &Selection, samples: &[Sample]) -> Value {
+    let rows = selection.apply(&snapshot.traffic.connections);
     json!({
         "cluster": snapshot.status.cluster,
         "leader": snapshot.status.leader,
         "answered_by": snapshot.status.answered_by,
-        "verdict": snapshot.verdict(),
+        "verdict": snapshot.summary(),
         "findings": snapshot.findings(),
         "culprits": top_problems(snapshot),
-        "node_columns": NodeRow::HEADINGS,
+        "node_columns": NodeSummary::HEADINGS,
         "nodes": snapshot.nodes(),
         "descending": selection.is_descending(),
         "components": table(&rows, &["component", "domain"]),
@@ -119,8 +119,8 @@ fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Va
 
 /// The first few problem connections, regardless of the search. On a phone, the tables are far down
 /// the page.
-fn top_problems(snapshot: &Snapshot) -> Value {
-    let rows = Selection::default().of(&snapshot.traffic.connections);
+fn top_problems(snapshot: &ClusterSnapshot) -> Value {
+    let rows = Selection::default().apply(&snapshot.traffic.connections);
     let top_problems = rows
         .into_iter()
         .filter(|it| Level::of(it) == Level::Problem && it.kind != "link");
@@ -128,7 +128,7 @@ fn top_problems(snapshot: &Snapshot) -> Value {
 }
 
 fn column(it: Column) -> Value {
-    json!({ "key": it.to_string(), "heading": it.heading(), "meaning": it.meaning(), "figure": it.is_figure() })
+    json!({ "key": it.to_string(), "heading": it.heading(), "meaning": it.description(), "figure": it.is_numeric() })
 }
 
 fn table(rows: &[&Connection], kinds: &[&str]) -> Value {

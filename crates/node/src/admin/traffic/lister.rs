@@ -19,7 +19,7 @@ use super::rows;
 use crate::federation::Federation;
 use crate::router::Switch;
 use crate::units::millis;
-use crate::uplink::Connections;
+use crate::uplink::UplinkManager;
 
 /// The default and the maximum number of rows in a response.
 const DEFAULT_LIMIT: usize = 1000;
@@ -28,17 +28,17 @@ const MAX_LIMIT: usize = 10_000;
 /// cannot displace real connections.
 const MAX_DOMAIN_ROWS: usize = 50;
 /// The maximum encoded size of a response with [`MAX_LIMIT`] rows.
-pub(crate) const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 /// The pause between rounds: a fixed part, and a part per row. It bounds the load on the nodes,
 /// however many clients call (contract G3).
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_PER_ROW: Duration = Duration::from_micros(25);
 
-/// Implements the `Connections` call.
+/// Implements the `UplinkManager` call.
 pub(super) struct ConnectionLister {
     switch: Switch,
     federation: Arc<Federation>,
-    uplinks: Arc<Connections>,
+    uplinks: Arc<UplinkManager>,
     registry: Registry,
     last: Arc<Mutex<ListingRound>>,
 }
@@ -56,7 +56,7 @@ impl ConnectionLister {
     pub(super) fn new(
         switch: Switch,
         federation: Arc<Federation>,
-        uplinks: Arc<Connections>,
+        uplinks: Arc<UplinkManager>,
         registry: Registry,
     ) -> Arc<Self> {
         let last = Mutex::new(ListingRound {
@@ -146,7 +146,8 @@ impl ConnectionLister {
                 node: self.registry.node_id().0,
                 ..ConnectionsRequest::default()
             };
-            let mut client = TrafficClient::new(channel).max_decoding_message_size(LONGEST_ANSWER);
+            let mut client =
+                TrafficClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
             async move { client.connections(request).await }
         };
         let (own, replies) = tokio::join!(
@@ -271,7 +272,7 @@ impl ConnectionLister {
             stanzas_in_rate: totals.rates.stanzas_in,
             stanzas_out_rate: totals.rates.stanzas_out,
             refused_rate: totals.rates.refused,
-            waiting_bytes: totals.waiting_bytes + self.switch.waiting().bytes as u64,
+            waiting_bytes: totals.waiting_bytes + self.switch.queue_totals().bytes as u64,
         }
     }
 }

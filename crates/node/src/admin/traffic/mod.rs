@@ -10,5 +10,5 @@ mod trace;
 
 pub(crate) use crate::telemetry::proto;
 pub(crate) use fan_out::FanOut;
-pub(crate) use lister::LONGEST_ANSWER;
-pub(crate) use service::{Scope, TrafficService};
+pub(crate) use lister::MAX_RESPONSE_BYTES;
+pub(crate) use service::{TrafficScope, TrafficService};

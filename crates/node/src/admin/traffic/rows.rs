@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use switchyard_listener::Holdup;
+use switchyard_listener::BlockReason;
 use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
 
 use super::proto::Connection;
-use crate::router::Waiting;
+use crate::router::QueueStatus;
 use crate::telemetry::meters::{
-    ConnectionStats, Departure, DomainBounces, Endpoints, Kind, Phase, StreamStatus,
+    ConnectionKind, ConnectionStats, Departure, DomainBounces, Endpoints, StreamPhase, StreamStatus,
 };
 use crate::units::{bytes, count, duration, millis};
 
@@ -47,7 +47,7 @@ pub(super) fn from_stats(stats: &ConnectionStats) -> Connection {
     let (counts, endpoint) = (meter.counts(), meter.endpoint());
     let (state, why) = match (&endpoint, observer.kind) {
         (Some(_), _) => state_of(stats),
-        (None, Kind::Link) => (State::Down, "the node is unreachable".to_owned()),
+        (None, ConnectionKind::Link) => (State::Down, "the node is unreachable".to_owned()),
         (None, _) => (State::Connecting, "connecting to the server".to_owned()),
     };
     Connection {
@@ -105,12 +105,12 @@ fn state_of(stats: &ConnectionStats) -> (State, String) {
     });
     let held = stats
         .meter
-        .holdup()
+        .block_reason()
         .filter(|_| rates.is_held())
         .map(|why| match why {
-            Holdup::Shaper => "throttled by its shaper".to_owned(),
-            Holdup::Replies => "does not read its errors".to_owned(),
-            Holdup::Receiver(domain) => format!("waits for {domain}"),
+            BlockReason::Shaper => "throttled by its shaper".to_owned(),
+            BlockReason::Replies => "does not read its errors".to_owned(),
+            BlockReason::Receiver(domain) => format!("waits for {domain}"),
         });
     let symptoms = [slow, floods, held.map(|why| (State::Held, why))];
     let (states, reasons): (Vec<_>, Vec<_>) = symptoms.into_iter().flatten().unzip();
@@ -124,14 +124,16 @@ pub(super) fn from_missing_stream(stream: StreamStatus) -> Option<Connection> {
     // A failure is remembered until the next stanza for that server, which may never come.
     const RECENT: Duration = Duration::from_secs(60);
     let (kind, state) = match (&stream.endpoints, stream.phase) {
-        (Endpoints::Outgoing { .. }, Phase::Failed) if stream.lasts < RECENT => {
-            (Kind::S2sOut, State::Down)
+        (Endpoints::Outgoing { .. }, StreamPhase::Failed) if stream.duration < RECENT => {
+            (ConnectionKind::S2sOut, State::Down)
         }
-        (Endpoints::Uplink { .. }, Phase::Failed) => (Kind::Uplink, State::Down),
-        (Endpoints::Uplink { .. }, Phase::Connecting) if stream.failure.is_some() => {
-            (Kind::Uplink, State::Down)
+        (Endpoints::Uplink { .. }, StreamPhase::Failed) => (ConnectionKind::Uplink, State::Down),
+        (Endpoints::Uplink { .. }, StreamPhase::Connecting) if stream.failure.is_some() => {
+            (ConnectionKind::Uplink, State::Down)
         }
-        (Endpoints::Uplink { .. }, Phase::Connecting) => (Kind::Uplink, State::Connecting),
+        (Endpoints::Uplink { .. }, StreamPhase::Connecting) => {
+            (ConnectionKind::Uplink, State::Connecting)
+        }
         _ => return None,
     };
     let (own, name) = stream.endpoints.names();
@@ -145,7 +147,7 @@ pub(super) fn from_missing_stream(stream: StreamStatus) -> Option<Connection> {
     })
 }
 
-pub(super) fn from_queue(name: String, queue: &Waiting) -> Connection {
+pub(super) fn from_queue(name: String, queue: &QueueStatus) -> Connection {
     Connection {
         waiting_from: queue
             .largest_sender
@@ -229,7 +231,9 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
     let mut departures: Vec<_> = rows.extract_if(.., |row| row.kind == DEPARTURE).collect();
     rows.sort_by_key(|row| (is_awaited(row), row.waiting_bytes));
     let is_destination = |row: &Connection| {
-        row.kind == Kind::Component.as_ref() || row.kind == Kind::S2sOut.as_ref() || is_awaited(row)
+        row.kind == ConnectionKind::Component.as_ref()
+            || row.kind == ConnectionKind::S2sOut.as_ref()
+            || is_awaited(row)
     };
     let destinations = rows
         .iter()
@@ -340,7 +344,7 @@ mod tests {
 
     #[test]
     fn contract_a5_remote_queues_are_attributed_to_the_slow_instance() {
-        let row = |kind: Kind, node: &str, state: State, waiting_bytes| Connection {
+        let row = |kind: ConnectionKind, node: &str, state: State, waiting_bytes| Connection {
             kind: kind.to_string(),
             node: node.to_owned(),
             state: state.to_string(),
@@ -356,9 +360,9 @@ mod tests {
         };
         let rows = merged(vec![
             pending("typo", 0, 0.0),
-            row(Kind::Component, "n1", State::Slow, 10),
-            row(Kind::Component, "n2", State::Ok, 1),
-            row(Kind::Link, "n3", State::Ok, 50),
+            row(ConnectionKind::Component, "n1", State::Slow, 10),
+            row(ConnectionKind::Component, "n2", State::Ok, 1),
+            row(ConnectionKind::Link, "n3", State::Ok, 50),
             pending("gw", 200, 1.0),
             pending("gw", 100, 0.0),
             pending("typo", 0, 0.0),

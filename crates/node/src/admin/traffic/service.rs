@@ -22,14 +22,14 @@ use super::proto::{
     RemotesResponse, TestRequest, TestStep, TraceRequest, WaitingRequest, WaitingResponse,
 };
 use super::trace::{ClusterTrace, TraceReports, filter, local_reports};
-use crate::api_access::Role;
-use crate::federation::{Federation, Step};
+use crate::api_access::ApiRole;
+use crate::federation::{DiagnosisStep, Federation};
 use crate::instances::Instances;
 use crate::router::Switch;
-use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
+use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
 use crate::telemetry::trace::TraceAccess;
 use crate::units::millis;
-use crate::uplink::Connections;
+use crate::uplink::UplinkManager;
 
 /// Maximum number of queues in a response.
 const MAX_QUEUES: usize = 1000;
@@ -42,15 +42,15 @@ pub(crate) struct TrafficService {
     switch: Switch,
     instances: Arc<Instances>,
     federation: Arc<Federation>,
-    uplinks: Arc<Connections>,
+    uplinks: Arc<UplinkManager>,
     registry: Registry,
     lister: Arc<ConnectionLister>,
-    scope: Scope,
+    scope: TrafficScope,
 }
 
 /// Which nodes a response covers, and who may call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum TrafficScope {
     /// This node only. Served to peers.
     Node,
     /// All nodes. Served to API clients.
@@ -58,12 +58,12 @@ pub(crate) enum Scope {
 }
 
 impl TrafficService {
-    /// Creates the service with [`Scope::Cluster`].
+    /// Creates the service with [`TrafficScope::Cluster`].
     pub(crate) fn new(
         switch: Switch,
         instances: Arc<Instances>,
         federation: Arc<Federation>,
-        uplinks: Arc<Connections>,
+        uplinks: Arc<UplinkManager>,
         registry: Registry,
     ) -> Self {
         let lister = ConnectionLister::new(
@@ -79,19 +79,19 @@ impl TrafficService {
             uplinks,
             registry,
             lister,
-            scope: Scope::Cluster,
+            scope: TrafficScope::Cluster,
         }
     }
 
     /// Returns a gRPC server for `scope`.
-    pub(crate) fn server(&self, scope: Scope) -> TrafficServer<Self> {
+    pub(crate) fn server(&self, scope: TrafficScope) -> TrafficServer<Self> {
         TrafficServer::new(Self {
             scope,
             ..self.clone()
         })
     }
 
-    /// Runs the `Connections` call for the whole cluster.
+    /// Runs the `UplinkManager` call for the whole cluster.
     pub(crate) async fn cluster_connections(
         &self,
         request: ConnectionsRequest,
@@ -125,7 +125,7 @@ impl TrafficService {
         let streams = self.federation.status().into_iter();
         Ok(streams
             .chain(self.uplinks.status())
-            .filter(|stream| stream.phase != Phase::Standby)
+            .filter(|stream| stream.phase != StreamPhase::Standby)
             .filter(|stream| {
                 domain
                     .as_ref()
@@ -138,8 +138,8 @@ impl TrafficService {
     /// On the peer port, checks that the caller is the cluster member `node`.
     fn check_peer(&self, caller: &Caller, node: u64) -> Result<(), Status> {
         match self.scope {
-            Scope::Cluster => Ok(()),
-            Scope::Node => {
+            TrafficScope::Cluster => Ok(()),
+            TrafficScope::Node => {
                 let gate = self.registry.peer_gate();
                 gate.check_member(caller, NodeId(node)).map(drop)
             }
@@ -150,10 +150,10 @@ impl TrafficService {
         at.is_none_or(|at| at == self.registry.name())
     }
 
-    /// Selects the peers to call: all of them, or the one named `at`. None in [`Scope::Node`].
+    /// Selects the peers to call: all of them, or the one named `at`. None in [`TrafficScope::Node`].
     fn fan_out(&self, at: Option<&str>) -> FanOut<'_> {
         FanOut::new(&self.registry, |node| {
-            self.scope == Scope::Cluster && at.is_none_or(|at| at == &*node.name)
+            self.scope == TrafficScope::Cluster && at.is_none_or(|at| at == &*node.name)
         })
     }
 
@@ -163,11 +163,11 @@ impl TrafficService {
         with_payload: bool,
     ) -> Result<Response<TraceReports>, Status> {
         let caller = Caller::of(request.extensions());
-        let role = request.extensions().get::<Role>().copied();
+        let role = request.extensions().get::<ApiRole>().copied();
         let mut request = request.into_inner();
         self.check_peer(&caller, request.node)?;
-        if self.scope == Scope::Cluster {
-            request.administrator = role == Some(Role::Admin);
+        if self.scope == TrafficScope::Cluster {
+            request.administrator = role == Some(ApiRole::Admin);
         }
         let access = match (with_payload, request.administrator) {
             (true, _) => TraceAccess::Payloads,
@@ -180,7 +180,7 @@ impl TrafficService {
             .tracer()
             .begin(filter(&request)?, access);
         let own = local_reports(trace, self.registry.name().to_owned());
-        if self.scope == Scope::Node {
+        if self.scope == TrafficScope::Node {
             let gate = self.registry.peer_gate();
             let removed = async move { gate.until_removed(NodeId(request.node)).await };
             return Ok(Response::new(own.take_until(removed).boxed()));
@@ -223,14 +223,16 @@ impl Traffic for TrafficService {
     ) -> Result<Response<ConnectionsResponse>, Status> {
         self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
         let response = match self.scope {
-            Scope::Node if request.get_ref().only_responsiveness => Ok(ConnectionsResponse {
-                unresponsive: !self
-                    .instances
-                    .has_responsive_instance(request.get_ref().domain()),
-                ..ConnectionsResponse::default()
-            }),
-            Scope::Node => self.lister.list_node(request.into_inner().domain).await,
-            Scope::Cluster => self.cluster_connections(request.into_inner()).await,
+            TrafficScope::Node if request.get_ref().only_responsiveness => {
+                Ok(ConnectionsResponse {
+                    unresponsive: !self
+                        .instances
+                        .has_responsive_instance(request.get_ref().domain()),
+                    ..ConnectionsResponse::default()
+                })
+            }
+            TrafficScope::Node => self.lister.list_node(request.into_inner().domain).await,
+            TrafficScope::Cluster => self.cluster_connections(request.into_inner()).await,
         };
         response.map(Response::new)
     }
@@ -259,7 +261,7 @@ impl Traffic for TrafficService {
         let domain = prepared(&domain)?;
         let disconnection =
             Disconnection::new(&domain, &self.switch, &self.instances, &self.registry);
-        if self.scope == Scope::Node {
+        if self.scope == TrafficScope::Node {
             return Ok(Response::new(disconnection.on_this_node()));
         }
         let address = caller.address.map(tracing::field::display);
@@ -286,7 +288,7 @@ impl Traffic for TrafficService {
         Disconnection::new(&domain, &self.switch, &self.instances, &self.registry)
             .drain(request)
             .await?;
-        if self.scope != Scope::Node {
+        if self.scope != TrafficScope::Node {
             let address = caller.address.map(tracing::field::display);
             let certificate = caller.names.map(|names| names.join(", "));
             tracing::info!(
@@ -365,7 +367,7 @@ impl Traffic for TrafficService {
         &self,
         request: Request<TestRequest>,
     ) -> Result<Response<Self::TestStream>, Status> {
-        if self.scope == Scope::Node {
+        if self.scope == TrafficScope::Node {
             return Err(Status::permission_denied(
                 "this call is available only at api.listen",
             ));
@@ -378,7 +380,7 @@ impl Traffic for TrafficService {
         let checks_reverse_path = wanted.is_some();
         let own = self
             .switch
-            .writer(wanted)
+            .federated_source(wanted)
             .map_err(Status::failed_precondition)?;
         if let Some(connected) = self.switch.uplinks.server_of(&own) {
             let step = uplink_test_step(connected, &own, &remote);
@@ -387,7 +389,11 @@ impl Traffic for TrafficService {
         let (steps, results) = mpsc::channel(1);
         let federation = Arc::clone(&self.federation);
         let (from, to) = (own.clone(), remote.clone());
-        tokio::spawn(async move { federation.test(from, to, checks_reverse_path, steps).await });
+        tokio::spawn(async move {
+            federation
+                .diagnose(from, to, checks_reverse_path, steps)
+                .await
+        });
         let responses =
             ReceiverStream::new(results).map(move |step| Ok(test_step(&step, &own, &remote)));
         Ok(Response::new(Box::pin(responses)))
@@ -407,7 +413,7 @@ fn remote(stream: StreamStatus, node: &str) -> Remote {
         own,
         node: node.to_owned(),
         state: stream.phase.to_string(),
-        state_ms: millis(stream.lasts),
+        state_ms: millis(stream.duration),
         proof: stream
             .proof
             .map(|proof| proof.to_string())
@@ -441,7 +447,7 @@ fn uplink_test_step(connected: Result<String, String>, own: &Domain, remote: &Do
     }
 }
 
-fn test_step(step: &Step, own: &Domain, remote: &Domain) -> TestStep {
+fn test_step(step: &DiagnosisStep, own: &Domain, remote: &Domain) -> TestStep {
     TestStep {
         step: step.name.to_owned(),
         failed: step.outcome.is_err(),

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::fan_out::{FanOut, PEER_TIMEOUT};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{TraceRequest, TraceResponse, TraceStep};
-use crate::telemetry::trace::{Address, Trace, TraceFilter, TraceRecord};
+use crate::telemetry::trace::{JidPattern, Trace, TraceFilter, TraceRecord};
 
 /// The default and the maximum duration of a trace.
 const DEFAULT_SECONDS: u32 = 60;
@@ -180,7 +180,7 @@ pub(super) type TraceReports = BoxStream<'static, Result<TraceResponse, Status>>
 
 pub(super) fn filter(request: &TraceRequest) -> Result<TraceFilter, Status> {
     let address = |key, text: &Option<String>| {
-        let parsed = text.as_deref().map(str::parse::<Address>).transpose();
+        let parsed = text.as_deref().map(str::parse::<JidPattern>).transpose();
         parsed.map_err(|error| Status::invalid_argument(format!("{key} is not a JID: {error}")))
     };
     Ok(TraceFilter {

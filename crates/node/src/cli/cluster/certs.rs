@@ -12,7 +12,7 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use crate::cli::args::CertsArgs;
 use crate::cli::output::print;
-use crate::tls::authority::{Authority, LOCAL_HOSTS, Subject, days_from_now};
+use crate::tls::authority::{CertificateAuthority, LOCAL_HOSTS, Subject, days_from_now};
 
 /// Creates the missing certificates, and prints the configuration that uses them.
 pub(super) fn run(args: &CertsArgs) -> Result<()> {
@@ -139,23 +139,23 @@ impl CertificateDirectory {
         Ok(())
     }
 
-    fn load_or_create_ca(&self) -> Result<(Authority, IssueOutcome)> {
+    fn load_or_create_ca(&self) -> Result<(CertificateAuthority, IssueOutcome)> {
         let file = self.certificate(CA_NAME);
         let (key, is_new) = self.load_or_create_key(CA_NAME, file.exists())?;
         if is_new || !file.exists() {
-            write(&file, &Authority::certificate(&key)?, 0o644)?;
+            write(&file, &CertificateAuthority::certificate(&key)?, 0o644)?;
         }
         let outcome = if is_new {
             IssueOutcome::Created
         } else {
             IssueOutcome::Kept
         };
-        Ok((Authority::new(key), outcome))
+        Ok((CertificateAuthority::new(key), outcome))
     }
 
     fn issue(
         &self,
-        ca: &Authority,
+        ca: &CertificateAuthority,
         subject: &Subject<'_>,
         name: &str,
         days: u32,

@@ -34,7 +34,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         if !args.yes {
             confirm()?;
         }
-        let cluster = recovery.carry_out().await?;
+        let cluster = recovery.execute().await?;
         print(&format!(
             "{node} is the first node of a new cluster, {cluster}. Next:\n{}",
             next_steps(&settings)
@@ -83,7 +83,7 @@ fn warning(node: &str, recovery: &Recovery) -> String {
     let head = format!("this makes {node} the only node of a NEW cluster, without");
     let others = recovery.left_behind();
     let others = others.map(|(name, state)| paragraph(&format!("         {name}: "), state));
-    let (others, copy) = (others.collect::<String>(), recovery.copy());
+    let (others, copy) = (others.collect::<String>(), recovery.backup_path());
     let points = [
         "Do this only if a majority of the voters is permanently lost, and on one node only. If they can be \
          restarted, restart them instead.",

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use anyhow::{Context, bail};
 use bytes::{Buf, BytesMut};
 use switchyard_listener::xml::{Framer, Limits, Outcome, StreamHeader};
-use switchyard_listener::{Joining, Secret, Stanza, Tree};
+use switchyard_listener::{HostHandshake, Secret, Stanza, Tree};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 /// The read half of a connection that [`connect`] has opened.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct StanzaReader {
     stream: OwnedReadHalf,
     framer: Framer,
     buffer: BytesMut,
@@ -25,18 +25,18 @@ pub(crate) async fn connect(
     address: SocketAddr,
     domain: &str,
     password: &str,
-) -> anyhow::Result<(Incoming, OwnedWriteHalf)> {
+) -> anyhow::Result<(StanzaReader, OwnedWriteHalf)> {
     let connecting = TcpStream::connect(address).await;
     let stream = connecting.with_context(|| format!("cannot connect to {address}"))?;
     stream.set_nodelay(true)?;
     let (read, mut write) = stream.into_split();
-    let mut incoming = Incoming {
+    let mut incoming = StanzaReader {
         stream: read,
         framer: Framer::new(Limits::default()),
         buffer: BytesMut::new(),
         taken: 0,
     };
-    let joining = Joining {
+    let joining = HostHandshake {
         domain: domain.to_owned(),
         secret: Secret::new(password),
     };
@@ -47,7 +47,7 @@ pub(crate) async fn connect(
     Ok((incoming, write))
 }
 
-impl Incoming {
+impl StanzaReader {
     /// Reads at least one complete stanza into `stanzas`, and returns the bytes that their spans
     /// refer to.
     ///
@@ -85,7 +85,7 @@ impl Incoming {
     }
 
     /// Waits for `<handshake/>`. Any other input becomes the error's text.
-    async fn handshake(&mut self, joining: &Joining) -> anyhow::Result<()> {
+    async fn handshake(&mut self, joining: &HostHandshake) -> anyhow::Result<()> {
         let mut stanzas = Vec::new();
         let bytes = self.stanzas(&mut stanzas).await?;
         let is_accepted = |reply: Tree| joining.accepted(&reply).is_ok();

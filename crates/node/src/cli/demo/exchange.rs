@@ -9,7 +9,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::component::{Incoming, connect};
+use super::component::{StanzaReader, connect};
 use super::flow::MessageFlow;
 use super::nodes::{NodePlan, PASSWORD};
 
@@ -103,7 +103,7 @@ async fn send(mut stream: OwnedWriteHalf, flow: Arc<MessageFlow>) {
 }
 
 /// Records arrivals on `flow`, and bounces on `sent`, the flow in the opposite direction.
-async fn receive(mut incoming: Incoming, flow: Arc<MessageFlow>, sent: Arc<MessageFlow>) {
+async fn receive(mut incoming: StanzaReader, flow: Arc<MessageFlow>, sent: Arc<MessageFlow>) {
     let mut stanzas = Vec::new();
     let mut numbers = Vec::new();
     loop {

@@ -27,7 +27,7 @@ use super::api_target;
 use super::args::TopArgs;
 use super::exit::CommandError;
 use super::output::{print, print_json};
-use crate::admin::overview::{Selection, Snapshot};
+use crate::admin::overview::{ClusterSnapshot, Selection};
 use crate::serve::Signals;
 use view::TopView;
 
@@ -67,8 +67,8 @@ pub(crate) fn run(args: &TopArgs) -> Result<(), CommandError> {
     })?)
 }
 
-fn selected(mut snapshot: Snapshot, selection: &Selection) -> Snapshot {
-    let rows = selection.of(&snapshot.traffic.connections);
+fn selected(mut snapshot: ClusterSnapshot, selection: &Selection) -> ClusterSnapshot {
+    let rows = selection.apply(&snapshot.traffic.connections);
     snapshot.traffic.connections = rows.into_iter().cloned().collect();
     snapshot
 }
@@ -158,7 +158,7 @@ impl SnapshotPoller {
     /// # Errors
     ///
     /// Fails if the node does not respond. The next call tries all addresses again.
-    async fn next(&mut self) -> anyhow::Result<Snapshot> {
+    async fn next(&mut self) -> anyhow::Result<ClusterSnapshot> {
         let found = self
             .search
             .try_join_next()
@@ -168,12 +168,16 @@ impl SnapshotPoller {
             Some(client) => client,
             None => ApiClient::connect(self.target.clone()).await?,
         };
-        let request =
-            async { tokio::join!(client.status(), client.connections(Snapshot::request())) };
+        let request = async {
+            tokio::join!(
+                client.status(),
+                client.connections(ClusterSnapshot::request())
+            )
+        };
         let (address, seconds) = (client.address(), REQUEST_TIMEOUT.as_secs());
         let timed_out = |_| anyhow!("the node at {address} did not answer within {seconds} s");
         let (status, traffic) = timeout(REQUEST_TIMEOUT, request).await.map_err(timed_out)?;
-        let snapshot = Snapshot::new(status?, traffic);
+        let snapshot = ClusterSnapshot::new(status?, traffic);
         if snapshot.status.leader.is_empty()
             && self.target.nodes.len() > 1
             && self.search.is_empty()
@@ -185,12 +189,12 @@ impl SnapshotPoller {
     }
 
     /// Polls forever, and sends each snapshot or error to `updates`.
-    async fn run(mut self, updates: mpsc::Sender<anyhow::Result<Snapshot>>) -> Infallible {
+    async fn run(mut self, updates: mpsc::Sender<anyhow::Result<ClusterSnapshot>>) -> Infallible {
         let mut pause = RETRY_DELAY;
         loop {
             sleep(pause).await;
             let next = self.next().await;
-            pause = next.as_ref().map_or(RETRY_DELAY, Snapshot::lifetime);
+            pause = next.as_ref().map_or(RETRY_DELAY, ClusterSnapshot::lifetime);
             // The receiver lives as long as this is polled.
             let _ = updates.send(next).await;
         }

@@ -8,7 +8,9 @@ use ratatui::widgets::Widget;
 use super::table::ConnectionTable;
 use super::text::{Lines, cut, cut_middle, pad, style, width_of, wrap};
 use super::view::{Mode, TopView};
-use crate::admin::overview::{self, Column, Finding, Level, NodeRow, Selection, Snapshot, title};
+use crate::admin::overview::{
+    self, ClusterSnapshot, Column, Finding, Level, NodeSummary, Selection, title,
+};
 use crate::admin::traffic::proto::Connection;
 use crate::units;
 
@@ -38,13 +40,13 @@ pub(super) fn draw(view: &mut TopView, buffer: &mut Buffer) {
 }
 
 /// Renders all nodes and connections as plain text, `width` cells wide.
-pub(super) fn once(snapshot: &Snapshot, selection: &Selection, width: usize) -> String {
-    let rows = selection.of(&snapshot.traffic.connections);
+pub(super) fn once(snapshot: &ClusterSnapshot, selection: &Selection, width: usize) -> String {
+    let rows = selection.apply(&snapshot.traffic.connections);
     let table = ConnectionTable::new(&rows, selection.sort, width);
     let mut lines = cluster(snapshot, width);
     lines.extend([Line::default(), table.headings(selection)]);
     lines.extend(rows.iter().map(|it| table.row(it)));
-    let headline = headline(snapshot, &snapshot.verdict(), width).to_string();
+    let headline = headline(snapshot, &snapshot.summary(), width).to_string();
     let lines = lines
         .iter()
         .map(|line| line.to_string().trim_end().to_owned() + "\n");
@@ -67,7 +69,7 @@ fn head(view: &TopView, width: usize) -> Lines {
     let verdict = match staleness {
         Some(_) => old(Level::Problem, "STALE"),
         None if view.is_paused => old(Level::Warning, "PAUSED"),
-        None => view.snapshot.verdict(),
+        None => view.snapshot.summary(),
     };
     let mut lines = vec![headline(&view.snapshot, &verdict, width)];
     let label = Span::styled("RETRYING ", style(Level::Problem));
@@ -75,7 +77,7 @@ fn head(view: &TopView, width: usize) -> Lines {
     lines
 }
 
-fn cluster(snapshot: &Snapshot, width: usize) -> Lines {
+fn cluster(snapshot: &ClusterSnapshot, width: usize) -> Lines {
     let mut lines = findings(snapshot, width, usize::MAX);
     lines.push(Line::default());
     lines.extend(nodes(snapshot, width, usize::MAX));
@@ -117,7 +119,7 @@ fn overview(view: &mut TopView, width: usize, height: usize) -> Lines {
 
 /// The page of the table that contains the cursor, followed by the details of the selected row.
 fn connections(view: &mut TopView, width: usize) -> Lines {
-    let rows = view.selection.of(&view.snapshot.traffic.connections);
+    let rows = view.selection.apply(&view.snapshot.traffic.connections);
     let cursor = view.cursor(&rows).unwrap_or(0);
     let scroll = view.scroll.min(rows.len().saturating_sub(view.page));
     view.scroll = scroll.clamp((cursor + 1).saturating_sub(view.page), cursor);
@@ -221,7 +223,7 @@ const STATES: [(&str, &str); 7] = [
 ];
 
 /// The first line: the `verdict`, the leader and the queried node.
-fn headline(snapshot: &Snapshot, verdict: &Finding, width: usize) -> Line<'static> {
+fn headline(snapshot: &ClusterSnapshot, verdict: &Finding, width: usize) -> Line<'static> {
     let status = &snapshot.status;
     let badge = Span::styled(format!(" {} ", verdict.text), style(verdict.level)).reversed();
     let badge = if verdict.level == Level::Ok {
@@ -243,7 +245,7 @@ fn headline(snapshot: &Snapshot, verdict: &Finding, width: usize) -> Line<'stati
 
 /// Problems and warnings, in at most `height` lines. If they do not fit, the longest are cut first,
 /// and the most severe one keeps more room.
-fn findings(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
+fn findings(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Lines {
     let wrapped = |Finding { level, text }| {
         let label = if level == Level::Problem {
             "PROBLEM "
@@ -282,11 +284,11 @@ fn findings(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
 }
 
 /// The node table, with at most `max_rows` lines under its headings.
-fn nodes(snapshot: &Snapshot, width: usize, max_rows: usize) -> Lines {
+fn nodes(snapshot: &ClusterSnapshot, width: usize, max_rows: usize) -> Lines {
     let rows = snapshot.nodes();
     let mut left = width.saturating_add(2);
     let columns =
-        NodeRow::HEADINGS
+        NodeSummary::HEADINGS
             .iter()
             .enumerate()
             .map_while(|(index, &(heading, is_numeric))| {
@@ -307,7 +309,7 @@ fn nodes(snapshot: &Snapshot, width: usize, max_rows: usize) -> Lines {
             })
             .collect()
     };
-    let headings = NodeRow::HEADINGS.map(|(heading, _)| heading.to_owned());
+    let headings = NodeSummary::HEADINGS.map(|(heading, _)| heading.to_owned());
     let mut lines = vec![line(&headings).bold().underlined()];
     let shown = if rows.len() > max_rows {
         max_rows.saturating_sub(1)
@@ -350,7 +352,7 @@ fn help(width: usize) -> Lines {
     lines.extend(
         Column::all()
             .iter()
-            .flat_map(|it| labelled(&it.heading(), &it.meaning(), width)),
+            .flat_map(|it| labelled(&it.heading(), &it.description(), width)),
     );
     lines
 }

@@ -55,7 +55,7 @@ impl ConnectionTable {
         let useful = Column::for_instances(rows);
         let others = IMPORTANCE
             .into_iter()
-            .filter(|it| useful.contains(it) || !Column::OF_INSTANCES.contains(it));
+            .filter(|it| useful.contains(it) || !Column::INSTANCE_COLUMNS.contains(it));
         let mut lacks_load = false;
         for column in [Column::Name, sort, Column::State]
             .into_iter()
@@ -118,7 +118,7 @@ impl ConnectionTable {
     fn line(&self, cell: impl Fn(Column, usize) -> Span<'static>) -> Line<'static> {
         let cells = self.columns.iter().map(|&(column, width)| {
             let Span { style, content } = cell(column, width);
-            Span::styled(pad(&content, width, column.is_figure()) + " ", style)
+            Span::styled(pad(&content, width, column.is_numeric()) + " ", style)
         });
         cells.collect()
     }
@@ -134,7 +134,7 @@ fn natural_width(column: Column, rows: &[&Connection]) -> usize {
         Column::Name => widest(&title).max(16),
         Column::State => widest(&|it| column.text(it)).max(12),
         Column::BytesIn | Column::BytesOut | Column::Waiting => 7,
-        _ if column.is_figure() => 6,
+        _ if column.is_numeric() => 6,
         _ => widest(&|it| column.text(it)),
     };
     cells.max(column.heading().len() + 1)

@@ -8,12 +8,12 @@ use switchyard_registry::cluster_api::Node;
 
 use super::screen;
 use super::view::{Mode, TopView};
-use crate::admin::overview::{Column, Selection, Snapshot};
+use crate::admin::overview::{ClusterSnapshot, Column, Selection};
 use crate::admin::traffic::proto::Connection;
 
 /// Fifty busy components on twelve nodes, the quietest of which is slow.
-fn snapshot() -> Snapshot {
-    let mut snapshot = Snapshot::default();
+fn snapshot() -> ClusterSnapshot {
+    let mut snapshot = ClusterSnapshot::default();
     let component = |number: u32| Connection {
         kind: "component".to_owned(),
         name: format!("c{number}.a-rather-long-name.example.org"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use tokio::time::Instant;
 
-use crate::admin::overview::{Column, Selection, Snapshot, identity};
+use crate::admin::overview::{ClusterSnapshot, Column, Selection, identity};
 use crate::admin::traffic::proto::Connection;
 
 /// A snapshot is stale once the next one is overdue by this much.
@@ -14,7 +14,7 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// The latest snapshot, and what the operator has selected in it.
 pub(super) struct TopView {
-    pub(super) snapshot: Snapshot,
+    pub(super) snapshot: ClusterSnapshot,
     /// When the snapshot arrived.
     pub(super) taken: Instant,
     /// The error of the last poll, if it failed.
@@ -43,7 +43,7 @@ pub(super) enum Mode {
 }
 
 impl TopView {
-    pub(super) fn new(snapshot: Snapshot, selection: Selection) -> Self {
+    pub(super) fn new(snapshot: ClusterSnapshot, selection: Selection) -> Self {
         Self {
             snapshot,
             taken: Instant::now(),
@@ -59,7 +59,7 @@ impl TopView {
 
     /// Stores the next snapshot unless paused. After an error, keeps the old one and records the
     /// error.
-    pub(super) fn update(&mut self, next: anyhow::Result<Snapshot>) {
+    pub(super) fn update(&mut self, next: anyhow::Result<ClusterSnapshot>) {
         self.failure = next.as_ref().err().map(ToString::to_string);
         if let (Ok(snapshot), false) = (next, self.is_paused) {
             (self.snapshot, self.taken) = (snapshot, Instant::now());
@@ -76,7 +76,7 @@ impl TopView {
 
     /// The rows of the table.
     pub(super) fn rows(&self) -> Vec<&Connection> {
-        self.selection.of(&self.snapshot.traffic.connections)
+        self.selection.apply(&self.snapshot.traffic.connections)
     }
 
     /// The index of the selected connection in `rows`.

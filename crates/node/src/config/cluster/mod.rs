@@ -28,7 +28,7 @@ pub(crate) struct Cluster {
     pub(crate) listen: SocketAddr,
     /// The address at which peers reach this node.
     pub(crate) advertise: HostPort,
-    pub(crate) entry: Entry,
+    pub(crate) bootstrap: Bootstrap,
     /// The target number of voters.
     pub(crate) voters: usize,
     /// Lease and election timings.
@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
 
 /// How a node with an empty data directory finds its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum Bootstrap {
     /// Form a cluster with these initial members, which include this node. Every initial member
     /// lists them in the same order.
     Members(Vec<MemberAddress>),
@@ -84,12 +84,14 @@ impl Cluster {
             .flatten()
             .any(|(_, member)| node_name == Some(&member.name));
         let entry = match (members, seeds) {
-            (Some(_), Some(seeds)) if is_shared && !is_initial_member => Some(Entry::Seeds(seeds)),
+            (Some(_), Some(seeds)) if is_shared && !is_initial_member => {
+                Some(Bootstrap::Seeds(seeds))
+            }
             (Some(members), seeds) if seeds.is_none() || is_shared => {
                 let members = check_members(&section, members, node_name, advertise.as_ref());
-                Some(Entry::Members(members))
+                Some(Bootstrap::Members(members))
             }
-            (None, Some(seeds)) => Some(Entry::Seeds(seeds)),
+            (None, Some(seeds)) => Some(Bootstrap::Seeds(seeds)),
             (Some(_), _) => {
                 let message = "members and seeds are both set: keep cluster.members if this node forms the \
                                cluster, cluster.seeds if it joins a running one";
@@ -109,7 +111,7 @@ impl Cluster {
             name: name?,
             listen: listen?,
             advertise: advertise?,
-            entry: entry?,
+            bootstrap: entry?,
             voters: voters?,
             timings,
             tls: if is_plain { None } else { Some(tls?) },

@@ -5,7 +5,7 @@ use std::hash::DefaultHasher;
 use std::sync::Arc;
 
 use switchyard_listener::tls::rustls::pki_types::ServerName;
-use switchyard_registry::carries;
+use switchyard_registry::certificate_has_name;
 use toml::de::DeValue;
 
 use crate::config::parser::{
@@ -81,7 +81,7 @@ fn read_keys(
     let identity = own?;
     let names = identity.dns_names();
     if let Some(node_name) = node_name
-        && !carries(&names, node_name)
+        && !certificate_has_name(&names, node_name)
     {
         let found = match names.as_slice() {
             [] => "has no DNS name".to_owned(),
@@ -97,7 +97,7 @@ fn read_keys(
     let tls = PeerFiles::new(identity, &anchors, &revoked);
     let tls = tls.map_err(|error| section.error_at_key("certfile", &error.to_string()));
     let tls = tls.ok()?;
-    if let Err(error) = tls.check_lists() {
+    if let Err(error) = tls.check_crls() {
         let message = format!(
             "cannot check this node's certificate for revocation ({error}): each CA in cacertfile \
              needs an unexpired CRL"

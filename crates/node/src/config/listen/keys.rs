@@ -226,9 +226,9 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::config::{Changes, Config, ConfigError, parse};
+    use crate::config::{ConfigChanges, ConfigError, NodeConfig, parse};
 
-    fn read(keys: &str) -> Result<Config, ConfigError> {
+    fn read(keys: &str) -> Result<NodeConfig, ConfigError> {
         let text = format!("[[listen.component]]\nport = 1\npassword = \"x\"\n{keys}");
         parse(Path::new("n.toml"), &text).map(|it| it.config)
     }
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(options.ping_timeout, Some(Duration::from_secs(10)));
         assert!(options.rejoin);
         assert_eq!(
-            Changes::between(&off, &on).live,
+            ConfigChanges::between(&off, &on).live,
             ["listen.component 0.0.0.0:1 (ping_timeout, rejoin)"]
         );
         assert_eq!(INSTANCE_KEYS.settings("", &options).len(), 2);

@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::snapshot::Snapshot;
+use super::snapshot::ConfigSnapshot;
 use crate::tls::NodeCertificate;
 use crate::tls::expiry::CertificateFile;
 
@@ -40,7 +40,7 @@ pub(crate) struct Diagnostics {
     dropped_keys: RefCell<Vec<String>>,
     /// The certificate files read so far, for expiry checks.
     certificates: RefCell<BTreeSet<CertificateFile>>,
-    snapshot: RefCell<Snapshot>,
+    snapshot: RefCell<ConfigSnapshot>,
     /// Set if `[cluster]` names a secret. Holds `None` if that secret is invalid.
     cluster_certificate: OnceCell<Option<Arc<NodeCertificate>>>,
 }
@@ -60,7 +60,7 @@ pub(crate) struct ConfigError {
 
 impl Diagnostics {
     /// An empty collector for `file`, whose text is in `snapshot`.
-    pub(crate) fn new(file: &Path, snapshot: Snapshot) -> Self {
+    pub(crate) fn new(file: &Path, snapshot: ConfigSnapshot) -> Self {
         Self {
             file: file.to_owned(),
             line_ends: line_ends(&snapshot.text()),
@@ -138,7 +138,7 @@ impl Diagnostics {
     }
 
     /// Every file that the configuration names is read through this.
-    pub(crate) fn snapshot(&self) -> RefMut<'_, Snapshot> {
+    pub(crate) fn snapshot(&self) -> RefMut<'_, ConfigSnapshot> {
         self.snapshot.borrow_mut()
     }
 

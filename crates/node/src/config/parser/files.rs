@@ -18,7 +18,7 @@ use super::section::Section;
 use super::snapshot::FileContents;
 use super::syntax::invisible;
 use super::value::{ConfigValue, Parsed, string, text};
-use crate::tls::expiry::{CertificateFile, notice};
+use crate::tls::expiry::{CertificateFile, warning_period};
 
 /// A value built from a section and the files that it names. Two are equal if their options and
 /// file contents are equal.
@@ -154,7 +154,7 @@ impl ReferencedFile {
         let mut all: Vec<_> = certificates.validities().collect();
         all.sort_by_key(|(_, validity)| validity.not_after());
         for (subject, validity) in &all {
-            match validity.concern(UnixTime::now(), notice(validity.lifetime())) {
+            match validity.warning(UnixTime::now(), warning_period(validity.lifetime())) {
                 Some(_) if self.is_superseded => {
                     let message =
                         "a newer certificate covers the same names: this file can be removed";

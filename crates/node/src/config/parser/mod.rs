@@ -21,7 +21,7 @@ pub(crate) use host_port::HostPort;
 pub(super) use key::key;
 pub(crate) use key::{ConfigKey, KeyTable, list, set};
 pub(crate) use section::{Section, reject_plaintext};
-pub(crate) use snapshot::{FileChange, Snapshot};
+pub(crate) use snapshot::{ConfigSnapshot, FileChange};
 pub(super) use syntax::{check_syntax, decode};
 pub(super) use value::{
     ConfigValue, Parsed, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,

@@ -18,7 +18,7 @@ use switchyard_listener::tls::rustls::pki_types::CertificateDer;
 /// yet. Parsing a filled snapshot with some [`FileChange`]s applied therefore changes those
 /// certificates and nothing else.
 #[derive(Clone, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct ConfigSnapshot {
     text: Arc<str>,
     groups: BTreeMap<FileGroup, GroupContents>,
     /// The patterns of `s2s.certfiles`, and whether each has to match a chain.
@@ -27,7 +27,7 @@ pub(crate) struct Snapshot {
     secrets: BTreeMap<usize, Secret>,
 }
 
-/// A group of TLS files that differs on disk from a [`Snapshot`].
+/// A group of TLS files that differs on disk from a [`ConfigSnapshot`].
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FileChange {
     group: FileGroup,
@@ -37,7 +37,7 @@ pub(crate) struct FileChange {
 
 // === reading ===
 
-impl Snapshot {
+impl ConfigSnapshot {
     /// A snapshot of `text` that holds no file yet.
     pub(crate) fn new(text: &str) -> Self {
         Self {
@@ -108,7 +108,7 @@ impl Snapshot {
 
 // === renewal ===
 
-impl Snapshot {
+impl ConfigSnapshot {
     /// Reads the TLS files again and returns what differs. Comparing contents works for any way of
     /// replacing a file, including swapped symbolic links and preserved modification times.
     pub(crate) fn changes(&self, with_system_roots: bool) -> Vec<FileChange> {
@@ -157,7 +157,7 @@ impl Snapshot {
 }
 
 /// Omits the contents, which include secrets.
-impl fmt::Debug for Snapshot {
+impl fmt::Debug for ConfigSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Snapshot").finish_non_exhaustive()
     }

@@ -18,7 +18,7 @@ use switchyard_listener::{DialbackSecret, Secret};
 use super::listen::read_inline_secret;
 use super::parser::{FromFiles, ReferencedFile, Section};
 use super::tls::{AcceptVersion1, identity_of};
-use crate::federation::{Policy, Settings};
+use crate::federation::{FederationPolicy, FederationSettings};
 
 pub(super) use legacy::LegacyTls;
 pub(crate) use listener::ServerListener;
@@ -30,7 +30,7 @@ pub(super) use policy::GlobalS2s;
 #[derive(Debug, Default)]
 pub(super) struct S2sSection {
     /// `None`: federation is off, or an error was reported.
-    pub(super) settings: Option<FromFiles<Settings>>,
+    pub(super) settings: Option<FromFiles<FederationSettings>>,
     /// The certificates for both directions; `None` as above.
     pub(super) certificates: Option<Certificates>,
     pub(super) legacy: LegacyTls,
@@ -45,7 +45,7 @@ pub(super) fn read(root: &mut Section<'_>) -> S2sSection {
         return read;
     }
     read.settings = FromFiles::read(root.section_or_empty("s2s"), |section, digest| {
-        let policy = policy::read(section, &Policy::default());
+        let policy = policy::read(section, &FederationPolicy::default());
         let shared = read_inline_secret(section, "shared");
         shared.as_ref().map(Secret::expose).hash(digest);
         read.legacy = LegacyTls::read(section);
@@ -57,7 +57,7 @@ pub(super) fn read(root: &mut Section<'_>) -> S2sSection {
                     .into_iter()
                     .rfold(current, |all, identity| all.with(Some(identity)))
             });
-        Some(Settings {
+        Some(FederationSettings {
             policy,
             shared: shared.map(|shared| DialbackSecret::new(shared.expose().as_bytes())),
             ..outgoing::read(section, read.certificates.as_ref(), &read.legacy, digest)?

@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash};
 use std::time::Duration;
 
 use switchyard_listener::tls::{
-    Certificates, CipherSuites, DialTls, Identity, RevocationLists, ServerProof, TlsMode,
-    TrustAnchors, Wanted,
+    CertificatePolicy, Certificates, CipherSuites, DialTls, Identity, RevocationLists, ServerProof,
+    TlsMode, TrustAnchors,
 };
 
 use super::legacy::{LegacyTls, TlsSecurity};
@@ -19,9 +19,9 @@ use crate::config::tls::{
     AcceptVersion1, VerifyMode, read_cas, read_ciphers, read_identity, read_versions,
     skip_library_options,
 };
-use crate::federation::{Address, Policy, Reach, Settings};
+use crate::federation::{AddressScope, FederationPolicy, FederationSettings, ServerAddress};
 
-type KeyTarget = Settings;
+type KeyTarget = FederationSettings;
 
 /// The keys of `[s2s.outgoing]`.
 pub(crate) const OUTGOING_KEYS: KeyTable<KeyTarget> = KeyTable(&[KEYS, MOVED_KEYS]);
@@ -58,11 +58,11 @@ pub(super) fn read(
     certificates: Option<&Certificates>,
     legacy: &LegacyTls,
     digest: &mut DefaultHasher,
-) -> Option<Settings> {
+) -> Option<FederationSettings> {
     let mut section = parent.section_or_empty("outgoing");
     let tls = read_tls(&mut section, legacy, digest);
-    let mut settings = Settings {
-        policy: Policy::default(),
+    let mut settings = FederationSettings {
+        policy: FederationPolicy::default(),
         shared: None,
         certificates: Certificates::default(),
         addresses: HashMap::new(),
@@ -77,11 +77,11 @@ pub(super) fn read(
         dns_retries: 2,
         mode: TlsMode::StartTlsRequired,
         tls: DialTls {
-            wanted: Wanted::Any,
+            wanted: CertificatePolicy::Any,
             versions: Vec::new(),
             ciphers: CipherSuites::default(),
         },
-        reach: Reach::default(),
+        address_scope: AddressScope::default(),
     };
     OUTGOING_KEYS.read(&mut section, &mut settings);
     let moved = KeyTable(&[MOVED_KEYS]);
@@ -123,7 +123,11 @@ fn stanza_size(value: ConfigValue<'_>) -> Parsed<Option<usize>> {
         .or(Some(usize::MAX)))
 }
 
-fn read_ip_versions(section: &mut Section<'_>, key: &'static str, settings: &mut Settings) {
+fn read_ip_versions(
+    section: &mut Section<'_>,
+    key: &'static str,
+    settings: &mut FederationSettings,
+) {
     if let Some(versions) = section.set(key, integer(4..=6)) {
         if versions.is_empty() || versions.contains(&5) {
             section.error_at_key(key, "expected 4, 6 or both");
@@ -132,7 +136,7 @@ fn read_ip_versions(section: &mut Section<'_>, key: &'static str, settings: &mut
     }
 }
 
-fn read_dns(section: &mut Section<'_>, key: &'static str, settings: &mut Settings) {
+fn read_dns(section: &mut Section<'_>, key: &'static str, settings: &mut FederationSettings) {
     let mut dns = section.section_or_empty(key);
     dns.assign("timeout", &mut settings.dns_timeout, seconds);
     if let Some(retries) = dns.optional("retries", integer(0..=100)) {
@@ -141,7 +145,7 @@ fn read_dns(section: &mut Section<'_>, key: &'static str, settings: &mut Setting
     dns.finish();
 }
 
-fn read_addresses(section: &mut Section<'_>, key: &'static str, settings: &mut Settings) {
+fn read_addresses(section: &mut Section<'_>, key: &'static str, settings: &mut FederationSettings) {
     for mut entry in section.sections(key) {
         let host = entry.required("host", domain);
         let ip = entry.required("ip_address", ip_address);
@@ -151,7 +155,7 @@ fn read_addresses(section: &mut Section<'_>, key: &'static str, settings: &mut S
         if let (Some(host), Some(ip)) = (host, ip) {
             settings.addresses.insert(
                 host,
-                Address {
+                ServerAddress {
                     ip,
                     port,
                     is_direct,
@@ -162,11 +166,11 @@ fn read_addresses(section: &mut Section<'_>, key: &'static str, settings: &mut S
 }
 
 /// The TLS requirements of outgoing connections.
-pub(super) const fn security(settings: &Settings) -> TlsSecurity {
+pub(super) const fn security(settings: &FederationSettings) -> TlsSecurity {
     let verify = match settings.tls.wanted {
-        Wanted::Proof(_) => VerifyMode::Peer,
-        Wanted::ProofOrSelfSigned(_) => VerifyMode::SelfsignedPeer,
-        Wanted::Any => VerifyMode::None,
+        CertificatePolicy::Proof(_) => VerifyMode::Peer,
+        CertificatePolicy::ProofOrSelfSigned(_) => VerifyMode::SelfsignedPeer,
+        CertificatePolicy::Any => VerifyMode::None,
     };
     TlsSecurity {
         mode: settings.mode,
@@ -242,9 +246,9 @@ pub(in crate::config) fn read_tls(
     skip_library_options(&mut section);
     section.finish();
     let wanted = match (verify, proof) {
-        (VerifyMode::Peer, Some(proof)) => Wanted::Proof(proof?),
-        (VerifyMode::SelfsignedPeer, Some(proof)) => Wanted::ProofOrSelfSigned(proof?),
-        _ => Wanted::Any,
+        (VerifyMode::Peer, Some(proof)) => CertificatePolicy::Proof(proof?),
+        (VerifyMode::SelfsignedPeer, Some(proof)) => CertificatePolicy::ProofOrSelfSigned(proof?),
+        _ => CertificatePolicy::Any,
     };
     Some(OutgoingTls {
         mode,
@@ -286,7 +290,7 @@ pub(super) fn system_proof(
         let message = "the system trust store is empty, so no remote certificate can be verified: \
                        install CA certificates (Debian: apt-get install ca-certificates) or set cacertfile";
         section.warn_at_key(key, message);
-        return Some(ServerProof::nobody());
+        return Some(ServerProof::empty());
     }
     section.accept_at_key(key, ServerProof::new(anchors, revoked))
 }

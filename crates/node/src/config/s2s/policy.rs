@@ -8,7 +8,7 @@ use super::legacy::LegacyTls;
 use super::listener::ServerListener;
 use super::outgoing::security;
 use crate::config::parser::{ConfigValue, Section, domain, one_of, string};
-use crate::federation::{Policy, Settings};
+use crate::federation::{FederationPolicy, FederationSettings};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
@@ -21,12 +21,12 @@ enum Access {
 ///
 /// MongooseIM up to 5.0 merges a host's section with the global one, and later versions replace it.
 /// A file does not state its version, so a remote domain is allowed only if both readings allow it.
-pub(super) fn read(section: &mut Section<'_>, inherited: &Policy) -> Policy {
+pub(super) fn read(section: &mut Section<'_>, inherited: &FederationPolicy) -> FederationPolicy {
     let default = section.optional("default_policy", one_of::<Access>);
-    let mut policy = Policy {
+    let mut policy = FederationPolicy {
         denies: default.map_or(inherited.denies, |default| default == Access::Deny),
         hosts: inherited.hosts.clone(),
-        ..Policy::default()
+        ..FederationPolicy::default()
     };
     if default == Some(Access::Deny) {
         policy.hosts.clear();
@@ -49,15 +49,15 @@ pub(in crate::config) struct GlobalS2s<'a, 'b> {
     /// `[s2s]`
     pub(in crate::config) section: Section<'a>,
     /// `None`: federation is off, or `[s2s]` is invalid.
-    pub(in crate::config) settings: Option<&'b Settings>,
+    pub(in crate::config) settings: Option<&'b FederationSettings>,
     pub(in crate::config) listeners: &'b [ServerListener],
 }
 
 impl GlobalS2s<'_, '_> {
     /// The policy of the host with this `section`. TLS settings are global, so a host that requires
     /// stricter ones does not federate.
-    pub(in crate::config) fn read_host(&mut self, mut section: Section<'_>) -> Policy {
-        let default = Policy::default();
+    pub(in crate::config) fn read_host(&mut self, mut section: Section<'_>) -> FederationPolicy {
+        let default = FederationPolicy::default();
         let mut policy = read(
             &mut section,
             self.settings.map_or(&default, |it| &it.policy),
@@ -66,9 +66,9 @@ impl GlobalS2s<'_, '_> {
             let message = "TLS requirements cannot differ per host, so federation is disabled for this host: \
                            set the same value in [s2s]";
             section.warn_at_key(&key, message);
-            policy = Policy {
+            policy = FederationPolicy {
                 denies: true,
-                ..Policy::default()
+                ..FederationPolicy::default()
             };
         }
         section.skip(

@@ -109,7 +109,7 @@ fn a_reload_applies_a_new_secret_but_keeps_the_running_name() {
     let dir = directory();
     let running = config::load(&write(&dir, FILE)).unwrap().config;
     let (_, changes) = config::reload(&write(&dir, FILE), &running).unwrap();
-    assert_eq!(changes, config::Changes::default());
+    assert_eq!(changes, config::ConfigChanges::default());
 
     let text = FILE.replace("\"old\"", "['new', 'old']");
     let file = write(&dir, &text.replace("\"node1\"", "\"renamed\""));

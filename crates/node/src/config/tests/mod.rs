@@ -20,7 +20,7 @@ use switchyard_listener::{ConflictBehaviour, ConflictScope, Secret};
 use switchyard_registry::OnNoQuorum;
 
 use super::load::{Loaded, parse};
-use super::{Config, LogLevel, RoutingModule};
+use super::{LogLevel, NodeConfig, RoutingModule};
 
 /// The configuration that the other cases vary.
 const NODE1: &str = r#"
@@ -88,7 +88,7 @@ fn every_key_has_its_effect() {
     assert_eq!(config.node.name, "node1");
     let cluster = config.cluster.unwrap();
     assert_eq!(cluster.name, "demo");
-    let super::Entry::Members(members) = cluster.entry else {
+    let super::Bootstrap::Members(members) = cluster.bootstrap else {
         panic!("{cluster:?}")
     };
     assert_eq!(cluster.voters, 3);
@@ -124,7 +124,7 @@ fn omitted_keys_have_defaults() {
         config, warnings, ..
     } = load("[node]\nname = \"solo\"");
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    let Config { general, node, .. } = config;
+    let NodeConfig { general, node, .. } = config;
     assert_eq!(general.routing_modules, RoutingModule::DEFAULT_CHAIN);
     assert_eq!(node.data_dir, Path::new("/var/lib/switchyard"));
     assert_eq!(config.cluster, None);

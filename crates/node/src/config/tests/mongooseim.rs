@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use switchyard_listener::tls::{CipherSuites, TlsMode, TlsVersion, Wanted};
+use switchyard_listener::tls::{CertificatePolicy, CipherSuites, TlsMode, TlsVersion};
 
 use super::files::pem;
 use super::{Loaded, parse};
-use crate::config::Changes;
+use crate::config::ConfigChanges;
 
 const S2S_PORT: &str = "[[listen.s2s]]\nport = 5269\n";
 
@@ -53,8 +53,8 @@ fn contract_l1_former_names_keep_their_meaning() {
          tls = {ciphers = 'CHACHA20', mode = 'starttls_required'}\naddress = [{host = 'a', ip_address = '::1'}]",
     );
     assert_eq!(
-        Changes::between(&old.config, &new.config),
-        Changes::default()
+        ConfigChanges::between(&old.config, &new.config),
+        ConfigChanges::default()
     );
     for name in [
         "listen.component",
@@ -84,7 +84,10 @@ fn contract_f5_use_starttls_applies_to_both_directions() {
             [outgoing.mode, incoming.tls.as_ref().unwrap().mode],
             [mode; 2]
         );
-        assert_eq!(matches!(outgoing.tls.wanted, Wanted::Proof(_)), verifies);
+        assert_eq!(
+            matches!(outgoing.tls.wanted, CertificatePolicy::Proof(_)),
+            verifies
+        );
         assert_eq!(incoming.servers.as_ref().unwrap().dialback, !verifies);
     }
 }
@@ -334,7 +337,7 @@ fn contract_a4_changed_s2s_keys_are_applied_or_need_a_restart() {
         ),
     ] {
         let mut new = load(&format!("{text}{more}")).config;
-        let changes = Changes::between(&old, &new);
+        let changes = ConfigChanges::between(&old, &new);
         assert_eq!(
             [changes.live.concat(), changes.pending.concat()],
             [live, pending]

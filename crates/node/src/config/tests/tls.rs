@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::Changes;
+use crate::config::ConfigChanges;
 use crate::config::load::{Loaded, parse};
 
 /// The configuration that the cases vary. Its TLS section starts on line 6.
@@ -53,8 +53,8 @@ fn contract_l_every_tls_option_of_mongooseim_is_understood() {
     assert_eq!(tls.to_string(), expected);
     let shown = format!("{loaded:?}");
     assert!(!shown.contains("hunter"), "{shown}");
-    let changes_to = |text: &str| Changes::between(&loaded.config, &load(text).config);
-    assert_eq!(changes_to(TLS), Changes::default());
+    let changes_to = |text: &str| ConfigChanges::between(&loaded.config, &load(text).config);
+    assert_eq!(changes_to(TLS), ConfigChanges::default());
     let other = TLS.replace("gateway-encrypted.key", "gateway-scrypt.key");
     assert_eq!(
         changes_to(&other).live,

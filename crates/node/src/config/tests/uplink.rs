@@ -21,7 +21,7 @@ fn contract_u1_p1_an_uplink_is_read_and_its_component_expected() {
     );
     assert_eq!(uplink.max_stanza_size, 262_144);
     let expected: Vec<_> = config
-        .expected()
+        .expected_components()
         .map(|(name, _)| name.to_string())
         .collect();
     assert_eq!(expected, ["gateway.prosody.test", "bot.test", "bot.test.*"]);

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use switchyard_listener::Secret;
 
-use crate::config::Config;
-use crate::config::cluster::Entry;
+use crate::config::NodeConfig;
+use crate::config::cluster::Bootstrap;
 use crate::config::load::parse_with;
 
-fn load(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
+fn load(text: &str, variables: &[(&str, &str)]) -> Result<NodeConfig, String> {
     let environment = |wanted: &str| {
         let found = variables.iter().find(|(name, _)| *name == wanted);
         found.map(|(_, value)| value.into())
@@ -17,7 +17,7 @@ fn load(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
     Ok(loaded.map_err(|error| error.to_string())?.config)
 }
 
-fn with_password(written: &str, value: &str) -> Result<Config, String> {
+fn with_password(written: &str, value: &str) -> Result<NodeConfig, String> {
     let text = format!("[[listen.component]]\nport = 1\npassword = {written}");
     load(&text, &[("V", value)])
 }
@@ -120,9 +120,9 @@ fn one_file_serves_initial_members_and_joining_nodes() {
         members = ["node1=127.0.0.1:7371"]
         seeds = ["127.0.0.1:7371"]
     "#;
-    let entry = |n| load(text, &[("N", n)]).unwrap().cluster.unwrap().entry;
-    assert!(matches!(entry("1"), Entry::Members(_)));
-    assert!(matches!(entry("2"), Entry::Seeds(_)));
+    let entry = |n| load(text, &[("N", n)]).unwrap().cluster.unwrap().bootstrap;
+    assert!(matches!(entry("1"), Bootstrap::Members(_)));
+    assert!(matches!(entry("2"), Bootstrap::Seeds(_)));
 }
 
 #[test]

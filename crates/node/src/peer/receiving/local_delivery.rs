@@ -19,20 +19,20 @@ use crate::peer::Destination;
 pub(crate) trait LocalDelivery: Send + Sync + 'static {
     /// Puts `delivery` into the outbox of the local component that holds `to`. Called in stanza
     /// order; must not block.
-    fn deliver(&self, to: &Destination, delivery: Delivery) -> Outcome;
+    fn deliver(&self, to: &Destination, delivery: Delivery) -> DeliveryOutcome;
 
     /// Whether this node is in `incarnation` and cannot have been declared dead. Otherwise peers
     /// may have bounced what they sent to it. Called before every write, so it must be cheap.
     fn is_alive(&self, incarnation: Incarnation) -> bool;
 
     /// Completes when the outbox of `to` has room again, or no component holds `to`. Called once
-    /// after [`Outcome::Congested`].
-    fn relieved(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+    /// after [`DeliveryOutcome::Congested`].
+    fn until_uncongested(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
 /// The result of a delivery on the receiving node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum DeliveryOutcome {
     /// It is in the component's outbox.
     Accepted,
     /// It is in the component's outbox, which is above its soft limit: senders should pause.

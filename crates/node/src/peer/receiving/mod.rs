@@ -7,7 +7,7 @@ mod relay;
 mod service;
 mod settlements;
 
-pub(crate) use local_delivery::{LocalDelivery, Outcome};
+pub(crate) use local_delivery::{DeliveryOutcome, LocalDelivery};
 pub(crate) use receivers::LinkReceivers;
 pub(crate) use service::LinkService;
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchyard_listener::{Consignor, Delivery, Receipt, Timestamp};
+use switchyard_listener::{Delivery, Receipt, ReceiptSink, Timestamp};
 use switchyard_registry::{Incarnation, NodeId};
 
-use super::local_delivery::Outcome;
+use super::local_delivery::DeliveryOutcome;
 use super::settlements::{AckReport, ReceiveError, Settlements};
 use crate::peer::hello::{AcceptedHello, LinkStreamId, SequenceId};
 use crate::peer::{Destination, LocalDelivery, frame, proto};
@@ -232,7 +232,7 @@ impl LinkReceiver {
         &mut self,
         stream: LinkStreamId,
         frame: proto::Batch,
-        mut deliver: impl FnMut(&Destination, Delivery) -> Outcome,
+        mut deliver: impl FnMut(&Destination, Delivery) -> DeliveryOutcome,
     ) -> Result<FrameOutcome, ReceiveError> {
         if stream != self.stream {
             return Err(ReceiveError::Superseded);
@@ -261,7 +261,7 @@ impl LinkReceiver {
                 self.settlements.discard_after(self.last_seq);
                 return Err(ReceiveError::UnknownDestination);
             };
-            let consignor = Arc::clone(&self.settlements) as Arc<dyn Consignor>;
+            let consignor = Arc::clone(&self.settlements) as Arc<dyn ReceiptSink>;
             let receipt = Receipt::new(consignor, seq);
             let outcome = deliver(to, delivery(batch, small, receipt, now));
             self.last_seq = seq;
@@ -270,19 +270,25 @@ impl LinkReceiver {
         Ok(result)
     }
 
-    fn note(&self, seq: u64, to: &Destination, outcome: Outcome, result: &mut FrameOutcome) {
+    fn note(
+        &self,
+        seq: u64,
+        to: &Destination,
+        outcome: DeliveryOutcome,
+        result: &mut FrameOutcome,
+    ) {
         let reason = match outcome {
-            Outcome::Accepted => return,
-            Outcome::Congested => {
+            DeliveryOutcome::Accepted => return,
+            DeliveryOutcome::Congested => {
                 if result.congested.last() != Some(to) {
                     result.congested.push(to.clone());
                 }
                 return;
             }
-            Outcome::Denied => proto::reject::Reason::Denied,
-            Outcome::Filtered => return self.settlements.reject_filtered(seq),
-            Outcome::NotHere => proto::reject::Reason::NotHere,
-            Outcome::Overloaded => proto::reject::Reason::Overloaded,
+            DeliveryOutcome::Denied => proto::reject::Reason::Denied,
+            DeliveryOutcome::Filtered => return self.settlements.reject_filtered(seq),
+            DeliveryOutcome::NotHere => proto::reject::Reason::NotHere,
+            DeliveryOutcome::Overloaded => proto::reject::Reason::Overloaded,
         };
         self.settlements.reject(seq, reason);
     }

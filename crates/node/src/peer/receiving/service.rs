@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, select};
 use futures::stream::{FuturesUnordered, StreamExt, unfold};
 use futures::{FutureExt, Stream, stream};
 use parking_lot::Mutex;
-use switchyard_listener::{Consignor, WhenWoken};
+use switchyard_listener::{ReceiptSink, WhenWoken};
 use switchyard_registry::{Caller, Incarnation, NodeId, PeerGate};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout};
@@ -28,7 +28,7 @@ use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{DetourRequest, DetourResponse, LinkRequest, LinkResponse, link_request};
 use crate::peer::sending::Links;
 use crate::peer::{
-    Destination, Life, LinkCounters, LocalDelivery, PeersConfig, frame, hello, proto,
+    Destination, LinkCounters, LocalDelivery, LocalIncarnation, PeersConfig, frame, hello, proto,
 };
 use crate::telemetry::meters::Measurable;
 
@@ -41,7 +41,7 @@ const MAX_FRAMES_PER_REPORT: usize = 8;
 #[derive(Clone)]
 pub(crate) struct LinkService {
     pub(crate) config: Arc<PeersConfig>,
-    pub(crate) incarnation: watch::Receiver<Option<Life>>,
+    pub(crate) incarnation: watch::Receiver<Option<LocalIncarnation>>,
     pub(crate) links: Arc<Links>,
     pub(crate) receivers: Arc<LinkReceivers>,
     pub(crate) local: Arc<dyn LocalDelivery>,
@@ -378,7 +378,7 @@ impl InboundLinkStream {
             return;
         }
         self.responses.push_back(congestion(&to, true));
-        let relieved = self.service.local.relieved(&to);
+        let relieved = self.service.local.until_uncongested(&to);
         self.relieved.push(Box::pin(relieved.map(|()| to)));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use switchyard_listener::{Consignor, Portion, Progress};
+use switchyard_listener::{DeliveryPart, Progress, ReceiptSink};
 use switchyard_registry::Incarnation;
 
 use crate::peer::hello::LinkStreamId;
@@ -146,7 +146,7 @@ impl Settlements {
     }
 
     /// Rejects `stanzas` of a batch, or the whole batch if the list is empty.
-    fn deny(&self, seq: u64, stanzas: &[Portion], filtered: bool) {
+    fn deny(&self, seq: u64, stanzas: &[DeliveryPart], filtered: bool) {
         self.settle(|state| {
             if state.open.contains_key(&seq) {
                 state.rejects.push_back(proto::Reject {
@@ -243,7 +243,7 @@ impl Settlements {
     }
 }
 
-impl Consignor for Settlements {
+impl ReceiptSink for Settlements {
     fn may_write(&self) -> bool {
         // Once this node's lease has expired, its peers may have declared it dead and bounced its
         // unconfirmed batches. The lease is the only timely evidence that a suspended process has.
@@ -267,11 +267,11 @@ impl Consignor for Settlements {
         });
     }
 
-    fn denied(&self, seq: u64, stanzas: &[Portion]) {
+    fn denied(&self, seq: u64, stanzas: &[DeliveryPart]) {
         self.deny(seq, stanzas, false);
     }
 
-    fn filtered(&self, seq: u64, stanzas: &[Portion]) {
+    fn filtered(&self, seq: u64, stanzas: &[DeliveryPart]) {
         self.deny(seq, stanzas, true);
     }
 
@@ -315,7 +315,7 @@ impl State {
     }
 }
 
-fn encode_portion(portion: &Portion) -> proto::Portion {
+fn encode_portion(portion: &DeliveryPart) -> proto::Portion {
     proto::Portion {
         offset: portion.offset as u64,
         stanzas: portion.size.stanzas,

@@ -20,22 +20,22 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, warn};
 
-use super::link::{Link, Links};
+use super::link::{Links, PeerLink};
 use super::relay::{RelayDialer, until_direct};
 use super::window::SequenceViolation;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{LinkRequest, LinkResponse, Welcome, link_request};
-use crate::peer::{Life, PeersConfig, config, frame, hello, proto};
+use crate::peer::{LocalIncarnation, PeersConfig, config, frame, hello, proto};
 
 /// Keeps one link connected until it is retired.
 pub(crate) struct LinkDriver {
-    pub(crate) link: Arc<Link>,
+    pub(crate) link: Arc<PeerLink>,
     /// All links of this node, as candidates for a relay.
     pub(crate) links: Arc<Links>,
     pub(crate) config: Arc<PeersConfig>,
     /// This node's own incarnation.
-    pub(crate) incarnation: watch::Receiver<Option<Life>>,
+    pub(crate) incarnation: watch::Receiver<Option<LocalIncarnation>>,
     /// A random id of this process.
     pub(crate) process: u64,
     /// Counts the streams of this process.
@@ -78,7 +78,7 @@ impl LinkDriver {
                 Ok(connection) => (self.serve(connection, via.as_deref()).await, true),
                 Err(error) => (error, false),
             };
-            self.link.lose(timings.grace);
+            self.link.on_disconnect(timings.grace);
             let peer = self.link.peer();
             debug!(peer = peer.name, node = %peer.node, %error, "Link is down");
             let recovery = error.recovery();
@@ -132,17 +132,17 @@ impl LinkDriver {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                () = sleep_until(until) => self.link.give_up(),
+                () = sleep_until(until) => self.link.expire_grace(),
             }
         }
         work.await
     }
 
     /// Picks an open link to another peer as a relay, rotating with `turn`.
-    fn choose_relay(&self, turn: usize) -> Option<Arc<Link>> {
+    fn choose_relay(&self, turn: usize) -> Option<Arc<PeerLink>> {
         let links = self.links.read();
         let others = links.values().filter(|link| !Arc::ptr_eq(link, &self.link));
-        let open: Vec<&Arc<Link>> = others.filter(|link| link.is_open()).collect();
+        let open: Vec<&Arc<PeerLink>> = others.filter(|link| link.is_open()).collect();
         let chosen = turn.checked_rem(open.len())?;
         open.get(chosen).map(|link| Arc::clone(link))
     }
@@ -150,7 +150,7 @@ impl LinkDriver {
     /// Connects directly or through `via`, once this node has an incarnation.
     async fn connect_within_grace(
         &mut self,
-        via: Option<Arc<Link>>,
+        via: Option<Arc<PeerLink>>,
     ) -> Result<LinkConnection, LinkError> {
         let mut incarnation = self.incarnation.clone();
         let Ok(own) = self
@@ -174,8 +174,8 @@ impl LinkDriver {
 
     async fn connect(
         &self,
-        own: &Life,
-        via: Option<Arc<Link>>,
+        own: &LocalIncarnation,
+        via: Option<Arc<PeerLink>>,
     ) -> Result<LinkConnection, LinkError> {
         let timings = &self.config.timings;
         let attempt = async {
@@ -197,7 +197,7 @@ impl LinkDriver {
         config::endpoint(&address, &self.config.timings).ok_or(LinkError::Address(address))
     }
 
-    fn connector(&self, via: Option<Arc<Link>>) -> Connector {
+    fn connector(&self, via: Option<Arc<PeerLink>>) -> Connector {
         let config = &self.config;
         let dialer: Arc<dyn Dialer> = match via {
             None => Arc::clone(&config.dialer),
@@ -210,9 +210,13 @@ impl LinkDriver {
         Connector::new(dialer, self.link.peer_address())
     }
 
-    async fn handshake(&self, channel: Channel, own: &Life) -> Result<LinkConnection, LinkError> {
+    async fn handshake(
+        &self,
+        channel: Channel,
+        own: &LocalIncarnation,
+    ) -> Result<LinkConnection, LinkError> {
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
-        let position = self.link.begin(attempt);
+        let position = self.link.begin_stream(attempt);
         let peer = self.link.peer();
         let receiver = (peer.node, peer.incarnation);
         let hello = hello::build(&self.config, own, self.process, attempt, position, receiver);
@@ -239,7 +243,7 @@ impl LinkDriver {
         if welcome.incarnation != peer.incarnation.0 {
             return Err(LinkError::PeerRejoined(Incarnation(welcome.incarnation)));
         }
-        self.link.welcome(welcome)?;
+        self.link.on_welcome(welcome)?;
         debug!(peer = peer.name, node = %peer.node, last_seq = welcome.last_seq, "Link is open");
         Ok(())
     }
@@ -249,11 +253,12 @@ impl LinkDriver {
     ///
     /// The stream outlives this node's incarnation until the next one starts. Meanwhile the peer
     /// reports what it has written, which would be unknown if the peer died before a reconnect.
-    async fn serve(&self, mut connection: LinkConnection, via: Option<&Link>) -> LinkError {
+    async fn serve(&self, mut connection: LinkConnection, via: Option<&PeerLink>) -> LinkError {
         let (config, link) = (Arc::clone(&self.config), Arc::clone(&self.link));
         let (mut incarnation, own) = (self.incarnation.clone(), connection.own);
-        let is_next =
-            |current: &Option<Life>| current.as_ref().is_some_and(|it| it.incarnation != own);
+        let is_next = |current: &Option<LocalIncarnation>| {
+            current.as_ref().is_some_and(|it| it.incarnation != own)
+        };
         let mut next_incarnation = pin!(incarnation.wait_for(is_next));
         let mut direct = pin!(async {
             match via {
@@ -280,8 +285,8 @@ impl LinkDriver {
 
     fn handle_response(&self, response: LinkResponse) -> Result<(), LinkError> {
         match response.frame {
-            Some(Frame::Ack(ack)) => self.link.ack(&ack)?,
-            Some(Frame::Reject(reject)) => self.link.reject(&reject)?,
+            Some(Frame::Ack(ack)) => self.link.on_ack(&ack)?,
+            Some(Frame::Reject(reject)) => self.link.on_reject(&reject)?,
             Some(Frame::Congestion(congestion)) => {
                 let to = congestion.destination.as_ref();
                 if let Some(to) = to.and_then(frame::decode_destination) {
@@ -301,15 +306,15 @@ impl LinkDriver {
 /// The transport polls for a frame when it has sent the previous one. Meanwhile batches accumulate
 /// in the window, so frames grow with the load and the link knows which batches are unsent.
 struct LinkRequests {
-    link: Arc<Link>,
+    link: Arc<PeerLink>,
     stream: u64,
     frame_bytes: usize,
     hello: Option<proto::Hello>,
 }
 
 impl LinkRequests {
-    /// `stream` is the number that was passed to [`Link::begin`].
-    fn new(link: Arc<Link>, stream: u64, frame_bytes: usize, hello: proto::Hello) -> Self {
+    /// `stream` is the number that was passed to [`PeerLink::begin_stream`].
+    fn new(link: Arc<PeerLink>, stream: u64, frame_bytes: usize, hello: proto::Hello) -> Self {
         Self {
             link,
             stream,
@@ -327,7 +332,7 @@ impl Stream for LinkRequests {
             Some(hello) => Poll::Ready(Some(link_request::Frame::Hello(hello))),
             None => self
                 .link
-                .poll_batch(self.stream, self.frame_bytes, cx.waker())
+                .poll_frame(self.stream, self.frame_bytes, cx.waker())
                 .map(|frame| frame.map(link_request::Frame::Batch)),
         };
         frame.map(|frame| frame.map(|frame| LinkRequest { frame: Some(frame) }))

@@ -7,7 +7,7 @@ use slab::Slab;
 use switchyard_registry::{Name, RegistrationId};
 use tokio::time::Instant;
 
-use crate::peer::{Destination, Lineup};
+use crate::peer::{Destination, InstanceSetHash};
 
 /// Congestion notices beyond this many destinations are ignored. Their batches are sent and, at
 /// worst, rejected.
@@ -33,7 +33,7 @@ pub(crate) struct Flows {
 #[derive(Debug)]
 struct Flow {
     to: Destination,
-    instance_set: Lineup,
+    instance_set: InstanceSetHash,
     /// Bytes that the peer has not taken yet.
     bytes: usize,
     batches: usize,
@@ -43,7 +43,7 @@ struct Flow {
     full: bool,
     /// When newer stanzas began to wait for this flow.
     waiting_since: Option<Instant>,
-    /// See [`crate::peer::Parcel::is_overtaken`].
+    /// See [`crate::peer::LinkBatch::is_overtaken`].
     overtaken: bool,
     /// Increases whenever the component makes progress.
     progress: u64,
@@ -82,7 +82,7 @@ impl Flows {
     pub(crate) fn admit(
         &mut self,
         to: &Destination,
-        instance_set: Lineup,
+        instance_set: InstanceSetHash,
         bytes: usize,
     ) -> Option<usize> {
         if congested_key(&self.congested, to).is_some() {
@@ -169,7 +169,7 @@ impl Flows {
     pub(crate) fn unsettled(
         &mut self,
         names: &[Name],
-        is_retained: impl Fn(RegistrationId, Lineup) -> bool,
+        is_retained: impl Fn(RegistrationId, InstanceSetHash) -> bool,
     ) -> Vec<usize> {
         let mut unsettled = Vec::new();
         for name in names {
@@ -231,7 +231,7 @@ impl Flows {
         self.names.is_empty()
     }
 
-    fn find(&self, to: &Destination, instance_set: Lineup) -> Option<usize> {
+    fn find(&self, to: &Destination, instance_set: InstanceSetHash) -> Option<usize> {
         let mut ids = self.names.get(&to.name)?.iter().copied();
         // A batch sent after a flow was overtaken starts a new flow.
         ids.find(|id| {
@@ -242,7 +242,7 @@ impl Flows {
         })
     }
 
-    fn begin(&mut self, to: &Destination, instance_set: Lineup) -> usize {
+    fn begin(&mut self, to: &Destination, instance_set: InstanceSetHash) -> usize {
         let flow = Flow {
             to: to.clone(),
             instance_set,
@@ -301,7 +301,10 @@ mod tests {
         for congested in [true, false] {
             flows.set_congested(&to.without_registration(), congested);
             assert_eq!(flows.is_open(&to), !congested);
-            assert_eq!(flows.admit(&to, Lineup::default(), 10).is_none(), congested);
+            assert_eq!(
+                flows.admit(&to, InstanceSetHash::default(), 10).is_none(),
+                congested
+            );
         }
     }
 
@@ -312,7 +315,7 @@ mod tests {
             registration: RegistrationId(1),
         };
         let names = [to.name.clone()];
-        let several: Lineup = [1, 2]
+        let several: InstanceSetHash = [1, 2]
             .map(|node| (NodeId(node), RegistrationId(1)))
             .into_iter()
             .collect();
@@ -320,11 +323,11 @@ mod tests {
         let stays_as = |instance_set| move |_, sent_to| sent_to == instance_set;
 
         let alone = flows
-            .admit(&to, Lineup::default(), 10)
+            .admit(&to, InstanceSetHash::default(), 10)
             .expect("there is room");
         assert!(
             flows
-                .unsettled(&names, stays_as(Lineup::default()))
+                .unsettled(&names, stays_as(InstanceSetHash::default()))
                 .is_empty()
         );
         assert_eq!(flows.unsettled(&names, stays_as(several)), [alone]);
@@ -334,7 +337,7 @@ mod tests {
         // The new instance leaves again, which resets the wait.
         let timeout = Duration::from_secs(3);
         tokio::time::advance(timeout).await;
-        flows.unsettled(&names, stays_as(Lineup::default()));
+        flows.unsettled(&names, stays_as(InstanceSetHash::default()));
         assert!(flows.should_wait_for(&[alone], timeout));
 
         // Later batches form a new flow, which is not overtaken.

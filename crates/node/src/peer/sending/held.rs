@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use switchyard_listener::{Compactor, Delivery, Progress};
 
 use super::flows::Flows;
-use crate::peer::{Parcel, proto};
+use crate::peer::{LinkBatch, proto};
 
 /// With this much held, small batches are copied, to keep memory use in proportion to the counted
 /// bytes.
@@ -31,13 +31,13 @@ pub(crate) struct HeldBatches {
 
 #[derive(Debug)]
 struct Entry {
-    batch: Parcel,
+    batch: LinkBatch,
     /// How much of the batch has been written.
     progress: Progress,
 }
 
 impl HeldBatches {
-    pub(crate) fn insert(&mut self, seq: u64, mut batch: Parcel) {
+    pub(crate) fn insert(&mut self, seq: u64, mut batch: LinkBatch) {
         if self.bytes >= UNSHARE_FROM && batch.delivery.bytes.len() < UNSHARE_BELOW {
             batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
         } else if self.bytes >= COMPACT_FROM {
@@ -88,7 +88,7 @@ impl HeldBatches {
     }
 
     /// Removes a batch, or returns `None` if it is not held.
-    pub(crate) fn take(&mut self, seq: u64, flows: &mut Flows) -> Option<Parcel> {
+    pub(crate) fn take(&mut self, seq: u64, flows: &mut Flows) -> Option<LinkBatch> {
         let entry = self.batches.remove(&seq)?;
         self.bytes -= entry.batch.delivery.bytes.len();
         self.shrink();
@@ -96,7 +96,7 @@ impl HeldBatches {
     }
 
     /// Removes all batches up to `through`, and returns their unwritten parts.
-    pub(crate) fn drain(&mut self, through: u64, flows: &mut Flows) -> Vec<Parcel> {
+    pub(crate) fn drain(&mut self, through: u64, flows: &mut Flows) -> Vec<LinkBatch> {
         let drained: Vec<_> = self
             .batches
             .extract_if(..=through, |_, _| true)
@@ -125,20 +125,20 @@ impl HeldBatches {
 }
 
 impl Entry {
-    fn unwritten_part(self) -> Option<Parcel> {
+    fn unwritten_part(self) -> Option<LinkBatch> {
         unwritten_part(self.batch, self.progress)
     }
 }
 
 /// Detaches a batch that the peer will not write from its flow.
-fn take_back(mut batch: Parcel, flows: &mut Flows) -> Parcel {
+fn take_back(mut batch: LinkBatch, flows: &mut Flows) -> LinkBatch {
     batch.is_overtaken |= flows.is_overtaken(batch.flow);
     flows.settle(batch.flow);
     batch
 }
 
 /// Trims the `written` prefix off a batch. Returns `None` if nothing is left.
-pub(crate) fn unwritten_part(mut batch: Parcel, written: Progress) -> Option<Parcel> {
+pub(crate) fn unwritten_part(mut batch: LinkBatch, written: Progress) -> Option<LinkBatch> {
     let delivery = &mut batch.delivery;
     if written.bytes >= delivery.bytes.len() || written.stanzas >= delivery.count {
         return None;

@@ -17,8 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::link_state::{LinkPhase, LinkState, Returned};
 use super::window::SequenceViolation;
-use crate::peer::hello::{Peer, WindowPosition};
-use crate::peer::{Destination, Lineup, Parcel, PeersConfig, ReturnReason, Returns, proto};
+use crate::peer::hello::{LinkPeer, WindowPosition};
+use crate::peer::{
+    Destination, InstanceSetHash, LinkBatch, PeersConfig, ReturnReason, ReturnSink, proto,
+};
 use crate::signal::Signal;
 use crate::telemetry::meters::Measurable;
 use crate::telemetry::metrics::Count;
@@ -38,16 +40,16 @@ pub(crate) struct LinkEvents {
 }
 
 /// All outgoing links of a node, by peer.
-pub(crate) type Links = RwLock<HashMap<NodeId, Arc<Link>>>;
+pub(crate) type Links = RwLock<HashMap<NodeId, Arc<PeerLink>>>;
 
 /// The outgoing link to one incarnation of a peer. It survives reconnects.
-pub(crate) struct Link {
-    peer: Peer,
+pub(crate) struct PeerLink {
+    peer: LinkPeer,
     address: Mutex<String>,
     state: Mutex<LinkState>,
     /// Notified when senders that wait for room should check again.
     room: Notify,
-    returns: Arc<dyn Returns>,
+    returns: Arc<dyn ReturnSink>,
     counters: Arc<LinkCounters>,
     events: Arc<LinkEvents>,
     retired: CancellationToken,
@@ -60,28 +62,28 @@ pub(crate) struct Link {
 #[derive(Debug)]
 pub(crate) enum SendError {
     /// The link's window is full, or the destination is congested: wait for room.
-    Full(Parcel),
+    Full(LinkBatch),
     /// The peer is gone, or has been unreachable for longer than the grace period.
-    Unreachable(Parcel),
+    Unreachable(LinkBatch),
 }
 
 /// A snapshot of a link, for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LinkStatus {
-    pub(crate) peer: Peer,
+    pub(crate) peer: LinkPeer,
     /// Whether the link is connected.
     pub(crate) open: bool,
     /// Batches that the peer has not taken yet.
-    pub(crate) parcels: usize,
+    pub(crate) batches: usize,
     /// Bytes of stanzas in them.
     pub(crate) bytes: usize,
     /// Batches that the peer has taken but not written to their components.
-    pub(crate) held_parcels: usize,
+    pub(crate) held_batches: usize,
     /// Bytes of stanzas in them.
     pub(crate) held_bytes: usize,
 }
 
-impl Measurable for Link {
+impl Measurable for PeerLink {
     fn meter(&self) -> &Arc<Meter> {
         &self.meter
     }
@@ -92,12 +94,12 @@ impl Measurable for Link {
     }
 }
 
-impl Link {
+impl PeerLink {
     pub(crate) fn new(
-        peer: Peer,
+        peer: LinkPeer,
         address: String,
         config: &PeersConfig,
-        returns: Arc<dyn Returns>,
+        returns: Arc<dyn ReturnSink>,
         counters: Arc<LinkCounters>,
         events: Arc<LinkEvents>,
     ) -> Self {
@@ -120,12 +122,12 @@ impl Link {
         }
     }
 
-    pub(crate) fn peer(&self) -> &Peer {
+    pub(crate) fn peer(&self) -> &LinkPeer {
         &self.peer
     }
 
     /// Queues `batch`. The link is then responsible for it: it is delivered, or handed to
-    /// [`Returns`].
+    /// [`ReturnSink`].
     ///
     /// # Errors
     ///
@@ -134,7 +136,7 @@ impl Link {
         clippy::result_large_err,
         reason = "what is refused goes back as it is: a box would cost an allocation for each"
     )]
-    pub(crate) fn try_send(&self, batch: Parcel) -> Result<(), SendError> {
+    pub(crate) fn try_send(&self, batch: LinkBatch) -> Result<(), SendError> {
         let mut state = self.state.lock();
         if !state.is_reachable() {
             return Err(SendError::Unreachable(batch));
@@ -191,7 +193,7 @@ impl Link {
     }
 
     /// Whether the peer has yet to take stanzas from the connection of `outbox`.
-    pub(crate) fn carries(&self, outbox: &Arc<Outbox>) -> bool {
+    pub(crate) fn has_batches_from(&self, outbox: &Arc<Outbox>) -> bool {
         self.state.lock().window.has_batches_from(outbox)
     }
 
@@ -206,10 +208,10 @@ impl Link {
     ///
     /// False means that the caller must wait, because batches may still be returned for rerouting.
     /// A connected peer settles them soon, and a disconnected one is not waited for.
-    pub(crate) fn make_way(
+    pub(crate) fn prepare_reroute(
         &self,
         names: &[Name],
-        is_retained: impl Fn(RegistrationId, Lineup) -> bool,
+        is_retained: impl Fn(RegistrationId, InstanceSetHash) -> bool,
     ) -> bool {
         if !self.is_busy() {
             return true;
@@ -220,7 +222,7 @@ impl Link {
     }
 
     /// Whether batches for `names` are in flight, or any batches are being returned.
-    pub(crate) fn has_some_for(&self, names: &[Name]) -> bool {
+    pub(crate) fn has_in_flight(&self, names: &[Name]) -> bool {
         let state = self.state.lock();
         state.returns_in_progress > 0 || state.window.flows.has_in_flight(names)
     }
@@ -232,9 +234,9 @@ impl Link {
         LinkStatus {
             peer: self.peer.clone(),
             open: state.phase == LinkPhase::Open,
-            parcels: batches,
+            batches,
             bytes,
-            held_parcels,
+            held_batches: held_parcels,
             held_bytes,
         }
     }
@@ -295,17 +297,17 @@ impl Link {
         }
     }
 
-    pub(crate) fn begin(&self, stream: u64) -> WindowPosition {
+    pub(crate) fn begin_stream(&self, stream: u64) -> WindowPosition {
         self.update(|state| state.begin_stream(stream))
     }
 
-    pub(crate) fn welcome(&self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
+    pub(crate) fn on_welcome(&self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
         let result = self.update_and_return(|state, returned| state.on_welcome(welcome, returned));
         self.counters.opened.add(1);
         result
     }
 
-    pub(crate) fn ack(&self, ack: &proto::Ack) -> Result<(), SequenceViolation> {
+    pub(crate) fn on_ack(&self, ack: &proto::Ack) -> Result<(), SequenceViolation> {
         let acknowledge = |state: &mut LinkState| match state.phase {
             LinkPhase::Open => state.window.on_ack(ack),
             LinkPhase::Down | LinkPhase::Gone | LinkPhase::Waiting { .. } => Ok(()),
@@ -322,7 +324,7 @@ impl Link {
         })
     }
 
-    pub(crate) fn reject(&self, reject: &proto::Reject) -> Result<(), SequenceViolation> {
+    pub(crate) fn on_reject(&self, reject: &proto::Reject) -> Result<(), SequenceViolation> {
         self.update_and_return(|state, returned| {
             if state.phase == LinkPhase::Open {
                 returned.extend(state.on_reject(reject)?);
@@ -339,11 +341,11 @@ impl Link {
         });
     }
 
-    pub(crate) fn lose(&self, grace: Duration) {
+    pub(crate) fn on_disconnect(&self, grace: Duration) {
         self.update(|state| state.on_disconnect(Instant::now() + grace));
     }
 
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn expire_grace(&self) {
         self.update_and_return(|state, returned| returned.push(state.expire_grace()));
     }
 
@@ -352,7 +354,7 @@ impl Link {
     }
 
     /// The next frame for `stream`, or `None` if that is no longer the link's stream.
-    pub(crate) fn poll_batch(
+    pub(crate) fn poll_frame(
         &self,
         stream: u64,
         max_bytes: usize,
@@ -430,8 +432,8 @@ impl Link {
         }
     }
 
-    /// Changes the state, then passes the returned batches to [`Returns`]. In between,
-    /// [`Self::make_way`] sees the return in progress, so newer stanzas cannot overtake them.
+    /// Changes the state, then passes the returned batches to [`ReturnSink`]. In between,
+    /// [`Self::prepare_reroute`] sees the return in progress, so newer stanzas cannot overtake them.
     fn update_and_return<T>(
         &self,
         change: impl FnOnce(&mut LinkState, &mut Vec<Returned>) -> T,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::window::{SendWindow, SequenceViolation};
 use crate::peer::hello::WindowPosition;
-use crate::peer::{Destination, Lineup, Parcel, ReturnReason, WindowLimits, proto};
+use crate::peer::{Destination, InstanceSetHash, LinkBatch, ReturnReason, WindowLimits, proto};
 
 /// Decides what happens to a link's batches as it connects and disconnects. Does no I/O.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) enum LinkPhase {
 }
 
 /// Batches to return, with the reason.
-pub(crate) type Returned = (Vec<Parcel>, ReturnReason);
+pub(crate) type Returned = (Vec<LinkBatch>, ReturnReason);
 
 impl LinkState {
     /// Creates a link whose batches wait for the first connection until `until`.
@@ -90,7 +90,7 @@ impl LinkState {
     pub(crate) fn prepare_reroute(
         &mut self,
         names: &[Name],
-        is_retained: impl Fn(RegistrationId, Lineup) -> bool,
+        is_retained: impl Fn(RegistrationId, InstanceSetHash) -> bool,
         returned: &mut Vec<Returned>,
     ) -> bool {
         if self.returns_in_progress > 0 {

@@ -10,6 +10,6 @@ mod relay;
 mod window;
 
 pub(crate) use driver::LinkDriver;
-pub(crate) use link::{Link, LinkCounters, LinkEvents, LinkStatus, Links, SendError};
+pub(crate) use link::{LinkCounters, LinkEvents, LinkStatus, Links, PeerLink, SendError};
 #[cfg(test)]
 pub(crate) use link_state::{LinkPhase, LinkState};

@@ -15,7 +15,7 @@ use tokio_util::io::ReaderStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::link::Link;
+use super::link::PeerLink;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::{DetourRequest, DetourResponse};
 use crate::peer::{PeersConfig, config};
@@ -31,7 +31,7 @@ pub(super) struct RelayDialer {
     /// The target peer.
     pub(super) to: NodeId,
     /// The link to the relay.
-    pub(super) via: Arc<Link>,
+    pub(super) via: Arc<PeerLink>,
 }
 
 impl RelayDialer {
@@ -95,7 +95,7 @@ impl Dialer for RelayDialer {
 }
 
 /// Completes when the peer of `link`, now relayed through `via`, is directly reachable again.
-pub(super) async fn until_direct(config: &PeersConfig, link: &Link, via: &Link) {
+pub(super) async fn until_direct(config: &PeersConfig, link: &PeerLink, via: &PeerLink) {
     let mut has_warned = false;
     while !is_directly_reachable(config, link).await {
         if !std::mem::replace(&mut has_warned, true) {
@@ -111,7 +111,7 @@ pub(super) async fn until_direct(config: &PeersConfig, link: &Link, via: &Link) 
     }
 }
 
-async fn is_directly_reachable(config: &PeersConfig, link: &Link) -> bool {
+async fn is_directly_reachable(config: &PeersConfig, link: &PeerLink) -> bool {
     let (peer, timings) = (link.peer_address(), &config.timings);
     let Some(endpoint) = config::endpoint(&peer.address, timings) else {
         return false;

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use switchyard_listener::{Backlog, Outbox, OutboxAccount, OutboxShare, Portion};
+use switchyard_listener::{Backlog, DeliveryPart, Outbox, OutboxAccount, OutboxShare};
 
 use super::flows::Flows;
 use super::held;
 use super::held::HeldBatches;
-use crate::peer::{Destination, Parcel, WindowLimits, frame, proto};
+use crate::peer::{Destination, LinkBatch, WindowLimits, frame, proto};
 
 /// Bytes charged per batch beyond its length, for its entry and its flow.
 const BATCH_OVERHEAD: usize = 512;
@@ -43,7 +43,7 @@ pub(crate) struct SendWindow {
 }
 
 /// `None` once rejected: the sequence number stays in use until it is acknowledged.
-type Entry = Option<Parcel>;
+type Entry = Option<LinkBatch>;
 
 /// The peer reported a sequence number that is impossible for this window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -90,7 +90,7 @@ impl SendWindow {
         clippy::result_large_err,
         reason = "what is refused goes back as it is: a box would cost an allocation for each"
     )]
-    pub(crate) fn push(&mut self, mut batch: Parcel) -> Result<(), Parcel> {
+    pub(crate) fn push(&mut self, mut batch: LinkBatch) -> Result<(), LinkBatch> {
         if self.is_full() {
             self.full = true;
             return Err(batch);
@@ -117,7 +117,7 @@ impl SendWindow {
     }
 
     /// Marks `flows` as overtaken, and removes their unsent batches.
-    pub(crate) fn overtake(&mut self, flows: &[usize]) -> Vec<Parcel> {
+    pub(crate) fn overtake(&mut self, flows: &[usize]) -> Vec<LinkBatch> {
         let unsent = self.entries.split_off(self.sent);
         let is_affected = |entry: &Entry| {
             let flow = entry.as_ref().map(|batch| batch.flow);
@@ -222,7 +222,7 @@ impl SendWindow {
     pub(crate) fn on_reject(
         &mut self,
         reject: &proto::Reject,
-    ) -> Result<Option<Parcel>, SequenceViolation> {
+    ) -> Result<Option<LinkBatch>, SequenceViolation> {
         let seq = reject.seq;
         self.rejects_seen += 1;
         if !reject.portions.is_empty() {
@@ -243,7 +243,7 @@ impl SendWindow {
         &mut self,
         seq: u64,
         portions: &[proto::Portion],
-    ) -> Result<Option<Parcel>, SequenceViolation> {
+    ) -> Result<Option<LinkBatch>, SequenceViolation> {
         if seq < self.first {
             return Err(self.violation(seq));
         }
@@ -252,17 +252,17 @@ impl SendWindow {
         let Some(batch) = &mut self.entries[index] else {
             return Ok(None);
         };
-        let portions: Vec<Portion> = portions.iter().map(portion).collect();
+        let portions: Vec<DeliveryPart> = portions.iter().map(portion).collect();
         let taken = batch.delivery.take_out(&portions);
         let bytes = taken.bytes.len();
         self.bytes -= bytes;
         self.flows.shrink(batch.flow, bytes);
         let (to, domain) = (batch.to.clone(), batch.domain.clone());
-        let taken = Parcel::new(to, domain, batch.instance_set, taken);
+        let taken = LinkBatch::new(to, domain, batch.instance_set, taken);
         Ok(Some(taken))
     }
 
-    fn take_sent(&mut self, seq: u64) -> Result<Option<Parcel>, SequenceViolation> {
+    fn take_sent(&mut self, seq: u64) -> Result<Option<LinkBatch>, SequenceViolation> {
         let index = self.sent_index(seq)?;
         let mut taken = self.entries[index].take();
         self.rejected_through = self.rejected_through.max(seq);
@@ -296,7 +296,7 @@ impl SendWindow {
 
     /// Removes the sent batches up to `through` that are not known to be written. Their outcome is
     /// unknown.
-    pub(crate) fn drain_sent(&mut self, through: u64) -> Vec<Parcel> {
+    pub(crate) fn drain_sent(&mut self, through: u64) -> Vec<LinkBatch> {
         let mut drained = self.held.drain(through, &mut self.flows);
         let count = through.min(self.sent_through()) + 1;
         let count = usize::try_from(count.saturating_sub(self.first)).unwrap_or(self.sent);
@@ -319,7 +319,7 @@ impl SendWindow {
     }
 
     /// Removes the batches that the peer provably never received.
-    pub(crate) fn drain_unsent(&mut self) -> Vec<Parcel> {
+    pub(crate) fn drain_unsent(&mut self) -> Vec<LinkBatch> {
         let mut drained: Vec<_> = self.entries.drain(self.sent..).flatten().collect();
         for batch in &mut drained {
             batch.is_overtaken |= self.flows.is_overtaken(batch.flow);
@@ -415,13 +415,13 @@ impl SendWindow {
         }
     }
 
-    fn forget(&mut self, batch: &Parcel) {
+    fn forget(&mut self, batch: &LinkBatch) {
         let bytes = batch.delivery.bytes.len();
         self.bytes -= bytes;
         self.needs_wakeup |= self.flows.release(batch.flow, bytes);
     }
 
-    fn forget_all(&mut self, batches: &[Parcel]) {
+    fn forget_all(&mut self, batches: &[LinkBatch]) {
         for batch in batches {
             self.forget(batch);
         }
@@ -438,9 +438,9 @@ impl SendWindow {
     }
 }
 
-/// Decodes a [`Portion`] from the wire.
-fn portion(portion: &proto::Portion) -> Portion {
-    Portion {
+/// Decodes a [`DeliveryPart`] from the wire.
+fn portion(portion: &proto::Portion) -> DeliveryPart {
+    DeliveryPart {
         offset: usize::try_from(portion.offset).unwrap_or(usize::MAX),
         size: held::progress(portion.stanzas, portion.bytes),
     }

@@ -18,8 +18,9 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
 use crate::peer::{
-    Destination, Life, Lineup, Link, LocalDelivery, Outcome, Parcel, Peer, Peers, PeersConfig,
-    ReturnReason, Returns, SendError, tune,
+    DeliveryOutcome, Destination, InstanceSetHash, LinkBatch, LinkPeer, LocalDelivery,
+    LocalIncarnation, PeerLink, Peers, PeersConfig, ReturnReason, ReturnSink, SendError,
+    configure_server,
 };
 
 /// Far longer than anything here takes, so only a failing test waits for it.
@@ -41,17 +42,17 @@ pub(super) fn destination(n: u8) -> Destination {
 pub(super) const STANZA: usize = 8;
 
 /// A batch of `bytes` bytes that starts with `id`.
-pub(super) fn batch(to: Destination, id: u64, bytes: usize) -> Parcel {
+pub(super) fn batch(to: Destination, id: u64, bytes: usize) -> LinkBatch {
     batch_of(to, id, bytes, 1)
 }
 
 /// A batch of `count` stanzas, each of which starts with `id`.
-pub(super) fn batch_of(to: Destination, id: u64, bytes: usize, count: u32) -> Parcel {
+pub(super) fn batch_of(to: Destination, id: u64, bytes: usize, count: u32) -> LinkBatch {
     let mut stanzas = id.to_be_bytes().repeat(count as usize);
     stanzas.resize(bytes.max(stanzas.len()), b'x');
     let delivery = Delivery::reply(Bytes::from(stanzas), count);
     let domain = Domain::prepare(to.name.domain.as_str()).expect("a domain");
-    Parcel::new(to, domain, Lineup::default(), delivery)
+    LinkBatch::new(to, domain, InstanceSetHash::default(), delivery)
 }
 
 /// The id that a batch starts with.
@@ -64,8 +65,8 @@ pub(super) fn id(bytes: &[u8]) -> u64 {
 }
 
 /// An incarnation in the test cluster.
-pub(super) fn local_incarnation(incarnation: u64) -> Life {
-    Life {
+pub(super) fn local_incarnation(incarnation: u64) -> LocalIncarnation {
+    LocalIncarnation {
         cluster_id: "id".to_owned(),
         incarnation: Incarnation(incarnation),
     }
@@ -76,7 +77,7 @@ pub(super) fn local_incarnation(incarnation: u64) -> Life {
 pub(super) struct Ledger {
     seen: watch::Sender<Seen>,
     /// The outcome for each destination. The default is `Accepted`.
-    outcomes: Mutex<HashMap<Destination, watch::Sender<Outcome>>>,
+    outcomes: Mutex<HashMap<Destination, watch::Sender<DeliveryOutcome>>>,
     /// Receipts of unwritten batches. If `None`, batches are written at once.
     unwritten: Mutex<Option<Vec<Receipt>>>,
     /// The node's incarnation, while its lease is valid.
@@ -95,7 +96,7 @@ pub(super) struct Seen {
 }
 
 impl Ledger {
-    pub(super) fn set_outcome(&self, to: Destination, outcome: Outcome) {
+    pub(super) fn set_outcome(&self, to: Destination, outcome: DeliveryOutcome) {
         let mut outcomes = self.outcomes.lock();
         let entry = outcomes.entry(to);
         entry
@@ -121,11 +122,16 @@ impl Ledger {
 }
 
 impl LocalDelivery for Ledger {
-    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> Outcome {
+    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> DeliveryOutcome {
         let outcomes = self.outcomes.lock();
-        let outcome = outcomes.get(to).map_or(Outcome::Accepted, |o| *o.borrow());
+        let outcome = outcomes
+            .get(to)
+            .map_or(DeliveryOutcome::Accepted, |o| *o.borrow());
         drop(outcomes);
-        if matches!(outcome, Outcome::Accepted | Outcome::Congested) {
+        if matches!(
+            outcome,
+            DeliveryOutcome::Accepted | DeliveryOutcome::Congested
+        ) {
             let receipt = delivery.receipt.take().expect("batches have receipts");
             match &mut *self.unwritten.lock() {
                 Some(unwritten) => unwritten.push(receipt),
@@ -143,19 +149,19 @@ impl LocalDelivery for Ledger {
         *self.alive.lock() == Some(incarnation)
     }
 
-    fn relieved(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn until_uncongested(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let outcome = self.outcomes.lock().get(to).map(watch::Sender::subscribe);
         Box::pin(async move {
             if let Some(mut outcome) = outcome {
-                let relieved = outcome.wait_for(|outcome| *outcome == Outcome::Accepted);
+                let relieved = outcome.wait_for(|outcome| *outcome == DeliveryOutcome::Accepted);
                 relieved.await.expect("the ledger outlives its peers");
             }
         })
     }
 }
 
-impl Returns for Ledger {
-    fn returned(&self, _: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
+impl ReturnSink for Ledger {
+    fn returned(&self, _: &LinkPeer, batches: Vec<LinkBatch>, reason: ReturnReason) {
         let ids = batches.iter().map(|batch| id(&batch.delivery.bytes));
         let stanzas = batches.iter().map(|batch| batch.delivery.count);
         self.seen.send_modify(|seen| {
@@ -203,11 +209,11 @@ impl Node {
         let local = Arc::clone(&ledger);
         let returns = Arc::clone(&ledger);
         let peers = Peers::new(config, local, returns).expect("random numbers");
-        peers.set_life(Some(local_incarnation(id * 10)));
+        peers.set_incarnation(Some(local_incarnation(id * 10)));
         let address = listener.local_addr().expect("it is bound");
         let service = peers.service();
         let server = tokio::spawn(async move {
-            tune(Server::builder(), &timings)
+            configure_server(Server::builder(), &timings)
                 .add_service(service)
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await
@@ -223,9 +229,14 @@ impl Node {
     }
 
     /// Opens a link to an incarnation of `other` at `address`.
-    pub(super) fn join(&self, other: NodeId, incarnation: u64, address: SocketAddr) -> Arc<Link> {
+    pub(super) fn join(
+        &self,
+        other: NodeId,
+        incarnation: u64,
+        address: SocketAddr,
+    ) -> Arc<PeerLink> {
         let incarnation = Incarnation(incarnation);
-        let peer = Peer {
+        let peer = LinkPeer {
             node: other,
             incarnation,
             name: format!("node{other}"),
@@ -252,7 +263,7 @@ impl Drop for Node {
 }
 
 /// Sends as a component's connection would: waits while there is no room.
-pub(super) async fn send(link: &Link, mut batch: Parcel) {
+pub(super) async fn send(link: &PeerLink, mut batch: LinkBatch) {
     let sending = async {
         loop {
             match link.try_send(batch) {
@@ -271,7 +282,7 @@ pub(super) async fn send(link: &Link, mut batch: Parcel) {
 }
 
 /// Waits until `link` is, or is not, open.
-pub(super) async fn until_open(link: &Link, open: bool) {
+pub(super) async fn until_open(link: &PeerLink, open: bool) {
     let changed = async {
         while link.status().open != open {
             tokio::time::sleep(Duration::from_millis(1)).await;

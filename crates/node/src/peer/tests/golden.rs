@@ -7,12 +7,12 @@ use super::fixture::{batch_of, destination};
 use crate::golden;
 use crate::peer::frame;
 use crate::peer::hello::WindowPosition;
-use crate::peer::{Life, PeersConfig, hello, proto};
+use crate::peer::{LocalIncarnation, PeersConfig, hello, proto};
 
 #[test]
 fn the_hello_encoding_is_stable() {
     let node = |id| PeersConfig::new("prod".to_owned(), NodeId(id), format!("node{id}"));
-    let incarnation = |incarnation| Life {
+    let incarnation = |incarnation| LocalIncarnation {
         cluster_id: switchyard_registry::ClusterId(0xab).to_string(),
         incarnation: Incarnation(incarnation),
     };

@@ -20,11 +20,12 @@ use crate::peer::proto::link_request::Frame;
 use crate::peer::proto::{Hello, LinkRequest};
 use crate::peer::sending::LinkState;
 use crate::peer::{
-    Link, Outcome, PeersConfig, ReturnReason, SendError, Timings, WindowLimits, hello,
+    DeliveryOutcome, LinkTimings, PeerLink, PeersConfig, ReturnReason, SendError, WindowLimits,
+    hello,
 };
 
 /// Two nodes, and a link from the first to the second.
-async fn pair() -> (Node, Node, Arc<Link>) {
+async fn pair() -> (Node, Node, Arc<PeerLink>) {
     let one = Node::start(1, |_| {}).await;
     let two = Node::start(2, |_| {}).await;
     let link = one.join(two.id, 20, two.address);
@@ -126,7 +127,7 @@ async fn contract_d1_sent_batches_are_kept_until_the_peer_is_declared_dead() {
     let room = Arc::clone(&link);
     let waiting = tokio::spawn(async move { room.wait_for_room(&destination(0)).await });
     // A new incarnation of this node drops the connection, and the partition prevents a new one.
-    one.peers.set_life(Some(local_incarnation(11)));
+    one.peers.set_incarnation(Some(local_incarnation(11)));
     timeout(Duration::from_secs(20), waiting)
         .await
         .expect("nobody waits for longer than the grace period")
@@ -136,7 +137,7 @@ async fn contract_d1_sent_batches_are_kept_until_the_peer_is_declared_dead() {
         matches!(refused, Err(SendError::Unreachable(_))),
         "{refused:?}"
     );
-    assert_eq!(link.status().parcels, 1);
+    assert_eq!(link.status().batches, 1);
 
     one.peers.node_gone(two.id, Incarnation(20));
     let seen = one.wait(|_| true).await;
@@ -160,7 +161,7 @@ async fn contract_d1_a_new_incarnation_in_the_same_process_is_reachable_at_once(
     one.peers.node_gone(two.id, Incarnation(20));
 
     two.ledger.set_alive(Some(Incarnation(21)));
-    two.peers.set_life(Some(local_incarnation(21)));
+    two.peers.set_incarnation(Some(local_incarnation(21)));
     let new = one.join(two.id, 21, two.address);
     for n in 101..=200 {
         send(&new, batch(destination(0), n, 100)).await;
@@ -172,7 +173,7 @@ async fn contract_d1_a_new_incarnation_in_the_same_process_is_reachable_at_once(
 }
 
 /// Waits until the transport has taken every batch from the link.
-async fn until_taken(link: &Link) {
+async fn until_taken(link: &PeerLink) {
     let taken = async {
         while link.has_unsent() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -189,9 +190,9 @@ async fn contract_d1_a_peer_whose_lease_expired_can_continue_in_the_same_incarna
     send(&link, batch(destination(0), 1, 100)).await;
     two.wait(|seen| seen.delivered == [1]).await;
     // Without a quorum the peer is not declared dead.
-    two.peers.set_life(None);
+    two.peers.set_incarnation(None);
     until_open(&link, false).await;
-    two.peers.set_life(Some(local_incarnation(20)));
+    two.peers.set_incarnation(Some(local_incarnation(20)));
     until_open(&link, true).await;
     send(&link, batch(destination(0), 2, 100)).await;
     two.wait(|seen| seen.delivered == [1, 2]).await;
@@ -203,7 +204,7 @@ async fn contract_d1_a_peer_whose_lease_expired_can_continue_in_the_same_incarna
 async fn contract_d1_a_node_declared_dead_still_receives_acknowledgements() {
     let (one, two, link) = pair().await;
     until_open(&link, true).await;
-    one.peers.set_life(None);
+    one.peers.set_incarnation(None);
     send(&link, batch(destination(0), 1, 100)).await;
     two.wait(|seen| seen.delivered == [1]).await;
     until_held(&link, 0).await;
@@ -246,7 +247,7 @@ async fn contract_r5_a_new_incarnation_of_the_peer_ends_the_link_to_the_old_one(
 
     // The peer learns of its new incarnation first.
     two.ledger.set_alive(Some(Incarnation(21)));
-    two.peers.set_life(Some(local_incarnation(21)));
+    two.peers.set_incarnation(Some(local_incarnation(21)));
     until_open(&link, false).await;
     let refused = async {
         while link.try_send(batch(destination(0), 2, 100)).is_ok() {
@@ -287,9 +288,12 @@ async fn contract_r5_a_new_incarnation_of_the_peer_ends_the_link_to_the_old_one(
 #[tokio::test(flavor = "multi_thread")]
 async fn contract_d1_rejected_batches_are_returned() {
     let (one, two, link) = pair().await;
-    two.ledger.set_outcome(destination(1), Outcome::NotHere);
-    two.ledger.set_outcome(destination(2), Outcome::Denied);
-    two.ledger.set_outcome(destination(3), Outcome::Overloaded);
+    two.ledger
+        .set_outcome(destination(1), DeliveryOutcome::NotHere);
+    two.ledger
+        .set_outcome(destination(2), DeliveryOutcome::Denied);
+    two.ledger
+        .set_outcome(destination(3), DeliveryOutcome::Overloaded);
     for n in 0..=4 {
         send(&link, batch(destination(n), n.into(), 100)).await;
     }
@@ -311,9 +315,9 @@ async fn contract_d1_rejected_batches_are_returned() {
 }
 
 /// Waits until the peer has taken everything, and `link` holds exactly `batches` unwritten ones.
-async fn until_held(link: &Link, batches: usize) {
+async fn until_held(link: &PeerLink, batches: usize) {
     let holding = async {
-        while link.status().parcels > 0 || link.status().held_parcels != batches {
+        while link.status().batches > 0 || link.status().held_batches != batches {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -350,7 +354,7 @@ async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
 
     // The peer's lease expires, then it is declared dead.
     let last = next();
-    let consignor = Arc::clone(last.consignor().expect("it is unused"));
+    let consignor = Arc::clone(last.sink().expect("it is unused"));
     assert!(consignor.may_write());
     two.ledger.set_alive(None);
     one.peers.node_gone(two.id, Incarnation(20));
@@ -389,18 +393,15 @@ async fn contract_d1_the_receiver_bounces_lost_batches_when_the_sender_is_gone()
     assert_eq!(seen.returned, [], "the peer has them");
     two.peers.node_gone(one.id, Incarnation(10));
     let first = receipts.next().expect("both have arrived");
-    assert!(
-        first
-            .consignor()
-            .is_some_and(|consignor| consignor.may_write())
-    );
+    assert!(first.sink().is_some_and(|consignor| consignor.may_write()));
     assert!(!first.lost(), "the receiver bounces it");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn contract_d4_a_congested_destination_blocks_no_others() {
     let (_one, two, link) = pair().await;
-    two.ledger.set_outcome(destination(0), Outcome::Congested);
+    two.ledger
+        .set_outcome(destination(0), DeliveryOutcome::Congested);
     let mut sent = 0;
     let refused = async {
         while link.try_send(batch(destination(0), sent, 100)).is_ok() {
@@ -424,7 +425,8 @@ async fn contract_d4_a_congested_destination_blocks_no_others() {
 
     let (room, to) = (Arc::clone(&link), destination(0));
     let waiting = tokio::spawn(async move { room.wait_for_room(&to).await });
-    two.ledger.set_outcome(destination(0), Outcome::Accepted);
+    two.ledger
+        .set_outcome(destination(0), DeliveryOutcome::Accepted);
     timeout(Duration::from_secs(20), waiting)
         .await
         .expect("the peer says when there is room")
@@ -482,7 +484,7 @@ async fn hello_status(two: &Node, change: impl FnOnce(&mut Hello)) -> Code {
         (two.id, Incarnation(20)),
     );
     change(&mut hello);
-    let endpoint = endpoint(&two.address.to_string(), &Timings::default()).expect("an address");
+    let endpoint = endpoint(&two.address.to_string(), &LinkTimings::default()).expect("an address");
     let mut client = LinkClient::new(endpoint.connect().await.expect("it listens"));
     let request = LinkRequest {
         frame: Some(Frame::Hello(hello)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use switchyard_listener::{Delivery, Portion, Progress, Receipt};
+use switchyard_listener::{Delivery, DeliveryPart, Progress, Receipt};
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::time::Instant;
 
@@ -18,7 +18,8 @@ use crate::peer::proto::{self, link_response::Frame};
 use crate::peer::receiving::{LinkReceivers, ReceiveError};
 use crate::peer::sending::{LinkPhase, LinkState};
 use crate::peer::{
-    Destination, LocalDelivery, Outcome, Parcel, PeersConfig, ReturnReason, WindowLimits, hello,
+    DeliveryOutcome, Destination, LinkBatch, LocalDelivery, PeersConfig, ReturnReason,
+    WindowLimits, hello,
 };
 
 #[derive(Debug, Clone)]
@@ -124,13 +125,13 @@ fn limits() -> WindowLimits {
 }
 
 /// The outcome of a batch depends only on its id.
-fn outcome(id: u64) -> Outcome {
+fn outcome(id: u64) -> DeliveryOutcome {
     match id % 10 {
-        3 => Outcome::NotHere,
-        7 => Outcome::Overloaded,
-        8 => Outcome::Denied,
-        9 => Outcome::Congested,
-        _ => Outcome::Accepted,
+        3 => DeliveryOutcome::NotHere,
+        7 => DeliveryOutcome::Overloaded,
+        8 => DeliveryOutcome::Denied,
+        9 => DeliveryOutcome::Congested,
+        _ => DeliveryOutcome::Accepted,
     }
 }
 
@@ -145,7 +146,7 @@ fn admitted(id: u64) -> u32 {
 }
 
 /// The second stanza of a batch.
-const DENIED: Portion = Portion {
+const DENIED: DeliveryPart = DeliveryPart {
     offset: STANZA,
     size: Progress {
         stanzas: 1,
@@ -154,7 +155,7 @@ const DENIED: Portion = Portion {
 };
 
 impl LocalDelivery for Local {
-    fn deliver(&self, _: &Destination, _: Delivery) -> Outcome {
+    fn deliver(&self, _: &Destination, _: Delivery) -> DeliveryOutcome {
         unreachable!("the world delivers")
     }
 
@@ -162,7 +163,7 @@ impl LocalDelivery for Local {
         incarnation == RECEIVER.1 && self.alive.load(Ordering::Relaxed)
     }
 
-    fn relieved(&self, _: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn until_uncongested(&self, _: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         unreachable!("the world relieves")
     }
 }
@@ -243,7 +244,10 @@ impl World {
             .lock()
             .receive(wire.stream, frame, |_, mut delivery| {
                 let id = id(&delivery.bytes);
-                if matches!(outcome(id), Outcome::Accepted | Outcome::Congested) {
+                if matches!(
+                    outcome(id),
+                    DeliveryOutcome::Accepted | DeliveryOutcome::Congested
+                ) {
                     let receipt = delivery.receipt.take().expect("batches have receipts");
                     if is_mixed(id) {
                         receipt.denied(&[DENIED]);
@@ -282,7 +286,7 @@ impl World {
             return;
         };
         let queued = &mut self.queue[index];
-        if !queued.receipt.consignor().expect("unused").may_write() {
+        if !queued.receipt.sink().expect("unused").may_write() {
             // The dropped receipt reports a loss that never reaches the sender.
             drop(self.queue.remove(index));
             return;
@@ -317,7 +321,7 @@ impl World {
         let mut receiver = receiver.lock();
         receiver.receive(stream, frame.clone(), |_, delivery| {
             self.delivered.push(id(&delivery.bytes));
-            Outcome::Accepted
+            DeliveryOutcome::Accepted
         })?;
         Ok(receiver.last_seq())
     }
@@ -388,8 +392,8 @@ impl World {
         });
     }
 
-    fn take_back(&mut self, batches: Vec<Parcel>, reason: ReturnReason) {
-        for Parcel { delivery, .. } in batches {
+    fn take_back(&mut self, batches: Vec<LinkBatch>, reason: ReturnReason) {
+        for LinkBatch { delivery, .. } in batches {
             let id = id(&delivery.bytes);
             self.returned.push((id, reason, delivery.count));
         }

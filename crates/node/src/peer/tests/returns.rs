@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use switchyard_registry::{Incarnation, NodeId};
 
 use super::fixture::{Node, batch, destination};
-use crate::peer::{Parcel, Peer, Peers, PeersConfig, ReturnReason, Returns};
+use crate::peer::{LinkBatch, LinkPeer, Peers, PeersConfig, ReturnReason, ReturnSink};
 
 /// Records the number of busy links at each return.
 #[derive(Default)]
@@ -15,8 +15,8 @@ struct Observer {
     busy: Mutex<Vec<usize>>,
 }
 
-impl Returns for Observer {
-    fn returned(&self, _: &Peer, _: Vec<Parcel>, _: ReturnReason) {
+impl ReturnSink for Observer {
+    fn returned(&self, _: &LinkPeer, _: Vec<LinkBatch>, _: ReturnReason) {
         let peers = self.peers.get().and_then(Weak::upgrade);
         let busy = peers.map_or(0, |peers| peers.busy_links().len());
         self.busy.lock().push(busy);
@@ -32,7 +32,7 @@ async fn contract_d2_a_link_stays_busy_while_returning_batches_after_the_peer_re
     let peers = Arc::new(peers.expect("random numbers"));
     let _ = observer.peers.set(Arc::downgrade(&peers));
     let join = |incarnation| {
-        let peer = Peer {
+        let peer = LinkPeer {
             node: NodeId(2),
             incarnation: Incarnation(incarnation),
             name: "node2".to_owned(),

@@ -9,12 +9,13 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchyard_listener::Domain;
 use switchyard_registry::{
-    ConnectionKey, DomainKey, Listing, Name, NodeId, Registration, Seat, Seated,
+    ConnectionKey, DomainKey, InstanceRecord, Listing, Name, NodeId, RegisteredInstance,
+    Registration,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::federation::Federation;
-use crate::peer::{Link, LinkEvents};
+use crate::peer::{LinkEvents, PeerLink};
 use crate::signal::Signal;
 use crate::topology::Topology;
 
@@ -24,7 +25,7 @@ pub(super) const HOLD: Duration = Duration::from_secs(2);
 /// A committed change of the table.
 pub(super) enum Entry {
     /// Adds or updates a row, in place of any other row of its instance.
-    Put(Registration, Option<Seat>),
+    Put(Registration, Option<InstanceRecord>),
     /// The instance of this connection is awaited.
     Await(ConnectionKey),
     Remove(ConnectionKey),
@@ -32,7 +33,7 @@ pub(super) enum Entry {
 
 struct Row {
     registration: Registration,
-    record: Option<Seat>,
+    record: Option<InstanceRecord>,
     is_awaited: bool,
 }
 
@@ -48,7 +49,7 @@ pub(super) struct Cluster {
     left: Mutex<BTreeMap<String, Instant>>,
     /// The entries that this node has not applied.
     pub(super) log: Mutex<VecDeque<Entry>>,
-    pub(super) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
+    pub(super) links: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
     pub(super) events: Arc<LinkEvents>,
     pub(super) has_no_quorum: AtomicBool,
     /// Quorum reads are slow, and the lease still runs.
@@ -137,7 +138,7 @@ impl Topology for Cluster {
                 .filter(|it| it.registration.name.domain.as_str() == name)
         };
         let registered = |it: &Row| {
-            Some(Seated::new(
+            Some(RegisteredInstance::new(
                 it.registration.clone(),
                 it.record?,
                 it.is_awaited,
@@ -178,7 +179,7 @@ impl Topology for Cluster {
         })
     }
 
-    fn link(&self, row: &Registration) -> Option<Arc<Link>> {
+    fn link(&self, row: &Registration) -> Option<Arc<PeerLink>> {
         self.links
             .lock()
             .get(&row.node)
@@ -186,7 +187,7 @@ impl Topology for Cluster {
             .cloned()
     }
 
-    fn busy_links(&self) -> Vec<Arc<Link>> {
+    fn busy_links(&self) -> Vec<Arc<PeerLink>> {
         self.links
             .lock()
             .values()

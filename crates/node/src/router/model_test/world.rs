@@ -12,8 +12,8 @@ use switchyard_listener::{
     Tree,
 };
 use switchyard_registry::{
-    DomainKey, Incarnation, InstanceId, Name, NodeId, Placement, Policy, Rank, Registration,
-    RegistrationId, Seat,
+    DomainKey, Incarnation, InstanceId, InstanceRecord, Name, NodeId, Placement, Policy, Rank,
+    Registration, RegistrationId,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
@@ -23,7 +23,7 @@ use crate::config::{Disco, RoutingModule, WaitingLimits};
 use crate::entity::Entity;
 use crate::instances::{ClusterView, LocalInstance, Requester, Tag};
 use crate::peer::proto::reject::Reason;
-use crate::peer::{Destination, Link, Peer, PeersConfig, proto};
+use crate::peer::{Destination, LinkPeer, PeerLink, PeersConfig, proto};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::resolver::{Chain, Domains, Resolver};
 use crate::router::session::{RouterSession, SessionContext};
@@ -75,7 +75,7 @@ enum Input {
 pub(super) struct SimInstance {
     pub(super) id: InstanceId,
     pub(super) rank: Rank,
-    record: Option<Seat>,
+    record: Option<InstanceRecord>,
     /// Its last connection.
     pub(super) receiver: usize,
     pub(super) is_awaited: bool,
@@ -286,7 +286,7 @@ impl World {
         self.instances.push(SimInstance {
             id,
             rank,
-            record: has_record.then(|| Seat::new(id, [127, 0, 0, 1].into(), None)),
+            record: has_record.then(|| InstanceRecord::new(id, [127, 0, 0, 1].into(), None)),
             receiver: self.receivers.len(),
             is_awaited: false,
             has_ended: false,
@@ -413,7 +413,7 @@ impl World {
         std::mem::take(is_open)
     }
 
-    fn link(&self, node: u64) -> Arc<Link> {
+    fn link(&self, node: u64) -> Arc<PeerLink> {
         self.cluster.links.lock()[&NodeId(node)].clone()
     }
 
@@ -430,12 +430,12 @@ impl World {
         self.peers[node as usize] = (incarnation, 0);
         let mut config = PeersConfig::new(String::new(), OWN, String::new());
         config.window.destination_bytes = OUTBOX.soft;
-        let peer = Peer {
+        let peer = LinkPeer {
             node: NodeId(node),
             incarnation: Incarnation(incarnation),
             name: node.to_string(),
         };
-        let link = Link::new(
+        let link = PeerLink::new(
             peer,
             String::new(),
             &config,
@@ -456,9 +456,9 @@ impl World {
     pub(super) fn cut(&self, node: u64) {
         let link = self.link(node);
         if link.is_open() {
-            link.lose(HOLD)
+            link.on_disconnect(HOLD)
         } else {
-            link.give_up()
+            link.expire_grace()
         }
     }
 
@@ -471,8 +471,8 @@ impl World {
         let mut unwritten: Vec<_> = held.map(|(seq, _)| range(*seq)).collect();
         unwritten.sort_by_key(|it| it.first);
         let link = self.link(node);
-        link.begin(1);
-        link.welcome(&proto::Welcome {
+        link.begin_stream(1);
+        link.on_welcome(&proto::Welcome {
             last_seq: self.peers[node as usize].1,
             unwritten,
             ..Default::default()
@@ -483,7 +483,7 @@ impl World {
     /// A peer takes one frame from its link.
     pub(super) fn transmit(&mut self, node: u64) {
         let link = self.link(node);
-        let Poll::Ready(Some(frame)) = link.poll_batch(1, 64 * 1024, Waker::noop()) else {
+        let Poll::Ready(Some(frame)) = link.poll_frame(1, 64 * 1024, Waker::noop()) else {
             return;
         };
         for (seq, batch) in (frame.first_seq..).zip(frame.parcels) {
@@ -500,7 +500,7 @@ impl World {
                 None => reject(&link, seq, Reason::NotHere),
             }
             self.peers[node as usize].1 = seq;
-            link.ack(&proto::Ack {
+            link.on_ack(&proto::Ack {
                 through_seq: seq,
                 ..Default::default()
             })
@@ -529,7 +529,7 @@ impl World {
             Some(link) if link.is_open() => {
                 for (seq, bytes) in receiver.held.drain(..) {
                     if receiver.is_open {
-                        link.ack(&proto::Ack {
+                        link.on_ack(&proto::Ack {
                             written: vec![range(seq)],
                             ..Default::default()
                         })
@@ -640,8 +640,8 @@ fn range(seq: u64) -> proto::Range {
     }
 }
 
-fn reject(link: &Link, seq: u64, reason: Reason) {
-    link.reject(&proto::Reject {
+fn reject(link: &PeerLink, seq: u64, reason: Reason) {
+    link.on_reject(&proto::Reject {
         seq,
         reason: reason.into(),
         ..Default::default()

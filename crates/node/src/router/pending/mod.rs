@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use self::queue::{Queue, SenderKey, SenderLane, key_of, sender_of};
 use super::batch::RouteBatch;
-use super::route::Sink;
+use super::route::RouteSink;
 use crate::config::WaitingLimits;
-use crate::peer::{ConnectionRef, Lineup};
+use crate::peer::{ConnectionRef, InstanceSetHash};
 
 /// Each sender may queue this much for a domain even when its share is used up. The last quarter of
 /// the node's budget is kept for that (contract D4, G3).
@@ -78,7 +78,7 @@ pub(crate) enum QueueKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SlowInstance {
     pub(crate) connection: ConnectionRef,
-    pub(crate) set_hash: Lineup,
+    pub(crate) set_hash: InstanceSetHash,
 }
 
 /// What routing needs to know about the queues of a domain.
@@ -104,7 +104,7 @@ pub(crate) struct QueueTotals {
 
 /// The statistics of one domain's pending queues.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct QueueStatus {
     pub(crate) domain: Domain,
     pub(crate) stanzas: u64,
     pub(crate) bytes: usize,
@@ -430,7 +430,7 @@ impl PendingQueues {
         })
     }
 
-    pub(crate) fn note_blocked(&self, key: &QueueKey, sink: &Sink) {
+    pub(crate) fn note_blocked(&self, key: &QueueKey, sink: &RouteSink) {
         let inner = &mut *self.inner.lock();
         if let Some(queue) = inner.queues.get_mut(key) {
             inner.blocked += usize::from(queue.blocked_on.replace(sink.clone()).is_none());
@@ -444,11 +444,11 @@ impl PendingQueues {
     }
 
     /// A snapshot for each domain, the largest queue first.
-    pub(crate) fn queues(&self) -> Vec<Waiting> {
-        let mut domains: HashMap<Domain, Waiting> = HashMap::new();
+    pub(crate) fn queues(&self) -> Vec<QueueStatus> {
+        let mut domains: HashMap<Domain, QueueStatus> = HashMap::new();
         for (key, queue) in &self.inner.lock().queues {
             let domain = domains.entry(key.domain.clone());
-            let waiting = domain.or_insert_with(|| Waiting {
+            let waiting = domain.or_insert_with(|| QueueStatus {
                 domain: key.domain.clone(),
                 stanzas: 0,
                 bytes: 0,

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::peer::ConnectionRef;
 use crate::router::batch::RouteBatch;
-use crate::router::route::Sink;
+use crate::router::route::RouteSink;
 
 /// The batches for one queue key. Senders are served round-robin, so that one with a large backlog
 /// does not block the others.
@@ -26,7 +26,7 @@ pub(super) struct Queue {
     /// When the last of them did.
     pub(super) ended_at: Option<Instant>,
     /// The full sink that the worker last waited for.
-    pub(super) blocked_on: Option<Sink>,
+    pub(super) blocked_on: Option<RouteSink>,
     /// The worker has had to put a batch back, so [`Self::blocked_on`] tells whether the receiver
     /// is full.
     pub(super) is_examined: bool,

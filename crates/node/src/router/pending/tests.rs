@@ -13,7 +13,7 @@ use switchyard_listener::{
 use super::{Ceiling, PendingQueues, QueueKey};
 use crate::config::WaitingLimits;
 use crate::router::batch::{Envelope, RouteBatch};
-use crate::router::route::Sink;
+use crate::router::route::RouteSink;
 
 const LIMITS: WaitingLimits = WaitingLimits {
     node: 4 * 1024 * 1024,
@@ -245,7 +245,7 @@ fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
         let (sender, to) = (new_sender(), domain(&format!("d{}.example", stalled.len())));
         let next = || batch(&to, new_delivery(&sender, 0, 1, 1000));
         while queues.push_below(Ceiling::Low(0), &to, next()).is_none() {
-            queues.note_blocked(&to, &Sink::Outbox(Arc::clone(&sender.outbox)));
+            queues.note_blocked(&to, &RouteSink::Outbox(Arc::clone(&sender.outbox)));
         }
         stalled.push(to);
     }

@@ -6,7 +6,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::Registration;
 
 use crate::config::RoutingModule;
-use crate::instances::Local;
+use crate::instances::LocalComponent;
 
 /// What the routing chain finds for a domain.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(crate) enum ChainMatch {
     /// A served host (contract H).
     Entity,
     /// A component on this node.
-    Local(Local),
+    Local(LocalComponent),
     /// Components on any node (contract R2). Never empty.
     Instances(Arc<[Registration]>),
 }
@@ -38,7 +38,7 @@ pub(crate) trait Directory {
     fn serves(&self, domain: &str) -> bool;
 
     /// The component on this node that is reached at `domain`.
-    fn local(&self, domain: &str) -> Option<Local>;
+    fn local(&self, domain: &str) -> Option<LocalComponent>;
 
     /// The components on all nodes that are reached at `domain`; never an empty slice.
     fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>>;
@@ -131,8 +131,8 @@ impl<D: Directory> Directory for Reachable<'_, D> {
         self.directory.serves(domain)
     }
 
-    fn local(&self, domain: &str) -> Option<Local> {
-        let is_found = |local: &Local| match local.is_subdomain {
+    fn local(&self, domain: &str) -> Option<LocalComponent> {
+        let is_found = |local: &LocalComponent| match local.is_subdomain {
             true => self.chain.has(RoutingModule::DynamicDomains),
             false => {
                 self.chain.has(RoutingModule::ExternalLocalnode)
@@ -179,7 +179,7 @@ mod tests {
     #[derive(Default)]
     struct Maps {
         hosts: Vec<Domain>,
-        local: HashMap<String, Local>,
+        local: HashMap<String, LocalComponent>,
         anywhere: HashMap<String, Vec<Registration>>,
     }
 
@@ -188,7 +188,7 @@ mod tests {
             self.hosts.iter().any(|host| host.as_str() == domain)
         }
 
-        fn local(&self, domain: &str) -> Option<Local> {
+        fn local(&self, domain: &str) -> Option<LocalComponent> {
             self.local.get(domain).cloned()
         }
 
@@ -221,7 +221,7 @@ mod tests {
         }
 
         fn with_local(mut self, domain: &str, is_subdomain: bool) -> Self {
-            let local = Local {
+            let local = LocalComponent {
                 outbox: Arc::new(Outbox::new(OutboxLimits::default())),
                 is_subdomain,
             };

@@ -8,9 +8,9 @@ use switchyard_registry::{Name, Registration};
 use tokio::time::Instant;
 
 use super::chain::{Chain, ChainMatch, Directory, without};
-use crate::instances::{ClusterView, Local};
+use crate::instances::{ClusterView, LocalComponent};
 use crate::peer::{ConnectionRef, Destination};
-use crate::router::route::Sink;
+use crate::router::route::RouteSink;
 
 /// The domains of this cluster, as this node knows them without a quorum read.
 pub(crate) struct Domains {
@@ -32,7 +32,7 @@ impl Directory for Available<'_> {
         self.domains.is_host(domain)
     }
 
-    fn local(&self, domain: &str) -> Option<Local> {
+    fn local(&self, domain: &str) -> Option<LocalComponent> {
         self.domains.cluster.locals.at(domain)
     }
 
@@ -46,7 +46,7 @@ impl Directory for Available<'_> {
                         .domains
                         .cluster
                         .locals
-                        .holder(&Destination::of(row))
+                        .instance_for(&Destination::of(row))
                         .is_none()
         };
         without(&topology.lookup(domain)?, has_ended)
@@ -66,12 +66,12 @@ impl Domains {
     }
 
     /// The outbox or link that leads to the connection of `row`.
-    pub(super) fn sink(&self, row: &Registration) -> Option<Sink> {
+    pub(super) fn sink(&self, row: &Registration) -> Option<RouteSink> {
         let to = Destination::of(row);
         if row.node == self.cluster.topology.own_node() {
-            return self.cluster.locals.outbox(&to).map(Sink::Outbox);
+            return self.cluster.locals.outbox(&to).map(RouteSink::Outbox);
         }
-        Some(Sink::Link(self.cluster.topology.link(row)?, to))
+        Some(RouteSink::Link(self.cluster.topology.link(row)?, to))
     }
 
     /// Whether an open link carries batches for any of `names`.
@@ -80,7 +80,7 @@ impl Domains {
             .topology
             .busy_links()
             .iter()
-            .any(|link| link.is_open() && link.has_some_for(names))
+            .any(|link| link.is_open() && link.has_in_flight(names))
     }
 
     /// When the component of `domain` left, and its `hold` (contract P1, P2). While the table still

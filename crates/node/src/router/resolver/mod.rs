@@ -172,7 +172,8 @@ impl Resolver {
                         && it.held != Some(HoldReason::Awaited)
                 })
             };
-            is_clear &= link.make_way(&names, |id, sent_to| sent_to == set_hash && is_listed(id));
+            is_clear &=
+                link.prepare_reroute(&names, |id, sent_to| sent_to == set_hash && is_listed(id));
         }
         (!is_clear).then_some(Wait::InFlight(None))
     }

@@ -8,7 +8,7 @@ use switchyard_registry::Registration;
 use tokio::time::Instant;
 
 use super::domains::Domains;
-use crate::peer::{ConnectionRef, Link};
+use crate::peer::{ConnectionRef, PeerLink};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, RouteTarget, Targets, Wait};
 use crate::undeliverable::Undeliverable;
@@ -41,7 +41,7 @@ pub(super) fn exit(
     }
     let on_behalf =
         || trusted_uplinks(domains, uplinks, sender?).filter(|_| !domains.contains(from));
-    if let Some(group) = uplinks.of(from).or_else(on_behalf) {
+    if let Some(group) = uplinks.group_of(from).or_else(on_behalf) {
         return Ok(Exit::Uplinks(group));
     }
     let may_dial = domains.chain.has_s2s() && !domains.is_below_host(&envelope.to);
@@ -82,7 +82,7 @@ fn trusted_uplinks(
         .filter(is_served_by_sender);
     let mut groups = as_prefix
         .chain([name.to_owned()])
-        .filter_map(|it| uplinks.of(&Domain::prepare(&it).ok()?));
+        .filter_map(|it| uplinks.group_of(&Domain::prepare(&it).ok()?));
     groups.find(|group| group.all.iter().all(|uplink| !uplink.check_from))
 }
 
@@ -129,8 +129,9 @@ pub(super) fn through_uplinks(
             .find_map(|name| domains.cluster.locals.leaving(name.domain.as_str()));
         // The link to a killed node that had the uplink lasts until its lease expires, which is
         // long after the takeover.
-        let may_return = |link: &Arc<Link>| {
-            link.has_some_for(&names) && (link.is_open() || !link.make_way(&names, |_, _| false))
+        let may_return = |link: &Arc<PeerLink>| {
+            link.has_in_flight(&names)
+                && (link.is_open() || !link.prepare_reroute(&names, |_, _| false))
         };
         if leaving.is_some() || topology.busy_links().iter().any(may_return) {
             return Route::Queue(Wait::InFlight(leaving));

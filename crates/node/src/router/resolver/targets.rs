@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_registry::{Incarnation, InstanceId, Listing, Policy, Registration, Seat, Seated};
+use switchyard_registry::{
+    Incarnation, InstanceId, InstanceRecord, Listing, Policy, RegisteredInstance, Registration,
+};
 use tokio::time::Instant;
 
 use super::domains::Domains;
 use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
 use crate::router::balance::{BalanceCandidate, Selector};
-use crate::router::route::{ComponentTarget, HoldReason, RouteTarget, Sink, Targets};
+use crate::router::route::{ComponentTarget, HoldReason, RouteSink, RouteTarget, Targets};
 use crate::uplink::Uplinks;
 
 /// Every instance of `listing` whose connection has not `ended`, and every awaited one.
@@ -62,7 +64,7 @@ pub(super) fn build(
             held: None,
             is_active: false,
             is_internal: !local.outbox.is_federated(),
-            sink: Some(Sink::Outbox(local.outbox.clone())),
+            sink: Some(RouteSink::Outbox(local.outbox.clone())),
             local: Some(local),
         });
     }
@@ -73,7 +75,7 @@ pub(super) fn build(
         .map(|row| (row, record_of((row.node, row.id)), false));
     let awaited = listing.seats.iter().filter(|it| it.is_awaited);
     let awaited = awaited.map(
-        |Seated {
+        |RegisteredInstance {
              registration,
              seat: record,
              ..
@@ -117,12 +119,12 @@ pub(super) fn build(
 fn listed(
     domains: &Domains,
     row: &Registration,
-    record: Option<&Seat>,
+    record: Option<&InstanceRecord>,
     is_awaited: bool,
 ) -> (BalanceCandidate, ComponentTarget) {
     let sink = (!is_awaited).then(|| domains.sink(row)).flatten();
     let link = match &sink {
-        Some(Sink::Link(link, _)) => Some(link),
+        Some(RouteSink::Link(link, _)) => Some(link),
         _ => None,
     };
     let held = match link {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use switchyard_listener::{Domain, Holdup, Sender, Timestamp};
+use switchyard_listener::{BlockReason, Domain, Sender, Timestamp};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::SessionContext;
 use crate::router::batch::RouteBatch;
 use crate::router::pending::{Ceiling, QueueKey, QueueKind};
-use crate::router::route::Sink;
+use crate::router::route::RouteSink;
 use crate::undeliverable::Undeliverable;
 
 /// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow
@@ -36,7 +36,7 @@ pub(super) enum BackpressureAction {
 
 /// A batch that a full sink has refused.
 pub(super) struct RefusedBatch<'a> {
-    pub(super) sink: &'a Sink,
+    pub(super) sink: &'a RouteSink,
     pub(super) batch: &'a RouteBatch,
     /// When it was first refused.
     pub(super) since: Instant,
@@ -88,7 +88,7 @@ impl Backpressure {
             _ => {}
         }
         let to = refused.batch.envelope.to.clone();
-        let _blocked = sender.meter.hold_up(Holdup::Receiver(to));
+        let _blocked = sender.meter.mark_blocked(BlockReason::Receiver(to));
         if traffic == TrafficPattern::Mixed {
             let room = refused.sink.wait_for_room(refused.batch.len());
             let has_room = timeout_at(refused.since + GRACE, room).await.is_ok();
@@ -137,7 +137,9 @@ impl Backpressure {
             let Some(limit) = limit.filter(|_| self.timed_out.as_ref() != Some(&key.domain)) else {
                 return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
             };
-            let _blocked = sender.meter.hold_up(Holdup::Receiver(key.domain.clone()));
+            let _blocked = sender
+                .meter
+                .mark_blocked(BlockReason::Receiver(key.domain.clone()));
             let progress = pending.progress(&key);
             if timeout(limit, pending.wait_for_room(&key, &batch, ceiling))
                 .await

@@ -8,8 +8,8 @@ use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use super::context::SessionContext;
-use crate::entity::{Answer, Request};
-use crate::telemetry::trace::{Event, Step};
+use crate::entity::{EntityRequest, EntityResponse};
+use crate::telemetry::trace::{TraceAction, TraceEvent};
 
 /// Responds to `stanzas`. A response can be much longer than its request, so this waits for the
 /// sender to read.
@@ -25,15 +25,15 @@ pub(super) async fn respond(
         consume_budget().await;
         sender.outbox.wait_for_room(0).await;
         dispatcher.egress.metrics.to_entity.add(1);
-        let handled = || Event::new(Step::Handled, "by the router itself");
+        let handled = || TraceEvent::new(TraceAction::Handled, "by the router itself");
         dispatcher
             .egress
             .tracer
-            .note_framed(bytes, std::slice::from_ref(stanza), handled);
+            .record_framed(bytes, std::slice::from_ref(stanza), handled);
         let response = match handle(context, sender, host, bytes, stanza).await {
             None => continue,
-            Some(Answer::Result(result)) => BytesMut::from(result),
-            Some(Answer::Error(condition, text)) => {
+            Some(EntityResponse::Result(result)) => BytesMut::from(result),
+            Some(EntityResponse::Error(condition, text)) => {
                 let mut error = BytesMut::new();
                 if !error_reply(bytes, stanza, condition, Some(text), &mut error) {
                     continue;
@@ -51,34 +51,34 @@ async fn handle(
     host: &Domain,
     bytes: &Bytes,
     stanza: &Stanza,
-) -> Option<Answer> {
+) -> Option<EntityResponse> {
     let is_get = match (stanza.kind, &*stanza.type_in(bytes)) {
         (StanzaKind::Iq, "get") => true,
         (StanzaKind::Iq, "set") => false,
         (StanzaKind::Iq | StanzaKind::Presence, _) => return None,
         _ => {
-            return Some(Answer::Error(
+            return Some(EntityResponse::Error(
                 StanzaCondition::ServiceUnavailable,
                 "the router itself accepts no messages",
             ));
         }
     };
-    let request = Request {
+    let request = EntityRequest {
         host,
         stanza: stanza.span.of(bytes),
         is_get,
         to_bare_host: jid::is_domain(stanza.recipient_in(bytes)),
         from_user: jid::has_local(stanza.sender_in(bytes)) || sender.is_outside,
-        from_outside: sender.is_outside,
+        from_remote: sender.is_outside,
     };
     let response = timeout(
         context.timeout(),
         context
             .entity
-            .answer(request, &context.routes, &sender.outbox),
+            .respond(request, &context.routes, &sender.outbox),
     )
     .await;
-    Some(response.unwrap_or(Answer::Error(
+    Some(response.unwrap_or(EntityResponse::Error(
         StanzaCondition::ResourceConstraint,
         "the router is too busy to respond: try again later",
     )))

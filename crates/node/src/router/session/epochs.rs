@@ -65,7 +65,7 @@ impl Epochs {
                 let links = dispatcher.cluster.topology.busy_links();
                 links
                     .iter()
-                    .any(|it| it.is_open() && it.carries(&sender.outbox))
+                    .any(|it| it.is_open() && it.has_batches_from(&sender.outbox))
             };
             if open == 0
                 || progress_at.elapsed() >= RECALL_IDLE_TIMEOUT && !is_on_a_link()

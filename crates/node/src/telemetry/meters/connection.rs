@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::{
-    Backlog, Counts, Domain, Holdup, Meter, Observer, Outbox, Stanza, StanzaBatch, StanzaFault,
-    StreamCondition,
+    Backlog, BlockReason, Counts, Domain, Meter, Observer, Outbox, Stanza, StanzaBatch,
+    StanzaFault, StreamCondition,
 };
 use tokio::time::Instant;
 
 use super::trend::{MeterSample, Trend};
 use super::window::Rates;
 use crate::telemetry::metrics::{Count, DeliveryTimes};
-use crate::telemetry::trace::{Event, Step, Tracer};
+use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 
 const MAX_DEPARTURES: usize = 256;
 
@@ -92,7 +92,7 @@ impl MeteredConnection {
         let sample = MeterSample {
             counts: self.meter.counts(),
             waiting: waits.map_or(0, |it| it.bytes),
-            is_shaped: self.meter.holdup() == Some(Holdup::Shaper),
+            is_shaped: self.meter.block_reason() == Some(BlockReason::Shaper),
             flood_rate: connection.and_then(|it| it.flood_rate()),
         };
         self.trend.push(now, sample);
@@ -121,7 +121,7 @@ impl MeteredConnection {
 /// The kind of a connection. Its `Display` text appears in the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::AsRefStr)]
 #[strum(serialize_all = "kebab-case")]
-pub(crate) enum Kind {
+pub(crate) enum ConnectionKind {
     Component,
     /// An inbound stream from a remote server.
     S2sIn,
@@ -135,7 +135,7 @@ pub(crate) enum Kind {
 /// Identifies one connection, and forwards its events to traces and metrics.
 #[derive(Debug)]
 pub(crate) struct ConnectionObserver {
-    pub(crate) kind: Kind,
+    pub(crate) kind: ConnectionKind,
     pub(crate) name: Box<str>,
     /// The local domain that sends on this connection, if there is exactly one.
     pub(crate) own: Option<Domain>,
@@ -152,8 +152,8 @@ pub(super) struct ObserverSinks {
 }
 
 impl ConnectionObserver {
-    fn event(&self, step: Step, preposition: &str) -> Event {
-        Event::new(step, format!("{preposition} {} {}", self.kind, self.name))
+    fn event(&self, step: TraceAction, preposition: &str) -> TraceEvent {
+        TraceEvent::new(step, format!("{preposition} {} {}", self.kind, self.name))
     }
 }
 
@@ -165,26 +165,26 @@ impl Observer for ConnectionObserver {
     fn received(&self, batch: StanzaBatch<'_>) {
         self.sinks
             .tracer
-            .note_framed(batch.bytes, batch.stanzas, || {
-                self.event(Step::Received, "from")
+            .record_framed(batch.bytes, batch.stanzas, || {
+                self.event(TraceAction::Received, "from")
             });
     }
 
     fn invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         self.sinks.refused.add(1);
         let (tracer, stanza) = (&self.sinks.tracer, std::slice::from_ref(stanza));
-        tracer.note_framed(buffer, stanza, || self.event(Step::Received, "from"));
-        tracer.note_framed(buffer, stanza, || {
-            Event::refused(fault.condition, &fault.text)
+        tracer.record_framed(buffer, stanza, || self.event(TraceAction::Received, "from"));
+        tracer.record_framed(buffer, stanza, || {
+            TraceEvent::refused(fault.condition, &fault.text)
         });
     }
 
     fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition) {
         self.sinks
             .tracer
-            .note_framed(buffer, std::slice::from_ref(head), || Event {
+            .record_framed(buffer, std::slice::from_ref(head), || TraceEvent {
                 error: condition.to_string(),
-                ..self.event(Step::Dropped, "it ends the stream of")
+                ..self.event(TraceAction::Dropped, "it ends the stream of")
             });
     }
 
@@ -201,7 +201,7 @@ impl Observer for ConnectionObserver {
         let tracer = &self.sinks.tracer;
         if tracer.is_on() {
             for (run, count) in runs {
-                tracer.note(run, count, || self.event(Step::Delivered, "to"));
+                tracer.record(run, count, || self.event(TraceAction::Delivered, "to"));
             }
         }
     }

@@ -11,6 +11,6 @@ mod warnings;
 mod window;
 
 pub(crate) use bounces::DomainBounces;
-pub(crate) use connection::{ConnectionStats, Departure, Kind, Measurable};
+pub(crate) use connection::{ConnectionKind, ConnectionStats, Departure, Measurable};
 pub(crate) use sampler::Meters;
-pub(crate) use stream_status::{Endpoints, Phase, StreamStatus};
+pub(crate) use stream_status::{Endpoints, StreamPhase, StreamStatus};

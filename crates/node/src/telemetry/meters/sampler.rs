@@ -9,12 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use super::bounces::{Bounces, DomainBounces};
 use super::connection::{
-    ConnectionObserver, ConnectionStats, Departure, Kind, Measurable, MeteredConnection,
+    ConnectionKind, ConnectionObserver, ConnectionStats, Departure, Measurable, MeteredConnection,
     ObserverSinks,
 };
 use super::warnings::WarningLog;
 use super::window::{RateWindow, Rates};
-use crate::telemetry::metrics::{DeliveryTimes, Metrics};
+use crate::telemetry::metrics::{DeliveryTimes, MetricsRegistry};
 use crate::telemetry::trace::Tracer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ impl Meters {
     /// for the same connection have no effect.
     pub(crate) fn add(
         &self,
-        kind: Kind,
+        kind: ConnectionKind,
         name: &str,
         own: Option<&Domain>,
         connection: &Arc<impl Measurable>,
@@ -189,11 +189,12 @@ impl Meters {
                 connection.counts(),
                 &connection.trend,
             );
-            if kind != Kind::Link {
+            if kind != ConnectionKind::Link {
                 totals.counts.stanzas_in += counts.stanzas_in - before.stanzas_in;
                 totals.counts.stanzas_out += counts.stanzas_out - before.stanzas_out;
                 totals.waiting_bytes += backlog.map_or(0, |it| it.bytes);
-                totals.components += u64::from(kind == Kind::Component && backlog.is_some());
+                totals.components +=
+                    u64::from(kind == ConnectionKind::Component && backlog.is_some());
             }
             if trend.slow.since().is_some() || trend.floods.since().is_some() {
                 flagged.extend(connection.stats());
@@ -219,7 +220,7 @@ type GaugeReader = fn(&ConnectionStats) -> f64;
 
 impl Meters {
     /// Registers the delivery latency and the metrics of the busiest and slowest components.
-    pub(crate) fn export(self: &Arc<Self>, metrics: &mut Metrics) {
+    pub(crate) fn export(self: &Arc<Self>, metrics: &mut MetricsRegistry) {
         let help = "Time from reading a stanza until its write to the destination is confirmed";
         metrics.register("delivery_duration_seconds", help, self.delivery_times());
         let (meters, last) = (Arc::clone(self), Mutex::new(None::<(Instant, _)>));
@@ -237,7 +238,7 @@ impl Meters {
 
     fn by_component(&self) -> [GaugeValues; BY_COMPONENT.len()] {
         let mut components = self.connection_stats();
-        components.retain(|it| it.observer.kind == Kind::Component);
+        components.retain(|it| it.observer.kind == ConnectionKind::Component);
         BY_COMPONENT.map(|(_, _, read)| largest(&components, read))
     }
 }

@@ -8,9 +8,9 @@ use switchyard_listener::{Domain, Outbox, Proof};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StreamStatus {
     pub(crate) endpoints: Endpoints,
-    pub(crate) phase: Phase,
+    pub(crate) phase: StreamPhase,
     /// Time spent in this phase.
-    pub(crate) lasts: Duration,
+    pub(crate) duration: Duration,
     /// How the sending domain of an s2s stream was authenticated.
     pub(crate) proof: Option<Proof>,
     /// Stanzas written.
@@ -34,7 +34,7 @@ pub(crate) enum Endpoints {
 /// The connection state on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "snake_case")]
-pub(crate) enum Phase {
+pub(crate) enum StreamPhase {
     /// Another node holds the uplink, or may hold it.
     Standby,
     Connecting,
@@ -46,14 +46,14 @@ impl StreamStatus {
     /// A status without a proof or a failure.
     pub(crate) fn new(
         endpoints: Endpoints,
-        phase: Phase,
+        phase: StreamPhase,
         lasts: Duration,
         outbox: Option<&Outbox>,
     ) -> Self {
         Self {
             endpoints,
             phase,
-            lasts,
+            duration: lasts,
             proof: None,
             written: outbox.map_or(0, |outbox| outbox.meter().stanzas_out()),
             waiting_bytes: outbox.map_or(0, |outbox| outbox.queued_bytes() as u64),

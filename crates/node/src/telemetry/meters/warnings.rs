@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use switchyard_listener::Holdup;
+use switchyard_listener::BlockReason;
 use tokio::time::Instant;
 
-use super::connection::{ConnectionStats, Kind};
+use super::connection::{ConnectionKind, ConnectionStats};
 use crate::units::millis;
 
 /// Each kind of warning is logged once per name in this time, even across reconnects.
@@ -32,7 +32,7 @@ impl WarningLog {
         for (limiter, is_component) in [(&mut self.components, true), (&mut self.others, false)] {
             let group = flagged
                 .iter()
-                .filter(|it| (it.observer.kind == Kind::Component) == is_component);
+                .filter(|it| (it.observer.kind == ConnectionKind::Component) == is_component);
             let [slow, floods] = limiter;
             slow.log(
                 now,
@@ -87,7 +87,7 @@ fn log_slow(it: &ConnectionStats, for_s: u64, others: usize) {
     let (waiting_bytes, bytes_per_s) = (it.backlog.bytes, it.rates.bytes_out as u64);
     let oldest_ms = it.backlog.oldest.map(|oldest| millis(oldest.elapsed()));
     match it.observer.kind {
-        Kind::Component => tracing::warn!(
+        ConnectionKind::Component => tracing::warn!(
             event = "component_slow",
             domain = %name, %peer, for_s, waiting_bytes, oldest_ms, bytes_per_s, others, "Component is slow"
         ),
@@ -102,9 +102,9 @@ fn log_flood(it: &ConnectionStats, for_s: u64, others: usize) {
     let (domain, peer) = (&it.observer.name, address(it));
     let [stanzas_per_s, bytes_per_s, refused_per_s] =
         [it.rates.stanzas_in, it.rates.bytes_in, it.rates.refused].map(|it| it as u64);
-    let shaped = it.rates.is_held() && it.meter.holdup() == Some(Holdup::Shaper);
+    let shaped = it.rates.is_held() && it.meter.block_reason() == Some(BlockReason::Shaper);
     match it.observer.kind {
-        Kind::Component => tracing::warn!(
+        ConnectionKind::Component => tracing::warn!(
             event = "component_flooding",
             %domain, %peer, for_s, stanzas_per_s, bytes_per_s, refused_per_s, shaped, others, "Component floods"
         ),

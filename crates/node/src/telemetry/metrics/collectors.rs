@@ -7,7 +7,7 @@ use strum::VariantArray;
 use switchyard_listener::{ListenerMetrics, StreamCondition};
 use switchyard_registry::Registry;
 
-use super::{Metrics, Scrape};
+use super::{MetricsRegistry, Scrape};
 
 /// Writes the metrics of `listeners`, labelled with their addresses.
 pub(crate) fn scrape_listeners(
@@ -31,7 +31,7 @@ pub(crate) fn scrape_listeners(
 }
 
 /// Registers the metrics for this node's Raft state and latencies.
-pub(crate) fn add_raft(metrics: &mut Metrics, registry: &Registry) {
+pub(crate) fn add_raft(metrics: &mut MetricsRegistry, registry: &Registry) {
     let (watched, lost) = (registry.clone(), registry.quorum_lost());
     metrics.collect(move |scrape| {
         let raft = watched.raft_status();
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn every_listener_has_its_own_values() {
-        let mut metrics = Metrics::new();
+        let mut metrics = MetricsRegistry::new();
         let listener = |address: &str| (address.parse().unwrap(), Arc::default());
         let listeners = ["127.0.0.1:8888", "[::1]:8888"].map(listener);
         metrics.collect(move |scrape| scrape_listeners(scrape, &listeners));

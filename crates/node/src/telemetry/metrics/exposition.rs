@@ -20,7 +20,7 @@ type Labels = Vec<(&'static str, String)>;
 /// All metrics of this process. Names start with `switchyard_`, except for the standard `process_`
 /// metrics. Counter names end in `_total`.
 #[derive(Debug)]
-pub(crate) struct Metrics {
+pub(crate) struct MetricsRegistry {
     registry: Registry,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Scrape<'a> {
 
 struct FnCollector<F>(F);
 
-impl Metrics {
+impl MetricsRegistry {
     /// Creates a registry with only the build and process metrics.
     pub(crate) fn new() -> Self {
         let mut registry = Registry::default();
@@ -210,13 +210,13 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::{COMMIT, Metrics, TextFormat, VERSION};
+    use super::{COMMIT, MetricsRegistry, TextFormat, VERSION};
 
     #[test]
     fn values_are_those_of_the_moment() {
         let stanzas = Arc::new(AtomicU64::new(1));
         let counted = Arc::clone(&stanzas);
-        let mut metrics = Metrics::new();
+        let mut metrics = MetricsRegistry::new();
         metrics.collect(move |scrape| {
             scrape.counter("stanzas", "Stanzas read", counted.load(Ordering::Relaxed));
             scrape.gauge("components", "Components connected", 7);

@@ -8,4 +8,4 @@ mod process;
 
 pub(crate) use collectors::{add_raft, scrape_listeners};
 pub(crate) use counters::{Count, DeliveryTimes};
-pub(crate) use exposition::{Metrics, Scrape, TextFormat};
+pub(crate) use exposition::{MetricsRegistry, Scrape, TextFormat};

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use switchyard_listener::xml::unescape_attribute;
-use switchyard_listener::{Span, Stanza, StanzaCondition, Tree, may_be_answered};
+use switchyard_listener::{Span, Stanza, StanzaCondition, Tree, may_bounce};
 
 /// Longer attribute values are truncated.
 const MAX_ATTRIBUTE_CHARS: usize = 256;
@@ -14,7 +14,7 @@ const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 /// What a node does with a stanza. Its `Display` text appears in the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
-pub(crate) enum Step {
+pub(crate) enum TraceAction {
     /// Read from a connection.
     Received,
     /// Put in a pending queue, because its destination cannot take it yet.
@@ -37,8 +37,8 @@ pub(crate) enum Step {
 
 /// A step that applies to one or more stanzas.
 #[derive(Debug, Clone)]
-pub(crate) struct Event {
-    pub(crate) step: Step,
+pub(crate) struct TraceEvent {
+    pub(crate) step: TraceAction,
     /// The source, the destination or the reason.
     pub(crate) detail: String,
     /// The name of the error condition, or empty.
@@ -49,7 +49,7 @@ pub(crate) struct Event {
 #[derive(Debug)]
 pub(crate) struct TraceRecord {
     pub(crate) time: SystemTime,
-    pub(crate) event: Event,
+    pub(crate) event: TraceEvent,
     pub(crate) name: String,
     pub(crate) from: String,
     pub(crate) to: String,
@@ -59,8 +59,8 @@ pub(crate) struct TraceRecord {
     pub(crate) payload: String,
 }
 
-impl Event {
-    pub(crate) fn new(step: Step, detail: impl Into<String>) -> Self {
+impl TraceEvent {
+    pub(crate) fn new(step: TraceAction, detail: impl Into<String>) -> Self {
         Self {
             step,
             detail: detail.into(),
@@ -72,7 +72,7 @@ impl Event {
     pub(crate) fn refused(condition: StanzaCondition, text: &str) -> Self {
         Self {
             error: condition.name().to_owned(),
-            ..Self::new(Step::Bounced, text)
+            ..Self::new(TraceAction::Bounced, text)
         }
     }
 }
@@ -80,7 +80,7 @@ impl Event {
 impl TraceRecord {
     pub(super) fn new(
         time: SystemTime,
-        mut event: Event,
+        mut event: TraceEvent,
         buffer: &[u8],
         stanza: &Stanza,
         with_payload: bool,
@@ -91,14 +91,14 @@ impl TraceRecord {
         };
         let (whole, kind) = (stanza.span.of(buffer), text(stanza.kind_attribute));
         let front = whole.get(..MAX_PAYLOAD_BYTES).unwrap_or(whole);
-        if event.step == Step::Bounced && !may_be_answered(buffer, stanza) {
-            event.step = Step::Dropped;
+        if event.step == TraceAction::Bounced && !may_bounce(buffer, stanza) {
+            event.step = TraceAction::Dropped;
         }
         if kind == "error" && event.error.is_empty() {
             event.error = condition(front).unwrap_or_default();
         }
         Self {
-            payload: match with_payload && event.step == Step::Received {
+            payload: match with_payload && event.step == TraceAction::Received {
                 true => String::from_utf8_lossy(front).into_owned(),
                 false => String::new(),
             },

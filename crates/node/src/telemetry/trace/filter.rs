@@ -9,8 +9,8 @@ use switchyard_listener::{Span, Stanza};
 /// Matches stanzas by address and id. An unset field matches everything.
 #[derive(Debug, Default)]
 pub(crate) struct TraceFilter {
-    pub(crate) from: Option<Address>,
-    pub(crate) to: Option<Address>,
+    pub(crate) from: Option<JidPattern>,
+    pub(crate) to: Option<JidPattern>,
     pub(crate) id: Option<String>,
     /// Also match the reverse direction. Errors always match in reverse.
     pub(crate) both: bool,
@@ -18,7 +18,7 @@ pub(crate) struct TraceFilter {
 
 /// A prepared JID whose empty parts match anything.
 #[derive(Debug, Clone)]
-pub(crate) struct Address {
+pub(crate) struct JidPattern {
     local: String,
     domain: String,
     resource: String,
@@ -58,7 +58,7 @@ impl TraceFilter {
     }
 }
 
-impl Address {
+impl JidPattern {
     /// Prepares only the parts that are compared, so that a stanza still matches if another part of
     /// its JID is invalid.
     fn matches(&self, raw: &[u8]) -> bool {
@@ -71,7 +71,7 @@ impl Address {
     }
 }
 
-impl FromStr for Address {
+impl FromStr for JidPattern {
     type Err = JidError;
 
     fn from_str(text: &str) -> Result<Self, JidError> {

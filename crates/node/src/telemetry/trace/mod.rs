@@ -5,6 +5,6 @@ mod event;
 mod filter;
 mod tracer;
 
-pub(crate) use event::{Event, Step, TraceRecord};
-pub(crate) use filter::{Address, TraceFilter};
+pub(crate) use event::{TraceAction, TraceEvent, TraceRecord};
+pub(crate) use filter::{JidPattern, TraceFilter};
 pub(crate) use tracer::{Trace, TraceAccess, Tracer};

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use switchyard_listener::{Delivery, Stanza, jid};
 use tokio::time::Instant;
 
-use super::event::{Event, TraceRecord};
+use super::event::{TraceEvent, TraceRecord};
 use super::filter::TraceFilter;
 use crate::stanzas::stanzas_in;
 
@@ -106,7 +106,7 @@ impl Tracer {
 
     /// Records a step of the `count` stanzas in `run`.
     #[inline]
-    pub(crate) fn note(&self, run: &[u8], count: u32, event: impl Fn() -> Event) {
+    pub(crate) fn record(&self, run: &[u8], count: u32, event: impl Fn() -> TraceEvent) {
         if self.is_on() && count > 0 {
             self.search(SystemTime::now(), TracedRun::Whole(run, count), &event);
         }
@@ -114,7 +114,12 @@ impl Tracer {
 
     /// Records a step of `stanzas`, whose spans refer to `buffer`.
     #[inline]
-    pub(crate) fn note_framed(&self, buffer: &[u8], stanzas: &[Stanza], event: impl Fn() -> Event) {
+    pub(crate) fn record_framed(
+        &self,
+        buffer: &[u8],
+        stanzas: &[Stanza],
+        event: impl Fn() -> TraceEvent,
+    ) {
         if self.is_on() {
             self.search(
                 SystemTime::now(),
@@ -138,7 +143,7 @@ impl Tracer {
     }
 
     #[cold]
-    fn search(&self, time: SystemTime, run: TracedRun<'_>, event: &dyn Fn() -> Event) {
+    fn search(&self, time: SystemTime, run: TracedRun<'_>, event: &dyn Fn() -> TraceEvent) {
         for pool in self
             .pools
             .read()
@@ -160,7 +165,7 @@ enum TracedRun<'a> {
 }
 
 impl TracePool {
-    fn search(&self, time: SystemTime, run: TracedRun<'_>, event: &dyn Fn() -> Event) {
+    fn search(&self, time: SystemTime, run: TracedRun<'_>, event: &dyn Fn() -> TraceEvent) {
         let began = Instant::now();
         let (front, count) = match run {
             TracedRun::Whole(run, count) => (run, count.into()),
@@ -201,7 +206,7 @@ impl TracePool {
 impl PendingStep<'_> {
     /// Records the step, once it has succeeded.
     #[inline]
-    pub(crate) fn note(self, event: impl Fn() -> Event) {
+    pub(crate) fn record(self, event: impl Fn() -> TraceEvent) {
         if let Some((tracer, run, count, time)) = self.0 {
             tracer.search(time, TracedRun::Whole(&run, count), &event);
         }
@@ -311,7 +316,7 @@ fn sender_of(run: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::trace::Step;
+    use crate::telemetry::trace::TraceAction;
 
     const STANZA: &[u8] = b"<message to='b.example'><body>secret</body></message>";
 
@@ -322,8 +327,8 @@ mod tests {
             [(); 2].map(|()| tracer.begin(TraceFilter::default(), TraceAccess::Reader));
         let sizes = |trace: &Trace| trace.take().map(|(seen, omitted)| (seen.len(), omitted));
         let flood = || {
-            tracer.note(&STANZA.repeat(1500), 1500, || {
-                Event::new(Step::Received, "")
+            tracer.record(&STANZA.repeat(1500), 1500, || {
+                TraceEvent::new(TraceAction::Received, "")
             })
         };
         for _ in 0..2 {
@@ -342,7 +347,7 @@ mod tests {
         let administrator = tracer.begin(TraceFilter::default(), TraceAccess::Payloads);
         let readers = [(); MAX_TRACES + 1]
             .map(|()| tracer.begin(TraceFilter::default(), TraceAccess::Reader));
-        tracer.note(STANZA, 1, || Event::new(Step::Received, ""));
+        tracer.record(STANZA, 1, || TraceEvent::new(TraceAction::Received, ""));
         assert!(readers[0].take().is_none());
         assert_eq!(readers[1].take().unwrap().0[0].payload, "");
         assert_eq!(

@@ -17,12 +17,12 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use switchyard_listener::Secret;
 use switchyard_listener::tls::rustls::DistinguishedName;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
-use switchyard_registry::carries;
+use switchyard_registry::certificate_has_name;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-use super::authority::{Authority, LOCAL_HOSTS, Subject};
+use super::authority::{CertificateAuthority, LOCAL_HOSTS, Subject};
 
 /// Any client of the peer port sees a certificate, and can test guesses against it offline.
 const MIN_CHARS: usize = 32;
@@ -88,7 +88,7 @@ impl ClusterSecret {
 /// The first CA issues certificates, and the second cross-signs the first. A peer or client that
 /// trusts either one therefore accepts the chain, and nodes can change secrets in any order.
 pub(crate) struct ClusterCa {
-    issuer: Authority,
+    issuer: CertificateAuthority,
     /// The issuer's certificate from the second CA, as PEM. Empty with one secret.
     cross_certificate: String,
     /// The self-signed certificates, as PEM.
@@ -102,12 +102,12 @@ impl ClusterCa {
     /// Derives a CA from each of one or two secrets. Two equal secrets count as one.
     pub(crate) fn derive(secrets: &[ClusterSecret]) -> anyhow::Result<Self> {
         let (first, others) = secrets.split_first().context("there is no secret")?;
-        let issuer = Authority::new(first.ca_key()?);
+        let issuer = CertificateAuthority::new(first.ca_key()?);
         let mut roots = issuer.certify(&issuer)?;
         let mut ids = vec![issuer.id()];
         let mut cross_certificate = String::new();
         if let Some(second) = others.first().filter(|second| *second != first) {
-            let second = Authority::new(second.ca_key()?);
+            let second = CertificateAuthority::new(second.ca_key()?);
             roots += &second.certify(&second)?;
             ids.push(second.id());
             cross_certificate = second.certify(&issuer)?;
@@ -180,14 +180,14 @@ impl NodeCertificate {
         let mut unique: Vec<String> = Vec::new();
         for host in hosts.into_iter().chain(LOCAL_HOSTS.map(str::to_owned)) {
             let host = host.trim_end_matches('.');
-            if !carries(&unique, host) && !host.eq_ignore_ascii_case(node) {
+            if !certificate_has_name(&unique, host) && !host.eq_ignore_ascii_case(node) {
                 unique.push(host.to_owned());
             }
         }
         let now = SystemTime::now();
         let identity = issue(&ca, node, &unique, now)?;
         ensure!(
-            carries(&identity.dns_names(), node),
+            certificate_has_name(&identity.dns_names(), node),
             "node.name must be a valid DNS name, such as node1, because the node's certificate carries it"
         );
         Ok(Self {

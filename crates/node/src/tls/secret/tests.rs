@@ -10,7 +10,7 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{ClusterCa, ClusterSecret, MAX_SKEW, NodeCertificate, RENEW_AFTER};
-use crate::tls::authority::{Authority, Subject, days_from_now};
+use crate::tls::authority::{CertificateAuthority, Subject, days_from_now};
 use crate::tls::{PeerFiles, PeerTls};
 
 fn secret(text: &str) -> ClusterSecret {
@@ -26,8 +26,12 @@ fn certificate(secrets: &str) -> Arc<NodeCertificate> {
 
 fn files() -> PeerFiles {
     let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-    let ca = Authority::certificate(&ca_key).unwrap();
-    let own = Authority::new(ca_key).issue(&Subject::Node("node", &[]), &key, days_from_now(1));
+    let ca = CertificateAuthority::certificate(&ca_key).unwrap();
+    let own = CertificateAuthority::new(ca_key).issue(
+        &Subject::Node("node", &[]),
+        &key,
+        days_from_now(1),
+    );
     let identity = Identity::new(
         CertificateChain::from_pem(own.unwrap().as_bytes()).unwrap(),
         PrivateKey::from_pem(key.serialize_pem().as_bytes(), None).unwrap(),

@@ -5,7 +5,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::environment::Environment;
+use super::environment::RegistryEnvironment;
 use super::log_db::{LogDb, LogDbError};
 use super::private_file;
 use super::snapshot::{SnapshotError, SnapshotFile};
@@ -104,7 +104,7 @@ impl DataDir {
         path: &Path,
         cluster: &str,
         node: &str,
-        environment: &dyn Environment,
+        environment: &dyn RegistryEnvironment,
     ) -> Result<Self, OpenError> {
         private_file::make_directory(path).map_err(|error| io_error(path, error))?;
         let lock = lock(path)?;
@@ -165,7 +165,7 @@ fn make_identity(
     file: &Path,
     cluster: &str,
     node: &str,
-    environment: &dyn Environment,
+    environment: &dyn RegistryEnvironment,
 ) -> Result<NodeId, OpenError> {
     let failed = |error| io_error(file, error);
     let random = environment.random().map_err(failed)?;

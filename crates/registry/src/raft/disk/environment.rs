@@ -10,7 +10,7 @@ use super::log_db::{LogDb, LogDbError};
 
 /// What the registry needs from the system, apart from the network and the clock. The simulation
 /// substitutes seeded randomness and its own disk.
-pub(crate) trait Environment: fmt::Debug + Send + Sync {
+pub(crate) trait RegistryEnvironment: fmt::Debug + Send + Sync {
     /// Returns 64 unpredictable bits.
     fn random(&self) -> io::Result<u64>;
 
@@ -26,7 +26,7 @@ pub(crate) trait Environment: fmt::Debug + Send + Sync {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OsEnvironment;
 
-impl Environment for OsEnvironment {
+impl RegistryEnvironment for OsEnvironment {
     fn random(&self) -> io::Result<u64> {
         getrandom::u64().map_err(io::Error::other)
     }
@@ -42,7 +42,7 @@ impl Environment for OsEnvironment {
 
 /// Runs blocking work without stalling the runtime.
 pub(crate) async fn run_blocking<T: Send + 'static>(
-    environment: &dyn Environment,
+    environment: &dyn RegistryEnvironment,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     if environment.has_threads() {

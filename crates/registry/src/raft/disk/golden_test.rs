@@ -8,11 +8,11 @@ use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::{DataDir, Environment, LogDb, LogDbError, OsEnvironment, snapshot};
+use super::{DataDir, LogDb, LogDbError, OsEnvironment, RegistryEnvironment, snapshot};
 use crate::pb::peer as pb;
-use crate::raft::{Entry, LogId, Member, Membership, Replica, State, Vote};
+use crate::raft::{LogEntry, LogId, RaftMember, RaftMembership, Replica, ReplicaState, Vote};
 use crate::registry_test::{config, registration};
-use crate::table::{Batch, Changes, Command, RowChange};
+use crate::table::{CommandBatch, RowChange, RowChanges, TableCommand};
 use crate::{
     Claim, ClusterId, DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeSecret,
     RegistrationId, Registry, golden,
@@ -27,7 +27,7 @@ const IN_SNAPSHOT: usize = 4;
 #[derive(Debug)]
 struct FixedRandom;
 
-impl Environment for FixedRandom {
+impl RegistryEnvironment for FixedRandom {
     fn random(&self) -> io::Result<u64> {
         Ok(NODE << 16)
     }
@@ -46,14 +46,14 @@ fn log_id(index: u64) -> LogId {
 }
 
 /// Entries of every kind, with every kind of command.
-fn entries() -> Vec<Entry> {
+fn entries() -> Vec<LogEntry> {
     let (node, incarnation) = (NodeId(NODE), Incarnation(3));
-    let member = |name: &str| Member {
+    let member = |name: &str| RaftMember {
         name: name.to_owned(),
         address: "127.0.0.1:1".to_owned(),
     };
     let members = BTreeMap::from([(NODE, member("n1")), (8, member("learner"))]);
-    let joined = Command::NodeJoined {
+    let joined = TableCommand::NodeJoined {
         node,
         name: "n1".to_owned(),
         address: "127.0.0.1:1".to_owned(),
@@ -64,28 +64,28 @@ fn entries() -> Vec<Entry> {
     };
     let payloads = [
         EntryPayload::Blank,
-        EntryPayload::Membership(Membership::new(vec![BTreeSet::from([NODE])], members)),
+        EntryPayload::Membership(RaftMembership::new(vec![BTreeSet::from([NODE])], members)),
         EntryPayload::Normal(joined.into()),
-        EntryPayload::Normal(Batch(vec![
-            Command::HourPassed,
-            Command::Changes(Changes {
+        EntryPayload::Normal(CommandBatch(vec![
+            TableCommand::HourPassed,
+            TableCommand::Changes(RowChanges {
                 node,
                 incarnation,
                 sequence: 5,
                 changes: changes(),
             }),
-            Command::Expected(vec![(DomainKey::prepared("expected.example"), 900)]),
-            Command::NodeRemoved {
+            TableCommand::Expected(vec![(DomainKey::prepared("expected.example"), 900)]),
+            TableCommand::NodeRemoved {
                 node: NodeId(9),
                 name: "gone".to_owned(),
             },
         ])),
-        EntryPayload::Normal(Command::NodeLeft { node, incarnation }.into()),
-        EntryPayload::Normal(Command::NodeExpired { node, incarnation }.into()),
+        EntryPayload::Normal(TableCommand::NodeLeft { node, incarnation }.into()),
+        EntryPayload::Normal(TableCommand::NodeExpired { node, incarnation }.into()),
     ];
     let entries = (1..).map(log_id).zip(payloads);
     entries
-        .map(|(log_id, payload)| Entry { log_id, payload })
+        .map(|(log_id, payload)| LogEntry { log_id, payload })
         .collect()
 }
 
@@ -111,13 +111,13 @@ fn changes() -> Vec<RowChange> {
     ]
 }
 
-fn state() -> State {
+fn state() -> ReplicaState {
     let replica = Replica::new();
     entries()
         .into_iter()
         .take(IN_SNAPSHOT)
         .for_each(|entry| replica.apply_entry(entry));
-    replica.read(State::clone)
+    replica.read(ReplicaState::clone)
 }
 
 fn write(path: &Path) {
@@ -197,6 +197,6 @@ fn entries_are_sent_and_read_as_before() {
     let golden = golden::read("append_entries.bin", &request.encode_to_vec());
     assert_eq!(request.encode_to_vec(), golden);
     let read = pb::AppendEntriesRequest::decode(&*golden).unwrap().entries;
-    let read: Vec<Entry> = read.into_iter().map(|it| it.try_into().unwrap()).collect();
+    let read: Vec<LogEntry> = read.into_iter().map(|it| it.try_into().unwrap()).collect();
     assert_eq!(read, entries());
 }

@@ -12,8 +12,8 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTran
 
 use super::private_file;
 use crate::pb::peer as pb;
-use crate::raft::codec::Invalid;
-use crate::raft::type_config::{Entry, LogId, Vote};
+use crate::raft::codec::InvalidMessage;
+use crate::raft::type_config::{LogEntry, LogId, Vote};
 
 /// Raft's log, vote and commit index in one redb file. Each change is one durable transaction.
 ///
@@ -44,7 +44,7 @@ pub(crate) enum LogDbError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("a record of the log is invalid: {0}")]
-    Record(#[from] Invalid),
+    Record(#[from] InvalidMessage),
     #[error("the log has format {found}, but this version supports only {FORMAT}")]
     Format { found: u64 },
     #[error("the log belongs to node {found:x}")]
@@ -222,7 +222,7 @@ fn prepare(db: &Database, node: u64) -> Result<(), LogDbError> {
 // === the log ===
 
 impl LogDb {
-    pub(crate) fn append(&mut self, entries: &[Entry]) -> Result<(), LogDbError> {
+    pub(crate) fn append(&mut self, entries: &[LogEntry]) -> Result<(), LogDbError> {
         self.write(|write| {
             let mut table = write.open_table(LOG).map_err(redb::Error::from)?;
             for entry in entries {
@@ -260,7 +260,10 @@ impl LogDb {
         Ok(())
     }
 
-    pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, LogDbError> {
+    pub(crate) fn entries(
+        &self,
+        range: impl RangeBounds<u64>,
+    ) -> Result<Vec<LogEntry>, LogDbError> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
         if is_empty(&range) {
             return Ok(Vec::new());
@@ -435,7 +438,9 @@ impl LogDb {
         let Some(bytes) = self.meta(key)?.filter(|bytes| !bytes.is_empty()) else {
             return Ok(None);
         };
-        Ok(Some(M::decode(bytes.as_slice()).map_err(Invalid::from)?))
+        Ok(Some(
+            M::decode(bytes.as_slice()).map_err(InvalidMessage::from)?,
+        ))
     }
 }
 
@@ -454,8 +459,8 @@ fn purge(write: &WriteTransaction, log_id: LogId) -> Result<(), LogDbError> {
     Ok(())
 }
 
-fn decode_entry(bytes: &[u8]) -> Result<Entry, LogDbError> {
-    let entry = pb::Entry::decode(bytes).map_err(Invalid::from)?;
+fn decode_entry(bytes: &[u8]) -> Result<LogEntry, LogDbError> {
+    let entry = pb::Entry::decode(bytes).map_err(InvalidMessage::from)?;
     Ok(entry.try_into()?)
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::log_db::{LogDb, LogDbError};
-use crate::raft::type_config::{Entry, LogId, StorageError, TypeConfig, Vote};
+use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
 
 /// openraft's log store: a handle to the thread that owns the [`LogDb`].
 ///
@@ -184,7 +184,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<LogEntry>, StorageError> {
         let range: (Bound<u64>, Bound<u64>) =
             (range.start_bound().cloned(), range.end_bound().cloned());
         let entries = self.call(move |db| db.entries(range)).await;
@@ -245,10 +245,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         callback: LogFlushed<TypeConfig>,
     ) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries: Vec<LogEntry> = entries.into_iter().collect();
         let fsync_time = self.fsync_time.clone();
         let job = Job::Run(Box::new(move |db| {
             let start = Instant::now();

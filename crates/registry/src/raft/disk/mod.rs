@@ -15,7 +15,7 @@ mod store_test;
 
 pub use self::data_dir::OpenError;
 pub(crate) use self::data_dir::{DataDir, corrupted, snapshot_error};
-pub(crate) use self::environment::{Environment, OsEnvironment, run_blocking};
+pub(crate) use self::environment::{OsEnvironment, RegistryEnvironment, run_blocking};
 #[cfg(test)]
 pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;
@@ -23,4 +23,4 @@ pub(crate) use self::snapshot::SnapshotContent;
 #[cfg(test)]
 pub(crate) use self::snapshot::encode as encode_snapshot;
 pub(crate) use self::state_machine::StateMachine;
-pub(crate) use recovery::Survivor;
+pub(crate) use recovery::RecoveryDir;

@@ -11,31 +11,31 @@ use super::data_dir::{
     DataDir, IDENTITY, LOG, OpenError, SNAPSHOT, activate_first_snapshot, corrupted,
     first_snapshot, io_error, log_error, snapshot_error,
 };
-use super::environment::{Environment, OsEnvironment};
+use super::environment::{OsEnvironment, RegistryEnvironment};
 use super::log_db::LogDbError;
 use super::snapshot::SnapshotFile;
 use super::{private_file, snapshot};
 use crate::NodeId;
-use crate::raft::replica::{Replica, State};
-use crate::raft::type_config::{LogId, Member, Membership, StoredMembership};
-use crate::table::{Command, Delta, Table};
+use crate::raft::replica::{Replica, ReplicaState};
+use crate::raft::type_config::{LogId, RaftMember, RaftMembership, StoredMembership};
+use crate::table::{Delta, RegistryTable, TableCommand};
 
 /// The data directory of a stopped node, from which a new cluster can be started.
 #[derive(Debug)]
-pub(crate) struct Survivor {
+pub(crate) struct RecoveryDir {
     path: PathBuf,
     dir: DataDir,
     pub(crate) cluster: u64,
     /// The table after the whole log. Entries that this node has not seen committed may have been
     /// committed nevertheless.
-    pub(crate) state: State,
+    pub(crate) state: ReplicaState,
 }
 
 /// How far the new cluster's revisions jump ahead. The lost nodes may have been ahead of this one,
 /// and a watcher that resumes from one of their revisions must be told to start over.
 const REVISION_GAP: u64 = 1_000_000;
 
-impl Survivor {
+impl RecoveryDir {
     /// Locks and reads the directory. `None` if the node has never been a member of a cluster.
     pub(crate) fn open(path: &Path, cluster: &str, node: &str) -> Result<Option<Self>, OpenError> {
         let has_log = path.join(LOG).try_exists();
@@ -59,7 +59,7 @@ impl Survivor {
     }
 
     /// The directory for the backup of the files from before the recovery.
-    pub(crate) fn copy(&self) -> PathBuf {
+    pub(crate) fn backup_dir(&self) -> PathBuf {
         let name = format!("before-recovery-{:016x}", self.cluster);
         self.path.join(name)
     }
@@ -69,7 +69,7 @@ impl Survivor {
     ///
     /// One log transaction is the commit point: after a crash, the directory belongs to either the
     /// old cluster or the new one.
-    pub(crate) fn begin_cluster(mut self, member: Member) -> Result<u64, OpenError> {
+    pub(crate) fn begin_cluster(mut self, member: RaftMember) -> Result<u64, OpenError> {
         let (cluster, first) = self.prepare(member)?;
         let begun = self.dir.log.begin_cluster(cluster, first);
         begun.map_err(in_log(&self.path))?;
@@ -78,7 +78,7 @@ impl Survivor {
     }
 
     /// Writes the backup and stages the first snapshot. Neither takes effect yet.
-    fn prepare(&self, member: Member) -> Result<(u64, LogId), OpenError> {
+    fn prepare(&self, member: RaftMember) -> Result<(u64, LogId), OpenError> {
         let failed = |error| io_error(&self.path, error);
         self.back_up().map_err(failed)?;
         let cluster = OsEnvironment.random().map_err(failed)?.max(1);
@@ -86,8 +86,8 @@ impl Survivor {
         let term = self.state.applied.map_or(0, |last| last.leader_id.term) + 1;
         let index = self.state.revision() + REVISION_GAP;
         let first = LogId::new(CommittedLeaderId::new(term, id), index);
-        let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
-        let state = State {
+        let alone = RaftMembership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
+        let state = ReplicaState {
             table: without_nodes(&self.state),
             applied: Some(first),
             membership: StoredMembership::new(Some(first), alone),
@@ -99,7 +99,7 @@ impl Survivor {
     }
 
     fn back_up(&self) -> io::Result<()> {
-        let copy = self.copy();
+        let copy = self.backup_dir();
         private_file::make_directory(&copy)?;
         let mark = Path::new(LOG).with_extension("mark");
         for name in [IDENTITY.as_ref(), LOG.as_ref(), &*mark, SNAPSHOT.as_ref()] {
@@ -117,7 +117,7 @@ fn in_log(path: &Path) -> impl Fn(LogDbError) -> OpenError {
     move |error| log_error(&path.join(LOG), error)
 }
 
-fn replay(path: &Path, dir: &DataDir) -> Result<State, OpenError> {
+fn replay(path: &Path, dir: &DataDir) -> Result<ReplicaState, OpenError> {
     let replica = Replica::new();
     let stored = dir.snapshot.load();
     if let Some((stored, _)) = stored.map_err(|error| snapshot_error(path, error))? {
@@ -132,22 +132,22 @@ fn replay(path: &Path, dir: &DataDir) -> Result<State, OpenError> {
     for entry in dir.log.entries(next..).map_err(in_log(path))? {
         replica.apply_entry(entry);
     }
-    Ok(replica.read(State::clone))
+    Ok(replica.read(ReplicaState::clone))
 }
 
 /// The table with all nodes dropped: their domains are away, and removed nodes stay banned.
-fn without_nodes(state: &State) -> Table {
+fn without_nodes(state: &ReplicaState) -> RegistryTable {
     let mut old = state.table.clone();
     for (node, row) in state.table.nodes() {
         if let Some(incarnation) = row.incarnation {
-            let ended = Command::NodeExpired { node, incarnation };
+            let ended = TableCommand::NodeExpired { node, incarnation };
             old.apply(0, &ended, &mut Delta::new(0));
         }
     }
     // A replaced node's former id must not ban its name, because that node has to join again.
     let is_in_use = |name: &str| old.nodes().any(|(_, row)| *row.name == *name);
     let removed = old.removed().filter(|(_, name)| !is_in_use(name));
-    let mut table = Table::default();
+    let mut table = RegistryTable::default();
     table.restore_removed(removed.map(|(id, name)| (id, name.clone())));
     table.away = old.away;
     table
@@ -171,9 +171,9 @@ mod tests {
             registry.register(gateway.clone()).await.unwrap();
             registry.shutdown().await;
 
-            let recovery = Survivor::open(&config.data_dir, &config.cluster, &config.node);
+            let recovery = RecoveryDir::open(&config.data_dir, &config.cluster, &config.node);
             let mut recovery = recovery.unwrap().unwrap();
-            let member = Member {
+            let member = RaftMember {
                 name: config.node.clone(),
                 address: config.advertise.clone(),
             };

@@ -12,11 +12,13 @@ use prost::Message;
 use super::private_file;
 use crate::pb::peer as pb;
 use crate::raft::codec;
-use crate::raft::codec::Invalid;
-use crate::raft::replica::State;
+use crate::raft::codec::InvalidMessage;
+use crate::raft::replica::ReplicaState;
 use crate::raft::type_config::{LogId, SnapshotMeta, StoredMembership};
-use crate::table::{Absence, Awaited, AwayDomains, Expired, Name, NodeRow, Row, Table};
-use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId, Seat};
+use crate::table::{
+    Absence, AwaitedInstance, AwayDomains, ComponentRow, Expired, Name, NodeRecord, RegistryTable,
+};
+use crate::{DomainKey, Incarnation, InstanceRecord, NodeId, NodeSecret, Rank, RegistrationId};
 
 /// A decoded snapshot. On the wire and on disk it is a header followed by a protobuf message:
 ///
@@ -29,7 +31,7 @@ pub(crate) struct SnapshotContent {
     pub(crate) id: String,
     pub(crate) last_log_id: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    pub(crate) table: Table,
+    pub(crate) table: RegistryTable,
 }
 
 /// Why a snapshot cannot be decoded or stored.
@@ -42,7 +44,7 @@ pub(crate) enum SnapshotError {
     #[error("the snapshot is damaged")]
     Damaged,
     #[error("the snapshot is invalid: {0}")]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidMessage),
     #[error("the snapshot belongs to another cluster")]
     ForeignCluster,
 }
@@ -79,11 +81,11 @@ impl SnapshotContent {
         {
             return Err(SnapshotError::Damaged);
         }
-        let message = pb::Snapshot::decode(body).map_err(Invalid::from)?;
+        let message = pb::Snapshot::decode(body).map_err(InvalidMessage::from)?;
         let nodes = message.nodes.into_iter().map(decode_node);
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         let rows = message.rows.into_iter().map(decode_row);
-        let mut table = Table::restore(nodes, rows.collect::<Result<Vec<_>, _>>()?);
+        let mut table = RegistryTable::restore(nodes, rows.collect::<Result<Vec<_>, _>>()?);
         let removed = message.removed.into_iter();
         table.restore_removed(removed.map(|node| (NodeId(node.id), node.name.into())));
         table.away = decode_away(message.away)?;
@@ -99,7 +101,7 @@ impl SnapshotContent {
 }
 
 /// Encodes `state` in one pass without copying it. Returns openraft's metadata and the bytes.
-pub(crate) fn encode(cluster: u64, state: &State) -> (SnapshotMeta, Bytes) {
+pub(crate) fn encode(cluster: u64, state: &ReplicaState) -> (SnapshotMeta, Bytes) {
     let meta = SnapshotMeta {
         last_log_id: state.applied,
         last_membership: state.membership.clone(),
@@ -120,13 +122,13 @@ pub(crate) fn encode(cluster: u64, state: &State) -> (SnapshotMeta, Bytes) {
         away: Some(encode_away(&state.table.away)),
         awaited: state
             .table
-            .vacancies
+            .absent
             .all_awaited()
             .map(encode_awaited)
             .collect(),
         lapsed: state
             .table
-            .vacancies
+            .absent
             .all_expired()
             .map(encode_expired)
             .collect(),
@@ -147,7 +149,7 @@ fn append(message: &pb::Snapshot, bytes: &mut Vec<u8>) {
 }
 
 /// Appends each row as a separate message, reusing one allocation.
-fn append_rows(table: &Table, bytes: &mut Vec<u8>) {
+fn append_rows(table: &RegistryTable, bytes: &mut Vec<u8>) {
     let mut message = pb::Snapshot {
         rows: vec![pb::SnapshotRow::default()],
         ..pb::Snapshot::default()
@@ -160,7 +162,7 @@ fn append_rows(table: &Table, bytes: &mut Vec<u8>) {
     }
 }
 
-fn encode_row(name: &Name, row: &Row, message: &mut pb::SnapshotRow) {
+fn encode_row(name: &Name, row: &ComponentRow, message: &mut pb::SnapshotRow) {
     message.domain.clear();
     message.domain.push_str(name.domain.as_str());
     message.is_subdomain = name.is_subdomain;
@@ -172,16 +174,16 @@ fn encode_row(name: &Name, row: &Row, message: &mut pb::SnapshotRow) {
     message.exclusive = row.exclusive;
     message.placement = codec::encode_placement(row.placement);
     (message.order, message.slot) = (row.rank.order, row.rank.slot);
-    message.seat = row.seat.map(Into::into);
+    message.seat = row.record.map(Into::into);
 }
 
-fn row_message(name: &Name, row: &Row) -> pb::SnapshotRow {
+fn row_message(name: &Name, row: &ComponentRow) -> pb::SnapshotRow {
     let mut message = pb::SnapshotRow::default();
     encode_row(name, row, &mut message);
     message
 }
 
-fn encode_awaited((name, awaited): (&Name, &Awaited)) -> pb::AwaitedRow {
+fn encode_awaited((name, awaited): (&Name, &AwaitedInstance)) -> pb::AwaitedRow {
     pb::AwaitedRow {
         row: Some(row_message(name, &awaited.row)),
         incarnation: awaited.incarnation.0,
@@ -199,14 +201,14 @@ fn encode_expired((name, expired): (&Name, &Expired)) -> pb::LapsedRow {
 fn decode_absent(
     awaited: Vec<pb::AwaitedRow>,
     expired: Vec<pb::LapsedRow>,
-    table: &mut Table,
-) -> Result<(), Invalid> {
-    let decode = |row: Option<_>| decode_row(row.ok_or(Invalid::Missing("a row"))?);
+    table: &mut RegistryTable,
+) -> Result<(), InvalidMessage> {
+    let decode = |row: Option<_>| decode_row(row.ok_or(InvalidMessage::Missing("a row"))?);
     for message in awaited {
         let ((name, row), incarnation) = (decode(message.row)?, Incarnation(message.incarnation));
         table
-            .vacancies
-            .add_awaited(name, Awaited { row, incarnation });
+            .absent
+            .add_awaited(name, AwaitedInstance { row, incarnation });
     }
     for message in expired {
         let (name, row) = decode(message.row)?;
@@ -215,12 +217,12 @@ fn decode_absent(
             hour: message.hour,
             was_active: message.was_active,
         };
-        table.vacancies.add_expired(name, expired);
+        table.absent.add_expired(name, expired);
     }
     Ok(())
 }
 
-fn encode_node((id, row): (NodeId, &NodeRow)) -> pb::SnapshotNode {
+fn encode_node((id, row): (NodeId, &NodeRecord)) -> pb::SnapshotNode {
     pb::SnapshotNode {
         id: id.0,
         name: row.name.to_string(),
@@ -234,8 +236,8 @@ fn encode_node((id, row): (NodeId, &NodeRow)) -> pb::SnapshotNode {
     }
 }
 
-fn decode_node(node: pb::SnapshotNode) -> Result<(NodeId, NodeRow), Invalid> {
-    let row = NodeRow {
+fn decode_node(node: pb::SnapshotNode) -> Result<(NodeId, NodeRecord), InvalidMessage> {
+    let row = NodeRecord {
         name: node.name.into(),
         address: node.address.into(),
         boot: node.boot,
@@ -248,7 +250,7 @@ fn decode_node(node: pb::SnapshotNode) -> Result<(NodeId, NodeRow), Invalid> {
     Ok((NodeId(node.id), row))
 }
 
-fn encode_removed(table: &Table) -> Vec<pb::RemovedNode> {
+fn encode_removed(table: &RegistryTable) -> Vec<pb::RemovedNode> {
     let removed = table.removed().map(|(id, name)| pb::RemovedNode {
         id: id.0,
         name: name.to_string(),
@@ -269,7 +271,7 @@ fn encode_away(away: &AwayDomains) -> pb::Away {
     }
 }
 
-fn decode_away(away: Option<pb::Away>) -> Result<AwayDomains, Invalid> {
+fn decode_away(away: Option<pb::Away>) -> Result<AwayDomains, InvalidMessage> {
     let pb::Away {
         hour,
         names,
@@ -282,14 +284,14 @@ fn decode_away(away: Option<pb::Away>) -> Result<AwayDomains, Invalid> {
         };
         Ok((codec::domain(&name.domain)?, absence))
     });
-    let names = names.collect::<Result<_, Invalid>>()?;
+    let names = names.collect::<Result<_, InvalidMessage>>()?;
     let displaced = displaced.map(|domain| codec::domain(&domain)).transpose()?;
     Ok(AwayDomains::restore(hour, names, displaced))
 }
 
-fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
+fn decode_row(row: pb::SnapshotRow) -> Result<(Name, ComponentRow), InvalidMessage> {
     let name = codec::name(&row.domain, row.is_subdomain)?;
-    let row = Row {
+    let row = ComponentRow {
         node: NodeId(row.node),
         id: RegistrationId(row.connection),
         hidden: row.hidden,
@@ -301,7 +303,7 @@ fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
             order: row.order,
             slot: row.slot,
         },
-        seat: row.seat.map(Seat::decode).transpose()?,
+        record: row.seat.map(InstanceRecord::decode).transpose()?,
     };
     Ok((name, row))
 }

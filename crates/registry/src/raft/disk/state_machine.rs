@@ -10,12 +10,12 @@ use openraft::{AnyError, OptionalSend, RaftSnapshotBuilder, RaftTypeConfig, Stor
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::environment::{Environment, run_blocking};
+use super::environment::{RegistryEnvironment, run_blocking};
 use super::snapshot;
 use super::snapshot::{SnapshotContent, SnapshotError, SnapshotFile};
 use crate::raft::replica::Replica;
 use crate::raft::type_config::{
-    Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    LogEntry, LogId, RaftSnapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
 /// openraft's state machine: applies the log to the [`Replica`] and stores snapshots of it.
@@ -29,7 +29,7 @@ pub(crate) struct StateMachine {
     current: Arc<Mutex<Option<(SnapshotMeta, Bytes)>>>,
     /// 0 until the node belongs to a cluster.
     cluster: Arc<AtomicU64>,
-    environment: Arc<dyn Environment>,
+    environment: Arc<dyn RegistryEnvironment>,
 }
 
 impl StateMachine {
@@ -38,7 +38,7 @@ impl StateMachine {
         replica: Arc<Replica>,
         file: SnapshotFile,
         cluster: Arc<AtomicU64>,
-        environment: Arc<dyn Environment>,
+        environment: Arc<dyn RegistryEnvironment>,
     ) -> Result<Self, SnapshotError> {
         let machine = Self {
             replica,
@@ -54,7 +54,7 @@ impl StateMachine {
     }
 
     #[cfg(test)]
-    pub(super) fn state(&self) -> crate::raft::replica::State {
+    pub(super) fn state(&self) -> crate::raft::replica::ReplicaState {
         self.replica.read(Clone::clone)
     }
 
@@ -91,7 +91,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut responses = Vec::new();
@@ -134,9 +134,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .map_err(|error| failed(AnyError::new(&error)).into())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, StorageError> {
         let current = self.current.lock().clone();
-        Ok(current.map(|(meta, bytes)| Snapshot {
+        Ok(current.map(|(meta, bytes)| RaftSnapshot {
             meta,
             snapshot: Box::new(bytes),
         }))
@@ -144,7 +144,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+    async fn build_snapshot(&mut self) -> Result<RaftSnapshot, StorageError> {
         let failed = |error: AnyError| StorageIOError::write_snapshot(None, error);
         let cluster = self.cluster.load(Ordering::Acquire);
         let (file, replica) = (self.file.clone(), Arc::clone(&self.replica));
@@ -173,7 +173,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             Err(error) => return Err(failed(AnyError::new(&error)).into()),
         };
         self.set_current(meta.clone(), bytes.clone());
-        Ok(Snapshot {
+        Ok(RaftSnapshot {
             meta,
             snapshot: Box::new(bytes),
         })

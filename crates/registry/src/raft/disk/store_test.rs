@@ -16,8 +16,8 @@ use super::log_store::LogStore;
 use super::snapshot::{SnapshotContent, SnapshotError, SnapshotFile};
 use super::state_machine::StateMachine;
 use crate::raft::replica::Replica;
-use crate::raft::type_config::{Entry, LogId, StorageError, TypeConfig, Vote};
-use crate::table::{Batch, Command};
+use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
+use crate::table::{CommandBatch, TableCommand};
 use crate::{DomainKey, NodeId};
 
 const NODE: u64 = 7;
@@ -55,8 +55,8 @@ fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, NODE), index)
 }
 
-fn entry(term: u64, index: u64) -> Entry {
-    let command = Command::NodeJoined {
+fn entry(term: u64, index: u64) -> LogEntry {
+    let command = TableCommand::NodeJoined {
         node: NodeId(index),
         name: format!("n{index}"),
         address: "127.0.0.1:1".to_owned(),
@@ -65,9 +65,9 @@ fn entry(term: u64, index: u64) -> Entry {
         secret: Default::default(),
         version: crate::ClusterVersion::CURRENT,
     };
-    Entry {
+    LogEntry {
         log_id: log_id(term, index),
-        payload: EntryPayload::Normal(Batch(vec![command])),
+        payload: EntryPayload::Normal(CommandBatch(vec![command])),
     }
 }
 
@@ -99,7 +99,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Expected {
     term: u64,
     vote: Option<Vote>,
-    entries: Vec<Entry>,
+    entries: Vec<LogEntry>,
     purged: Option<LogId>,
     committed: Option<LogId>,
     boot: u64,
@@ -120,7 +120,7 @@ impl Expected {
             }
             Step::Append(count) => {
                 let from = self.next_index();
-                let new: Vec<Entry> = (from..from + count)
+                let new: Vec<LogEntry> = (from..from + count)
                     .map(|at| entry(self.term, at))
                     .collect();
                 db.append(&new).unwrap();
@@ -128,7 +128,7 @@ impl Expected {
             }
             Step::Truncate(back) => {
                 // Raft never removes what is committed.
-                let committed = |entry: &Entry| Some(entry.log_id) <= self.committed;
+                let committed = |entry: &LogEntry| Some(entry.log_id) <= self.committed;
                 let least = self.entries.partition_point(committed);
                 let keep = self.entries.len().saturating_sub(back as usize).max(least);
                 let Some(first) = self.entries.get(keep) else {
@@ -208,7 +208,7 @@ proptest! {
     ) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let entries: Vec<Entry> = (0..200).map(|index| entry(1, index)).collect();
+        let entries: Vec<LogEntry> = (0..200).map(|index| entry(1, index)).collect();
         let mut db = LogDb::open(&path, NODE).unwrap();
         db.append(&entries[..150]).unwrap();
         db.save_vote(Vote::new(3, NODE)).unwrap();

@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::dialer::{Connector, Dialer, PeerAddress};
 
-/// One connection for each peer and [`Lane`], kept until the peer's address changes.
+/// One connection for each peer and [`ChannelKind`], kept until the peer's address changes.
 ///
 /// Each kind of traffic has its own TCP connection, so bulk data cannot delay heartbeats.
 #[derive(Debug)]
@@ -19,12 +19,12 @@ pub(crate) struct Channels {
     /// The runtime that drives the connections, whichever task opens them. The API has its own
     /// runtime, and its callers must not delay leases.
     runtime: Handle,
-    open: Mutex<HashMap<(PeerAddress, Lane), Channel>>,
+    open: Mutex<HashMap<(PeerAddress, ChannelKind), Channel>>,
 }
 
 /// The kind of traffic on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum ChannelKind {
     /// Heartbeats, votes and log entries.
     Raft,
     /// Snapshots.
@@ -57,14 +57,14 @@ impl Channels {
     }
 
     /// Opens an unpooled connection to `peer`, because a joining node can name any address.
-    pub(crate) fn once(&self, peer: PeerAddress) -> Result<Channel, BadAddress> {
+    pub(crate) fn unpooled(&self, peer: PeerAddress) -> Result<Channel, BadAddress> {
         let endpoint = endpoint(&peer.address)?;
         let connector = Connector::new(Arc::clone(&self.dialer), peer);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
     /// The pooled connection to `peer`. It connects on first use, and reconnects after a failure.
-    pub(crate) fn get(&self, peer: PeerAddress, lane: Lane) -> Result<Channel, BadAddress> {
+    pub(crate) fn get(&self, peer: PeerAddress, lane: ChannelKind) -> Result<Channel, BadAddress> {
         let mut open = self.open.lock();
         let key = (peer, lane);
         if let Some(channel) = open.get(&key) {
@@ -74,7 +74,7 @@ impl Channels {
         let PeerAddress { name, .. } = &key.0;
         open.retain(|(known, lane), _| name.is_none() || known.name != *name || *lane != key.1);
         let _guard = self.runtime.enter();
-        let channel = self.once(key.0.clone())?;
+        let channel = self.unpooled(key.0.clone())?;
         open.insert(key, channel.clone());
         Ok(channel)
     }
@@ -112,10 +112,10 @@ mod tests {
             };
             channels.get(peer, lane).unwrap();
         };
-        get("node1", 1, Lane::Raft);
+        get("node1", 1, ChannelKind::Raft);
         for port in 2..100 {
-            get("node2", port, Lane::Raft);
-            get("node2", port, Lane::Control);
+            get("node2", port, ChannelKind::Raft);
+            get("node2", port, ChannelKind::Control);
         }
         assert_eq!(channels.open.lock().len(), 3);
     }

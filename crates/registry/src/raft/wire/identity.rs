@@ -29,7 +29,7 @@ impl fmt::Display for ClusterId {
 
 /// This node's ids. Builds the headers of outgoing requests and checks those of incoming ones.
 #[derive(Debug)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     id: NodeId,
     /// 0 until the node belongs to a cluster. Shared with the state machine.
     cluster: Arc<AtomicU64>,
@@ -39,7 +39,7 @@ pub(crate) struct Identity {
     other_clusters: LogLimit,
 }
 
-impl Identity {
+impl NodeIdentity {
     pub(crate) fn new(id: NodeId, cluster: Arc<AtomicU64>, store: LogStore) -> Self {
         Self {
             id,
@@ -200,11 +200,11 @@ mod tests {
 
     const ME: NodeId = NodeId(7);
 
-    fn open(dir: &tempfile::TempDir) -> Identity {
+    fn open(dir: &tempfile::TempDir) -> NodeIdentity {
         let db = LogDb::open(&dir.path().join("log"), ME.0).unwrap();
         let cluster = Arc::new(AtomicU64::new(db.cluster().unwrap().unwrap_or(0)));
         let lock = File::create(dir.path().join("lock")).unwrap();
-        Identity::new(ME, cluster, LogStore::start(db, lock).unwrap())
+        NodeIdentity::new(ME, cluster, LogStore::start(db, lock).unwrap())
     }
 
     fn header(cluster_id: u64, to: u64) -> Option<pb::Header> {

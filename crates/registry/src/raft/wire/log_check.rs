@@ -13,7 +13,7 @@ use crate::raft::type_config::{LogId, TypeConfig, Vote};
 /// Raft does not tolerate this: openraft panics, or confuses two entries. The node that detects it
 /// therefore stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Contradiction {
+pub(crate) enum LogInconsistency {
     /// This node lost them.
     #[error(
         "the log lacks entries that this node acknowledged, up to {acknowledged}: its data_dir was replaced by \
@@ -44,7 +44,7 @@ pub(crate) fn is_consecutive(rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
 pub(crate) fn check_request(
     rpc: &AppendEntriesRequest<TypeConfig>,
     applied: Option<LogId>,
-) -> Result<(), Contradiction> {
+) -> Result<(), LogInconsistency> {
     let entries = rpc.entries.iter().map(|entry| entry.log_id);
     let named = rpc.prev_log_id.into_iter().chain(entries);
     // A later leader's log ids compare greater, whatever their index.
@@ -53,27 +53,27 @@ pub(crate) fn check_request(
         named.find(|id| id.index <= applied.index && *id > applied)
     });
     match other {
-        Some(id) => Err(Contradiction::Overwritten { index: id.index }),
+        Some(id) => Err(LogInconsistency::Overwritten { index: id.index }),
         None => Ok(()),
     }
 }
 
 /// Fails if `response` reports `previous` as missing, although this node has `acknowledged` it to
 /// the leader in the same term.
-pub(crate) fn check_answer(
+pub(crate) fn check_response(
     response: &AppendEntriesResponse<u64>,
     previous: Option<LogId>,
     acknowledged: u64,
-) -> Result<(), Contradiction> {
+) -> Result<(), LogInconsistency> {
     let lacks = matches!(response, AppendEntriesResponse::Conflict);
     if lacks && previous.is_some_and(|previous| previous.index <= acknowledged) {
-        return Err(Contradiction::EntriesLost { acknowledged });
+        return Err(LogInconsistency::EntriesLost { acknowledged });
     }
     Ok(())
 }
 
 /// The highest log index that each peer has acknowledged to this leader. Requests carry it, so a
-/// peer can detect lost entries with [`check_answer`].
+/// peer can detect lost entries with [`check_response`].
 #[derive(Debug, Default)]
 pub(crate) struct AcknowledgedIndexes {
     /// Valid for one vote only: between two terms of this leader, a peer may have truncated its
@@ -105,7 +105,7 @@ mod tests {
     use openraft::CommittedLeaderId;
 
     use super::*;
-    use crate::raft::type_config::Entry;
+    use crate::raft::type_config::LogEntry;
 
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(CommittedLeaderId::new(term, 1), index)
@@ -117,7 +117,7 @@ mod tests {
             prev_log_id: Some(previous),
             entries: entries
                 .iter()
-                .map(|log_id| Entry {
+                .map(|log_id| LogEntry {
                     log_id: *log_id,
                     payload: openraft::EntryPayload::Blank,
                 })
@@ -131,7 +131,7 @@ mod tests {
         let applied = Some(id(3, 10));
         let check =
             |previous, entries: &[LogId]| check_request(&request(previous, entries), applied);
-        let overwritten = |index| Err(Contradiction::Overwritten { index });
+        let overwritten = |index| Err(LogInconsistency::Overwritten { index });
         assert_eq!(check(id(2, 8), &[id(3, 9), id(3, 10), id(5, 11)]), Ok(()));
         assert_eq!(check(id(5, 11), &[]), Ok(()));
         assert_eq!(check(id(2, 8), &[id(3, 9), id(5, 10)]), overwritten(10));
@@ -155,12 +155,12 @@ mod tests {
     #[test]
     fn lost_acknowledged_entries_are_detected() {
         let conflict = AppendEntriesResponse::Conflict;
-        let lost = Err(Contradiction::EntriesLost { acknowledged: 5 });
-        assert_eq!(check_answer(&conflict, Some(id(1, 5)), 5), lost);
-        assert_eq!(check_answer(&conflict, Some(id(1, 6)), 5), Ok(()));
-        assert_eq!(check_answer(&conflict, None, 5), Ok(()));
+        let lost = Err(LogInconsistency::EntriesLost { acknowledged: 5 });
+        assert_eq!(check_response(&conflict, Some(id(1, 5)), 5), lost);
+        assert_eq!(check_response(&conflict, Some(id(1, 6)), 5), Ok(()));
+        assert_eq!(check_response(&conflict, None, 5), Ok(()));
         let success = AppendEntriesResponse::Success;
-        assert_eq!(check_answer(&success, Some(id(1, 5)), 5), Ok(()));
+        assert_eq!(check_response(&success, Some(id(1, 5)), 5), Ok(()));
     }
 
     #[test]

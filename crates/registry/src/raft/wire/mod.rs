@@ -5,9 +5,9 @@ mod identity;
 mod log_check;
 mod network;
 
-pub(crate) use self::channels::{Channels, Lane};
+pub(crate) use self::channels::{ChannelKind, Channels};
 pub use self::identity::ClusterId;
-pub(crate) use self::identity::Identity;
+pub(crate) use self::identity::NodeIdentity;
 pub(crate) use self::network::Network;
-pub(crate) use log_check::{Contradiction, check_answer, check_request, is_consecutive};
+pub(crate) use log_check::{LogInconsistency, check_request, check_response, is_consecutive};
 pub(crate) use network::Reachability;

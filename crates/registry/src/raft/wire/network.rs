@@ -21,21 +21,21 @@ use tokio::time::Instant;
 use tokio_stream::iter;
 use tonic::transport::Channel;
 
-use super::channels::{Channels, Lane};
-use super::identity::Identity;
+use super::channels::{ChannelKind, Channels};
+use super::identity::NodeIdentity;
 use super::log_check::AcknowledgedIndexes;
 use crate::NodeId;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_client::RaftClient;
 use crate::raft::replica::Replica;
-use crate::raft::type_config::{Member, Snapshot, TypeConfig, Vote};
+use crate::raft::type_config::{RaftMember, RaftSnapshot, TypeConfig, Vote};
 
 /// Creates openraft's clients for peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     channels: Arc<Channels>,
-    identity: Arc<Identity>,
+    identity: Arc<NodeIdentity>,
     replica: Arc<Replica>,
     peers: Arc<Reachability>,
     acknowledged: Arc<AcknowledgedIndexes>,
@@ -51,7 +51,7 @@ pub(crate) struct RaftPeer {
     network: Network,
 }
 
-type RpcError = RPCError<u64, Member, RaftError<u64>>;
+type RpcError = RPCError<u64, RaftMember, RaftError<u64>>;
 type SnapshotRpcError = StreamingError<TypeConfig, Fatal<u64>>;
 
 const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
@@ -63,7 +63,7 @@ const BACKOFF: Duration = Duration::from_millis(200);
 impl Network {
     pub(crate) fn new(
         channels: Arc<Channels>,
-        identity: Arc<Identity>,
+        identity: Arc<NodeIdentity>,
         replica: Arc<Replica>,
     ) -> Self {
         Self {
@@ -84,7 +84,7 @@ impl Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = RaftPeer;
 
-    async fn new_client(&mut self, target: u64, node: &Member) -> RaftPeer {
+    async fn new_client(&mut self, target: u64, node: &RaftMember) -> RaftPeer {
         RaftPeer {
             id: target,
             name: node.name.clone(),
@@ -97,7 +97,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 // === impl RaftPeer ===
 
 impl RaftPeer {
-    fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, Unreachable> {
+    fn client(&self, lane: ChannelKind) -> Result<RaftClient<Channel>, Unreachable> {
         // The table has the current address of a node that has moved.
         let address = self.network.replica.read(|state| {
             let row = state.table.node(NodeId(self.id));
@@ -180,7 +180,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             let reason = AnyError::error("leadership is being handed over");
             return Err(Unreachable::new(&reason).into());
         }
-        let mut client = self.client(Lane::Raft)?;
+        let mut client = self.client(ChannelKind::Raft)?;
         let request = || pb::AppendEntriesRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
@@ -209,7 +209,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError> {
-        let mut client = self.client(Lane::Raft)?;
+        let mut client = self.client(ChannelKind::Raft)?;
         let request = pb::VoteRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
@@ -229,11 +229,11 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, SnapshotRpcError> {
-        let mut client = self.client(Lane::Snapshot)?;
+        let mut client = self.client(ChannelKind::Snapshot)?;
         let head = pb::SnapshotHead {
             header: self.header(),
             vote: Some(vote.into()),
@@ -312,7 +312,7 @@ pub(crate) struct Reachability {
     last_responses: Mutex<BTreeMap<u64, Instant>>,
 }
 
-/// Ends the suppression when dropped; see [`Reachability::hush`].
+/// Ends the suppression when dropped; see [`Reachability::suppress_appends`].
 pub(crate) struct SuppressGuard<'a>(&'a Reachability);
 
 impl Drop for SuppressGuard<'_> {
@@ -323,7 +323,7 @@ impl Drop for SuppressGuard<'_> {
 
 impl Reachability {
     /// Withholds log entries and heartbeats from exactly these peers until the guard is dropped.
-    pub(crate) fn hush(&self, peers: BTreeSet<u64>) -> SuppressGuard<'_> {
+    pub(crate) fn suppress_appends(&self, peers: BTreeSet<u64>) -> SuppressGuard<'_> {
         *self.suppressed.lock() = peers;
         SuppressGuard(self)
     }
@@ -332,7 +332,7 @@ impl Reachability {
         self.suppressed.lock().contains(&id)
     }
 
-    pub(crate) fn last_heard(&self, id: u64) -> Option<Instant> {
+    pub(crate) fn last_response(&self, id: u64) -> Option<Instant> {
         self.last_responses.lock().get(&id).copied()
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tonic::Status;
 
 use crate::caller::Caller;
-use crate::cluster::{Core, ReadGate, discover_membership};
+use crate::cluster::{Core, ReadCoalescer, discover_membership};
 use crate::log_limit::LogLimit;
 use crate::pb::peer as pb;
-use crate::raft::{State, StoredMembership};
+use crate::raft::{ReplicaState, StoredMembership};
 use crate::{NodeId, cluster};
 
 /// Authorises callers on the peer port (contract G1). A caller must be a current member whose
@@ -22,7 +22,7 @@ use crate::{NodeId, cluster};
 pub struct PeerGate {
     core: Core,
     /// Polls the known members for the current membership.
-    discovery: ReadGate<()>,
+    discovery: ReadCoalescer<()>,
     log: Arc<LogLimit>,
 }
 
@@ -42,7 +42,7 @@ const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 // === impl MemberStatus ===
 
 impl MemberStatus {
-    fn of(id: NodeId, state: &State) -> Self {
+    fn of(id: NodeId, state: &ReplicaState) -> Self {
         let mut removed = state.table.removed();
         if let Some((_, name)) = removed.find(|(removed, _)| *removed == id) {
             return Self::Removed(name.to_string());
@@ -63,7 +63,7 @@ impl PeerGate {
         };
         Self {
             core: core.clone(),
-            discovery: ReadGate::new(discover, MIN_DISCOVERY_INTERVAL, &core.tasks),
+            discovery: ReadCoalescer::new(discover, MIN_DISCOVERY_INTERVAL, &core.tasks),
             log: Arc::default(),
         }
     }
@@ -165,7 +165,7 @@ impl PeerGate {
     }
 
     /// Like [`Self::knows`], after polling the known members for the current membership.
-    pub async fn comes_to_know(&self, caller: &Caller) -> bool {
+    pub async fn knows_after_discovery(&self, caller: &Caller) -> bool {
         self.until_reported(|| self.knows(caller).then_some(()))
             .await
             .is_some()
@@ -295,7 +295,7 @@ struct MembershipView<'a> {
     logged: &'a StoredMembership,
     /// The applied state. A leader that removes itself leads until that is committed, and meanwhile
     /// appears only here.
-    applied: &'a State,
+    applied: &'a ReplicaState,
     /// The membership that a member reported. This node may have been down while it changed.
     reported: &'a StoredMembership,
 }
@@ -351,7 +351,7 @@ mod tests {
     use openraft::CommittedLeaderId;
 
     use super::*;
-    use crate::raft::{LogId, Member, Membership};
+    use crate::raft::{LogId, RaftMember, RaftMembership};
 
     fn log_id(index: u64) -> LogId {
         LogId::new(CommittedLeaderId::new(1, 1), index)
@@ -362,11 +362,11 @@ mod tests {
         let members = voters.iter().chain(learners).map(|id| {
             let name = format!("n{id}");
             let address = String::new();
-            (*id, Member { name, address })
+            (*id, RaftMember { name, address })
         });
-        let members: BTreeMap<u64, Member> = members.collect();
+        let members: BTreeMap<u64, RaftMember> = members.collect();
         let voters = vec![voters.iter().copied().collect::<BTreeSet<u64>>()];
-        StoredMembership::new(index.map(log_id), Membership::new(voters, members))
+        StoredMembership::new(index.map(log_id), RaftMembership::new(voters, members))
     }
 
     /// The voters among nodes 1 to 9.
@@ -375,10 +375,10 @@ mod tests {
         applied: (u64, &StoredMembership),
         reported: &StoredMembership,
     ) -> Vec<u64> {
-        let applied = State {
+        let applied = ReplicaState {
             applied: Some(log_id(applied.0)),
             membership: applied.1.clone(),
-            ..State::default()
+            ..ReplicaState::default()
         };
         let view = MembershipView {
             logged,

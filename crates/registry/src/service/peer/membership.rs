@@ -1,4 +1,4 @@
-//! The `Membership` peer service: joins, proposals, reads, lease renewals and operators' changes.
+//! The `MembershipManager` peer service: joins, proposals, reads, lease renewals and operators' changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,28 +9,28 @@ use tonic::{Request, Response, Status};
 
 use super::gate::PeerGate;
 use crate::caller::Caller;
-use crate::cluster::{Core, Leader, ReadGate, not_the_leader, proof_of_leadership};
+use crate::cluster::{Core, Leader, ReadCoalescer, not_the_leader, proof_of_leadership};
 use crate::joining::is_member;
-use crate::leader::{AddressCheck, Membership, Operations, RenewalOutcome, lease_ms};
+use crate::leader::{AddressCheck, AdminOperations, MembershipManager, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
-use crate::raft::Invalid;
+use crate::raft::InvalidMessage;
 use crate::registrations::Reconciler;
-use crate::table::{Batch, Command};
+use crate::table::{CommandBatch, TableCommand};
 use crate::{ClusterId, Incarnation, NodeId};
 
-/// Serves the `Membership` calls of peers. Most need this node to lead.
+/// Serves the `MembershipManager` calls of peers. Most need this node to lead.
 #[derive(Clone)]
 pub(crate) struct MembershipService {
     core: Core,
-    membership: Membership,
-    operations: Operations,
+    membership: MembershipManager,
+    operations: AdminOperations,
     names: Reconciler,
     gate: PeerGate,
     addresses: AddressCheck,
     admitting: Arc<Mutex<BTreeSet<String>>>,
     /// Coalesces the leadership checks of concurrent `ReadIndex` calls.
-    leadership: ReadGate<Result<u64, Status>>,
+    leadership: ReadCoalescer<Result<u64, Status>>,
 }
 
 /// Reserves a node's name during its admission. One attempt per name runs at a time, because each
@@ -70,8 +70,8 @@ impl MembershipService {
     pub(super) fn new(
         core: &Core,
         gate: &PeerGate,
-        membership: &Membership,
-        operations: &Operations,
+        membership: &MembershipManager,
+        operations: &AdminOperations,
         names: &Reconciler,
     ) -> Self {
         Self {
@@ -128,17 +128,19 @@ impl MembershipService {
 }
 
 /// Whether `from` may propose `batch`. A node may change only its own rows, and must keep its
-/// member name, or it could take another's place. `Expected` and `Lapse` are open to all members.
+/// member name, or it could take another's place. `Expected` and `ExpireHolds` are open to all members.
 /// Only the leader, which writes locally, may end other nodes' incarnations.
-fn is_authorised(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
+fn is_authorised(from: NodeId, name: Option<&str>, batch: &CommandBatch) -> bool {
     batch.0.iter().all(|command| match command {
-        Command::NodeJoined {
+        TableCommand::NodeJoined {
             node, name: given, ..
         } => *node == from && name == Some(given),
-        Command::NodeLeft { node, .. } => *node == from,
-        Command::Changes(changes) => changes.node == from,
-        Command::Expected(_) | Command::Lapse(_) => true,
-        Command::NodeExpired { .. } | Command::NodeRemoved { .. } | Command::HourPassed => false,
+        TableCommand::NodeLeft { node, .. } => *node == from,
+        TableCommand::Changes(changes) => changes.node == from,
+        TableCommand::Expected(_) | TableCommand::ExpireHolds(_) => true,
+        TableCommand::NodeExpired { .. }
+        | TableCommand::NodeRemoved { .. }
+        | TableCommand::HourPassed => false,
     })
 }
 
@@ -232,11 +234,11 @@ impl membership_server::Membership for MembershipService {
         let caller = Caller::of(request.extensions());
         let request = request.into_inner();
         let from = self.follower(&caller, request.header)?;
-        let batch: Batch = request
+        let batch: CommandBatch = request
             .batch
             .unwrap_or_default()
             .try_into()
-            .map_err(|error: Invalid| Status::invalid_argument(error.to_string()))?;
+            .map_err(|error: InvalidMessage| Status::invalid_argument(error.to_string()))?;
         let name = self.core.name_of(from.0);
         if !is_authorised(from, name.as_deref(), &batch) {
             return Err(Status::permission_denied(

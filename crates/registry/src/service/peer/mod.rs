@@ -11,7 +11,7 @@ use tonic::service::RoutesBuilder;
 use self::membership::MembershipService;
 use self::raft::RaftService;
 use crate::cluster::Core;
-use crate::leader::{Membership, Operations};
+use crate::leader::{AdminOperations, MembershipManager};
 use crate::pb::peer::membership_server::MembershipServer;
 use crate::pb::peer::raft_server::RaftServer;
 use crate::registrations::Reconciler;
@@ -31,8 +31,8 @@ impl PeerServices {
     pub(crate) fn new(
         core: &Core,
         gate: &PeerGate,
-        membership: &Membership,
-        operations: &Operations,
+        membership: &MembershipManager,
+        operations: &AdminOperations,
         names: &Reconciler,
     ) -> Self {
         Self {

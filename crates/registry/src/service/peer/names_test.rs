@@ -9,7 +9,7 @@ use crate::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server::Membership as _;
 use crate::pb::peer::raft_server::Raft as _;
-use crate::table::{Batch, Command};
+use crate::table::{CommandBatch, TableCommand};
 use crate::{Caller, Config, OnNoQuorum, Registry, TcpDialer, Timings};
 
 /// A request from a caller whose certificate carries `name`.
@@ -125,7 +125,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
     let rename = |name: &str| pb::ProposeRequest {
         header: Some(registry.core.identity.header(id)),
         batch: Some(
-            (&Batch::from(Command::NodeJoined {
+            (&CommandBatch::from(TableCommand::NodeJoined {
                 node: NodeId(id),
                 name: name.to_owned(),
                 address: "127.0.0.1:1".to_owned(),

@@ -14,8 +14,8 @@ use crate::cluster::Core;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_server;
 use crate::raft::disk::{SnapshotContent, run_blocking};
-use crate::raft::wire::{Contradiction, check_answer, check_request, is_consecutive};
-use crate::raft::{Entry, Snapshot, Vote};
+use crate::raft::wire::{LogInconsistency, check_request, check_response, is_consecutive};
+use crate::raft::{LogEntry, RaftSnapshot, Vote};
 
 /// Validates the Raft calls of peers, and passes them to openraft.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftService {
     /// Stops the node. openraft, here and on the leader, sees the call as undelivered.
-    fn refuse(&self, contradiction: Contradiction) -> Status {
+    fn refuse(&self, contradiction: LogInconsistency) -> Status {
         let reason = contradiction.to_string();
         self.core.fail(reason.clone());
         Status::data_loss(reason)
@@ -86,7 +86,7 @@ impl RaftService {
         size: u64,
         mut chunks: Streaming<pb::SnapshotChunk>,
         check_sender: impl Fn() -> Result<(), Status>,
-    ) -> Result<Snapshot, Status> {
+    ) -> Result<RaftSnapshot, Status> {
         if size > MAX_SNAPSHOT {
             return Err(Status::resource_exhausted("the snapshot is too large"));
         }
@@ -108,7 +108,7 @@ impl RaftService {
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(invalid)?;
         self.core.identity.check_cluster(content.cluster)?;
-        Ok(Snapshot {
+        Ok(RaftSnapshot {
             meta: content.meta(),
             snapshot: Box::<Bytes>::new(bytes),
         })
@@ -126,7 +126,7 @@ impl raft_server::Raft for RaftService {
         let request = request.into_inner();
         self.check(&caller, request.header, request.vote, SenderRole::Leader)
             .await?;
-        let entries = request.entries.into_iter().map(Entry::try_from);
+        let entries = request.entries.into_iter().map(LogEntry::try_from);
         let rpc = AppendEntriesRequest {
             vote: vote(request.vote)?,
             prev_log_id: request.previous.map(Into::into),
@@ -140,7 +140,7 @@ impl raft_server::Raft for RaftService {
         check_request(&rpc, applied).map_err(|found| self.refuse(found))?;
         let previous = rpc.prev_log_id;
         let response = self.core.raft.append_entries(rpc).await.map_err(stopped)?;
-        check_answer(&response, previous, request.acknowledged)
+        check_response(&response, previous, request.acknowledged)
             .map_err(|found| self.refuse(found))?;
         let outcome = match response {
             AppendEntriesResponse::Success => Outcome::Success(Success {}),

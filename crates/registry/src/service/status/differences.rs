@@ -147,7 +147,7 @@ mod tests {
     fn report(key: &[u8], listeners: &[(u16, &str)]) -> pb::ReportResponse {
         let settings = (1..).zip(listeners).filter_map(|(at, (port, password))| {
             let setting = Setting::hidden("password", password).of_listener("l", at, *port);
-            setting.told(&NodeSecret::new(key))
+            setting.to_message(&NodeSecret::new(key))
         });
         pb::ReportResponse {
             settings: settings.collect(),

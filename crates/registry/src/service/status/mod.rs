@@ -14,8 +14,8 @@ use tonic::Status;
 
 use self::diagnosis::Diagnosis;
 use crate::NodeId;
-use crate::cluster::{Core, Leader, MemberReport, ReadGate, not_the_leader};
-use crate::leader::Liveness;
+use crate::cluster::{Core, Leader, MemberReport, ReadCoalescer, not_the_leader};
+use crate::leader::LeaseManager;
 use crate::life::OwnLease;
 use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
@@ -23,9 +23,9 @@ use crate::pb::peer as pb;
 
 /// Collects the cluster status. Concurrent callers share one round of requests to the peers.
 #[derive(Clone)]
-pub(crate) struct Observer {
+pub(crate) struct StatusCollector {
     builder: StatusBuilder,
-    coalescer: ReadGate<StatusResponse>,
+    coalescer: ReadCoalescer<StatusResponse>,
 }
 
 /// Builds the status from local state, the leader's progress and the members' reports.
@@ -33,7 +33,7 @@ pub(crate) struct Observer {
 struct StatusBuilder {
     core: Core,
     /// Supplies the progress while this node leads.
-    liveness: Liveness,
+    liveness: LeaseManager,
     lease: OwnLease,
     /// The configuration differences of the last comparison.
     differences: Arc<Mutex<Vec<String>>>,
@@ -48,8 +48,8 @@ const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(20);
 
 // === impl StatusCollector ===
 
-impl Observer {
-    pub(crate) fn new(core: Core, liveness: Liveness, lease: OwnLease) -> Self {
+impl StatusCollector {
+    pub(crate) fn new(core: Core, liveness: LeaseManager, lease: OwnLease) -> Self {
         let builder = StatusBuilder {
             core,
             liveness,
@@ -61,7 +61,7 @@ impl Observer {
             let builder = shared.clone();
             async move { builder.describe().await }
         };
-        let coalescer = ReadGate::new(build, MIN_STATUS_INTERVAL, &builder.core.tasks);
+        let coalescer = ReadCoalescer::new(build, MIN_STATUS_INTERVAL, &builder.core.tasks);
         Self { builder, coalescer }
     }
 
@@ -72,7 +72,7 @@ impl Observer {
 
     /// Compares the configurations periodically for the log and the metrics, once this node has a
     /// profile. Never returns.
-    pub(crate) async fn keep_comparing(self) {
+    pub(crate) async fn compare_periodically(self) {
         let mut profile = self.builder.core.profile.subscribe();
         // Cannot fail: `self` holds the sender.
         let _ = profile.wait_for(Option::is_some).await;
@@ -117,7 +117,7 @@ impl StatusBuilder {
         let diagnosis = Diagnosis {
             status: &status,
             reports: &reports,
-            is_single_voter: core.config.voters == 1 || core.config.founders().len() == 1,
+            is_single_voter: core.config.voters == 1 || core.config.initial_members().len() == 1,
         };
         let differences = diagnosis.differences();
         self.log_differences(&differences.problems);
@@ -178,7 +178,7 @@ impl StatusBuilder {
                 });
                 if *id == core.id().0 {
                     known.acknowledged = applied;
-                    known.alive = lease.runs();
+                    known.alive = lease.is_valid();
                 }
                 Node {
                     node: member.name.clone(),
@@ -223,7 +223,10 @@ fn known_leader(core: &Core) -> Option<u64> {
     }
 }
 
-async fn fetch_progress(core: &Core, liveness: &Liveness) -> Result<Vec<pb::NodeProgress>, Status> {
+async fn fetch_progress(
+    core: &Core,
+    liveness: &LeaseManager,
+) -> Result<Vec<pb::NodeProgress>, Status> {
     let local = async { liveness.progress().ok_or_else(not_the_leader) };
     core.call_leader(REQUEST_TIMEOUT, local, |mut client, header| async move {
         let header = Some(header);

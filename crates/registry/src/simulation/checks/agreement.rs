@@ -4,15 +4,15 @@ use std::rc::Rc;
 use super::Check;
 use crate::raft::LogId;
 use crate::simulation::record::Sample;
-use crate::table::Table;
+use crate::table::RegistryTable;
 
 /// Nodes that have applied the same log index have the same entry and the same table: no committed
 /// entry is ever lost, changed or applied differently.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
-    tables: BTreeMap<u64, (LogId, Rc<Table>)>,
+    tables: BTreeMap<u64, (LogId, Rc<RegistryTable>)>,
     /// Each node's last sample, which has been compared already.
-    seen: BTreeMap<usize, (LogId, Rc<Table>)>,
+    seen: BTreeMap<usize, (LogId, Rc<RegistryTable>)>,
 }
 
 impl Check for Agreement {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Check;
 use crate::simulation::record::Sample;
-use crate::table::Row;
+use crate::table::ComponentRow;
 use crate::{DomainKey, NodeId};
 
 /// Every row belongs to a joined node, a node has at most one row per domain under any name, and an
@@ -18,7 +18,7 @@ impl Check for Ownership {
             let row = sample.table.node(node);
             row.is_some_and(|row| row.incarnation.is_some())
         };
-        let mut domains = BTreeMap::<DomainKey, Vec<Row>>::new();
+        let mut domains = BTreeMap::<DomainKey, Vec<ComponentRow>>::new();
         for (name, rows) in sample.table.names() {
             for row in rows {
                 for domain in name.domains(&*sample.table.hosts(row.node)) {
@@ -37,7 +37,7 @@ impl Check for Ownership {
 
 fn well_formed(
     domain: &DomainKey,
-    rows: &[Row],
+    rows: &[ComponentRow],
     is_joined: impl Fn(NodeId) -> bool,
 ) -> Result<(), String> {
     if let Some(dead) = rows.iter().find(|row| !is_joined(row.node)) {
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn rows_of_dead_nodes_and_duplicate_rows_are_found() {
-        let row = |node, id| Row {
+        let row = |node, id| ComponentRow {
             node: NodeId(node),
             id: RegistrationId(id),
             hidden: false,
@@ -69,13 +69,15 @@ mod tests {
             exclusive: false,
             placement: Default::default(),
             rank: Default::default(),
-            seat: None,
+            record: None,
         };
-        let check = |rows: &[Row]| well_formed(&DomainKey::least(), rows, |node| node != NodeId(9));
+        let check = |rows: &[ComponentRow]| {
+            well_formed(&DomainKey::least(), rows, |node| node != NodeId(9))
+        };
         check(&[row(1, 1), row(2, 1)]).unwrap();
         check(&[row(1, 1), row(1, 2)]).unwrap_err();
         check(&[row(1, 1), row(9, 1)]).unwrap_err();
-        let owner = Row {
+        let owner = ComponentRow {
             exclusive: true,
             ..row(2, 1)
         };

@@ -36,7 +36,7 @@ impl Check for Removal {
 mod tests {
     use super::super::sample::{joined, sample};
     use super::*;
-    use crate::table::{Command, Delta};
+    use crate::table::{Delta, TableCommand};
 
     #[test]
     fn a_removed_node_that_rejoins_is_found() {
@@ -45,7 +45,7 @@ mod tests {
         before.table = joined(&[(2, 5)]);
         check.observe(&before).unwrap();
         let mut table = (*before.table).clone();
-        let removed = Command::NodeRemoved {
+        let removed = TableCommand::NodeRemoved {
             node: NodeId(2),
             name: "n2".to_owned(),
         };

@@ -8,7 +8,7 @@ use openraft::CommittedLeaderId;
 
 use crate::raft::{LogId, Vote};
 use crate::simulation::record::Sample;
-use crate::table::{Command, Delta, Table};
+use crate::table::{Delta, RegistryTable, TableCommand};
 use crate::{Incarnation, NodeId};
 
 /// A follower that has applied the log up to `index`, into an empty table.
@@ -34,12 +34,12 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// A table of nodes with the given incarnations. 0 means that the incarnation has ended.
-pub(super) fn joined(nodes: &[(u64, u64)]) -> Rc<Table> {
-    let mut table = Table::default();
+pub(super) fn joined(nodes: &[(u64, u64)]) -> Rc<RegistryTable> {
+    let mut table = RegistryTable::default();
     for (id, incarnation) in nodes {
         let index = (*incarnation).max(1);
         let node = NodeId(*id);
-        let joined = Command::NodeJoined {
+        let joined = TableCommand::NodeJoined {
             node,
             name: format!("n{id}"),
             address: String::new(),
@@ -51,7 +51,7 @@ pub(super) fn joined(nodes: &[(u64, u64)]) -> Rc<Table> {
         table.apply(index, &joined, &mut Delta::new(index));
         if *incarnation == 0 {
             let incarnation = Incarnation(index);
-            let left = Command::NodeLeft { node, incarnation };
+            let left = TableCommand::NodeLeft { node, incarnation };
             table.apply(index + 1, &left, &mut Delta::new(index + 1));
         }
     }

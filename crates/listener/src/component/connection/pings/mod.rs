@@ -18,7 +18,7 @@ use memchr::memmem;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::outbox::{Delivery, Ledger, Outbox, OutboxAccount, Progress, Sink, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
