@@ -47,7 +47,7 @@ pub type Domain = DomainKey;
 
 /// The maximum length of a domain in octets (RFC 7622 §3.2).
 #[deprecated(note = "`DomainKey::read` checks the length")]
-pub const MAX_DOMAIN_LEN: usize = crate::domain_key::MAX_LEN;
+pub const MAX_DOMAIN_LEN: usize = crate::name::MAX_LEN;
 
 /// A rate limit for a log message.
 #[deprecated(note = "use `switchyard_listener::LogLimit`")]

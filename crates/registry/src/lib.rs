@@ -20,8 +20,6 @@
 //! | `registry` | [`Registry`] |
 
 mod caller;
-mod chronicle;
-mod claim;
 mod cluster;
 mod cluster_version;
 #[cfg(test)]
@@ -29,20 +27,20 @@ mod cluster_version_test;
 mod config;
 mod deprecated;
 mod dialer;
-mod domain_key;
+mod event_log;
 #[path = "../../../tests/golden/mod.rs"]
 #[cfg(test)]
 mod golden;
+mod incarnation;
+mod instance;
 #[doc(hidden)]
 pub mod internal;
 mod joining;
 mod leader;
-mod life;
 mod log_limit;
 mod name;
 mod node_secret;
 mod pb;
-mod placement;
 mod profile;
 mod progress;
 mod raft;
@@ -51,36 +49,35 @@ mod registrations;
 mod registry;
 #[cfg(test)]
 mod registry_test;
-mod seat;
 mod service;
 #[cfg(test)]
 mod simulation;
 mod table;
 mod tasks;
 
+pub use crate::instance::{
+    ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,
+    Succession, TokenDigest,
+};
+pub use crate::name::{DomainKey, PrepareDomain};
+pub use crate::registration::Claim;
+pub use crate::registration::{InstanceRole, Placement, Policy, Rank};
 pub use caller::{Caller, certificate_has_name};
-pub use claim::Claim;
 pub use cluster::{Drain, NoQuorum, RaftStatus};
 pub use cluster_version::{ClusterVersion, UpgradeRequired};
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use deprecated::*;
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream, TcpDialer};
-pub use domain_key::{DomainKey, PrepareDomain};
 pub use joining::{JoinError, Recovery, RecoveryError};
 pub use name::Name;
 pub use node_secret::NodeSecret;
 pub use pb::{cluster as cluster_api, registry_api};
-pub use placement::{InstanceRole, Placement, Policy, Rank};
 pub use profile::{Findings, Profile, Setting};
 pub use raft::disk::OpenError;
 pub use raft::wire::ClusterId;
 pub use registration::{Incarnation, NewRegistration, NodeId, Registration, RegistrationId};
 pub use registrations::RegistrationError;
 pub use registry::Registry;
-pub use seat::{
-    ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,
-    Succession, TokenDigest,
-};
 pub use service::peer::{PeerGate, PeerServices};
 pub use service::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, Balancer, MAX_REQUEST_BYTES};
 pub use table::{Listing, Loss, NodeEvent, NodeInfo, Routes};

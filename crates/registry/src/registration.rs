@@ -1,8 +1,9 @@
-//! Registrations, and the ids of nodes and incarnations that they refer to.
+//! Registrations: their ids, their claims on a name, and how the instances of one name share its
+//! traffic (contract B).
 
 use std::fmt;
 
-use crate::{Claim, Name, Placement, Rank};
+use crate::Name;
 
 /// A node's id in Raft, chosen at random when its data directory is created. It is never reused: a
 /// node that lost its data rejoins with a new one.
@@ -106,5 +107,109 @@ impl fmt::Debug for RegistrationId {
 impl fmt::Display for RegistrationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+/// How a registration treats other nodes that hold its name (contract R3, S8). Conflicts are
+/// decided when the log entry is applied, so all nodes agree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Claim {
+    /// Several nodes may hold the name (`conflict_scope = "node"`). Refused while another node
+    /// holds it exclusively.
+    #[default]
+    Shared,
+    /// Only one node may hold the name (`conflict_scope = "cluster"`). Refused while another node
+    /// holds it with any claim.
+    Exclusive,
+    /// Like [`Self::Exclusive`], but other nodes lose the name in the same log entry (`kick_old`).
+    TakeOver,
+}
+
+impl Claim {
+    /// Whether the claim excludes other nodes.
+    #[must_use]
+    pub const fn is_exclusive(self) -> bool {
+        !matches!(self, Self::Shared)
+    }
+
+    /// The claim to use when registering again, in a new incarnation or after a failure. A
+    /// component that was taken over meanwhile must not take the name back.
+    #[must_use]
+    pub const fn for_reregistration(self) -> Self {
+        match self {
+            Self::Shared => Self::Shared,
+            Self::Exclusive | Self::TakeOver => Self::Exclusive,
+        }
+    }
+}
+
+/// The rule that selects an instance for a stanza. All instances of a name have the same one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, strum::Display)]
+#[strum(serialize_all = "lowercase")]
+#[non_exhaustive]
+pub enum Policy {
+    /// The routing modules decide. By default they prefer the node where the stanza enters.
+    #[default]
+    Local,
+    /// A hash of the sender's bare JID.
+    Sender,
+    /// A hash of the recipient's bare JID.
+    Recipient,
+    /// The oldest instance.
+    Standby,
+}
+
+/// What a node requests for one instance. Any value but the default needs cluster version 3.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Placement {
+    /// The instance is refused if the other instances have a different policy.
+    pub policy: Policy,
+    /// The instance joins older instances on its node instead of replacing them.
+    pub shares_node: bool,
+    /// The instance takes no new traffic while another one can.
+    pub is_draining: bool,
+}
+
+/// The position that the table assigns to an instance when it registers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rank {
+    /// Higher than that of every older instance.
+    pub order: u64,
+    /// The instance's input to the hash policies. A replacement inherits the slot, and so the
+    /// share, of the instance that left.
+    pub slot: u32,
+}
+
+/// Whether an instance takes new traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
+#[non_exhaustive]
+pub enum InstanceRole {
+    /// It takes traffic according to its policy.
+    Active,
+    /// It waits for the older instances to leave.
+    Standby,
+    /// It is about to be disconnected.
+    Draining,
+    /// It has no connection, and keeps its role and share for the listener's `hold`.
+    Awaited,
+}
+
+impl Rank {
+    /// The rank of an instance that joins `others`.
+    #[must_use]
+    pub fn after(others: &[Self], policy: Policy) -> Self {
+        let mut slots: Vec<_> = others.iter().map(|it| it.slot).collect();
+        slots.sort_unstable();
+        let is_hashed = matches!(policy, Policy::Sender | Policy::Recipient);
+        let free = (0..u32::MAX).find(|slot| !is_hashed || slots.binary_search(slot).is_err());
+        Self {
+            order: others
+                .iter()
+                .map(|it| it.order.saturating_add(1))
+                .max()
+                .unwrap_or(0),
+            slot: free.unwrap_or(u32::MAX),
+        }
     }
 }

@@ -8,7 +8,7 @@
 //! names to the services ([`mod@incoming`]), which check that no node impersonates another.
 
 mod api;
-pub(crate) mod authority;
+pub(crate) mod ca;
 mod ca_file;
 mod connection;
 mod dialer;

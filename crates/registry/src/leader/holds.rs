@@ -116,7 +116,7 @@ impl HoldClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::seating_test::{World, plain};
+    use crate::table::succession_test::{World, plain};
     use crate::{Hold, Policy, Succession};
 
     const SECOND: Duration = Duration::from_secs(1);

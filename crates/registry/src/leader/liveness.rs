@@ -16,7 +16,7 @@ use crate::table::{CommandBatch, TableCommand};
 use crate::{Incarnation, NodeId};
 
 /// The leader's side of node leases: serves renewals, and ends the incarnation of a node whose
-/// lease has expired. The node's side is [`crate::life::LeaseKeeper`].
+/// lease has expired. The node's side is [`crate::incarnation::LeaseKeeper`].
 #[derive(Clone)]
 pub(crate) struct LeaseManager {
     core: Core,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::desired_rows::{DesiredRows, DirtySeq, Proposal, RegistrationError};
 use crate::cluster::{Core, SubmitError};
 use crate::config::OnNoQuorum;
-use crate::life::IncarnationState;
+use crate::incarnation::IncarnationState;
 use crate::raft::ReplicaState;
 use crate::table::{CommandBatch, Delta, Loss, RowChanges, TableCommand};
 use crate::{

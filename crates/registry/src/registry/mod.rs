@@ -19,20 +19,18 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::chronicle;
-use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
+use crate::cluster::{Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
 use crate::config::Config;
+use crate::incarnation::{IncarnationState, LeaseKeeper, Lifecycle, OwnLease};
 use crate::joining::{JoinError, become_member, fail_if_superseded};
 use crate::leader::{
     AdminOperations, LeaseManager, MembershipManager, expire_holds, maintain_membership,
     rebalance_leadership,
 };
-use crate::life::{IncarnationState, LeaseKeeper, Lifecycle, OwnLease};
 use crate::pb::cluster::StatusResponse;
 use crate::raft::RaftMember;
 use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
-use crate::raft::wire::ChannelKind;
-use crate::raft::wire::ClusterId;
+use crate::raft::wire::{ChannelKind, ClusterId};
 use crate::registrations::{ExpectedDomains, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{
@@ -42,7 +40,7 @@ use crate::table::{Loss, Routes};
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRequest, Name, NewRegistration, NodeId,
     NodeInfo, NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, RegistrationId,
-    UpgradeRequired,
+    UpgradeRequired, cluster, event_log,
 };
 
 /// One node's handle to the registry: reads its copy of the component table and proposes changes.
@@ -104,7 +102,7 @@ impl Registry {
         tasks.spawn(keeper.run(state.subscribe(), alive_tx, stale_tx));
         tasks.spawn(liveness.clone().expire_leases());
         tasks.spawn(expire_holds(core.clone()));
-        tasks.spawn(chronicle::log_events(core.clone(), alive.clone()));
+        tasks.spawn(event_log::log_events(core.clone(), alive.clone()));
 
         let gate = PeerGate::new(&core);
         let membership = MembershipManager::new(core.clone(), liveness.clone());

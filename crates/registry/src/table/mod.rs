@@ -27,9 +27,9 @@ mod model_test;
 mod replicas_test;
 mod routes;
 mod rows;
-#[cfg(test)]
-pub(crate) mod seating_test;
 mod succession;
+#[cfg(test)]
+pub(crate) mod succession_test;
 
 pub(crate) use self::away::{Absence, AwayDomains};
 pub(crate) use self::command::{

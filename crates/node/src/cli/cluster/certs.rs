@@ -12,7 +12,7 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use crate::cli::args::CertsArgs;
 use crate::cli::output::print;
-use crate::tls::authority::{CertificateAuthority, LOCAL_HOSTS, Subject, days_from_now};
+use crate::tls::ca::{CertificateAuthority, LOCAL_HOSTS, Subject, days_from_now};
 
 /// Creates the missing certificates, and prints the configuration that uses them.
 pub(super) fn run(args: &CertsArgs) -> Result<()> {

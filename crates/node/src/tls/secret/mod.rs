@@ -22,7 +22,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-use super::authority::{CertificateAuthority, LOCAL_HOSTS, Subject};
+use super::ca::{CertificateAuthority, LOCAL_HOSTS, Subject};
 
 /// Any client of the peer port sees a certificate, and can test guesses against it offline.
 const MIN_CHARS: usize = 32;

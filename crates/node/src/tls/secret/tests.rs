@@ -10,7 +10,7 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{ClusterCa, ClusterSecret, MAX_SKEW, NodeCertificate, RENEW_AFTER};
-use crate::tls::authority::{CertificateAuthority, Subject, days_from_now};
+use crate::tls::ca::{CertificateAuthority, Subject, days_from_now};
 use crate::tls::{PeerFiles, PeerTls};
 
 fn secret(text: &str) -> ClusterSecret {

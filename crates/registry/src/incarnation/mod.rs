@@ -7,5 +7,5 @@
 mod lease;
 mod lifecycle;
 
-pub(crate) use self::lease::{LeaseKeeper, OwnLease};
-pub(crate) use self::lifecycle::{IncarnationState, Lifecycle};
+pub(crate) use lease::{LeaseKeeper, OwnLease};
+pub(crate) use lifecycle::{IncarnationState, Lifecycle};

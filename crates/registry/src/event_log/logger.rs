@@ -8,7 +8,8 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use super::event::{self, ClusterEvent, NamedNode, VoterCount};
+use super::event;
+use super::event::{ClusterEvent, NamedNode, VoterCount};
 use crate::cluster::Core;
 use crate::raft::{RaftMember, Replica, ReplicaState};
 use crate::table::{Delta, FullRow, TableChange};

@@ -9,4 +9,4 @@ mod logger;
 #[cfg(test)]
 mod logger_test;
 
-pub(crate) use self::logger::log_events;
+pub(crate) use logger::log_events;
