@@ -174,7 +174,10 @@ fn place(incarnation: Incarnation) -> TableCommand {
         node: PEER,
         incarnation,
         sequence: 1,
-        changes: vec![RowChange::Place(registration("peer.example", 1), standby())],
+        changes: vec![RowChange::RegisterPlaced(
+            registration("peer.example", 1),
+            standby(),
+        )],
     })
 }
 

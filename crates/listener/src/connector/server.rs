@@ -167,14 +167,14 @@ impl ConnectorContext {
         let AcceptedSocket {
             socket,
             peer,
-            permit: guest,
+            permit,
         } = accepted;
         let admitted = tokio::select! {
             biased;
             admitted = self.admit(&port, Transport::tcp(socket), peer) => admitted,
-            () = guest.evicted() => None,
+            () = permit.evicted() => None,
         };
-        drop((guest, negotiating));
+        drop((permit, negotiating));
         let Some((transport, login, _slot)) = admitted else {
             return;
         };

@@ -63,11 +63,11 @@ impl Acceptor {
             };
             // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
             peer.set_ip(peer.ip().to_canonical());
-            let guest = self.unauthenticated.admit(peer.ip()).await;
+            let permit = self.unauthenticated.admit(peer.ip()).await;
             connections.spawn(serve(AcceptedSocket {
                 socket,
                 peer,
-                permit: guest,
+                permit,
             }));
         }
     }

@@ -95,8 +95,8 @@ impl ListenerMetrics {
         count.fetch_add(amount, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_close(&self, farewell: &CloseFrame) {
-        let Some(error) = &farewell.error else {
+    pub(crate) fn count_close(&self, frame: &CloseFrame) {
+        let Some(error) = &frame.error else {
             return;
         };
         Self::add(&self.stream_errors[error.condition as usize], 1);

@@ -47,9 +47,9 @@ macro_rules! signature_methods {
             message: &[u8],
             certificate: &$crate::tls::rustls::pki_types::CertificateDer<'_>,
             signed: &$crate::tls::rustls::DigitallySignedStruct,
-        ) -> $crate::tls::SignatureVerdict {
-            let verify: fn(&Self, $crate::tls::Signature<'_>) -> _ = $verify;
-            let signature = $crate::tls::Signature {
+        ) -> $crate::internal::SignatureVerdict {
+            let verify: fn(&Self, $crate::internal::Signature<'_>) -> _ = $verify;
+            let signature = $crate::internal::Signature {
                 is_tls13: $is_tls13,
                 message,
                 certificate,

@@ -15,7 +15,7 @@ mod reload;
 mod resumption;
 mod servers;
 mod stanzas;
-mod strangers;
 mod switch;
 mod tls;
 mod tls_client;
+mod unauthenticated;

@@ -267,7 +267,7 @@ fn stream_outcome(input: &[u8], step: usize) -> String {
     let config = ListenerConfig::new(([127, 0, 0, 1], 0).into(), Secret::new("secret"));
     let mut stream = ComponentStream::new(Arc::new(config), XmppStreamId::random().unwrap());
     match stream.header(&header) {
-        Err(farewell) => match farewell.error {
+        Err(frame) => match frame.error {
             Some(error) => error.condition.to_string(),
             None => "accepted".to_owned(),
         },

@@ -124,9 +124,9 @@ fn fence(cx: &InstanceContext, name: &Name, token: &TokenDigest) {
             && cx.locals().release(&old.name, old.connection).is_some()
         {
             cx.cluster.fenced.insert(&old.outbox);
-            let vacancy = Hold::new(millis(old.hold), true);
+            let hold = Hold::new(millis(old.hold), true);
             cx.registry
-                .unregister_with_hold(&old.name, old.registration, vacancy);
+                .unregister_with_hold(&old.name, old.registration, hold);
             old.outbox.close(CloseReason::Replaced);
         }
     }

@@ -82,11 +82,11 @@ impl ServerRouter for Switch {
         self.topology.federation.admits_pair(local, remote)
     }
 
-    fn welcome(&self, visit: &Arc<InboundSession>) {
-        for (remote, _) in visit.proven() {
+    fn welcome(&self, session: &Arc<InboundSession>) {
+        for (remote, _) in session.proven() {
             self.dispatcher.resolver.note_remote(&remote);
         }
-        self.topology.federation.add_inbound(visit);
+        self.topology.federation.add_inbound(session);
     }
 
     async fn verify(&self, claim: &Claim, peer: IpAddr) -> Verdict {

@@ -166,9 +166,9 @@ impl<R: UplinkRouter> HostSession<R> {
                 && (is_dialling || opened_at.is_some_and(|at| now < at + GREETING_PERIOD))
         };
         let greets_sibling = || cx.table.at_server(&own.server).iter().any(is_connecting);
-        let has_answered = self.probes.has_replied();
+        let has_replied = self.probes.has_replied();
         self.hosts
-            .contains((from, domain.as_str()), has_answered, greets_sibling, now)
+            .contains((from, domain.as_str()), has_replied, greets_sibling, now)
     }
 
     /// Executes `action`. True if that consumed the stanza, false if it must still be routed.
@@ -446,7 +446,7 @@ impl ServerHosts {
     fn contains(
         &mut self,
         (from, to): (&[u8], &str),
-        has_answered: bool,
+        has_replied: bool,
         greets_sibling: impl FnOnce() -> bool,
         now: Instant,
     ) -> bool {
@@ -458,7 +458,7 @@ impl ServerHosts {
             return true;
         }
         let is_greeting =
-            (!has_answered && now < self.opened_at + GREETING_PERIOD) || greets_sibling();
+            (!has_replied && now < self.opened_at + GREETING_PERIOD) || greets_sibling();
         if is_greeting && self.known.len() < MAX_HOSTS {
             self.known.push(from.into());
         }
@@ -474,7 +474,7 @@ mod tests {
     fn contract_u5_only_a_parent_domain_or_one_in_the_greeting_is_a_host() {
         let (start, later) = (Instant::now(), Instant::now() + GREETING_PERIOD);
         let mut hosts = ServerHosts::new(start);
-        for (from, has_answered, greets_sibling, now, expected) in [
+        for (from, has_replied, greets_sibling, now, expected) in [
             ("chat.example", true, false, later, true),
             ("at.example", true, false, start, false),
             ("remote.example", false, false, later, false),
@@ -483,7 +483,7 @@ mod tests {
             ("other.example", true, true, later, true),
         ] {
             let addresses = (from.as_bytes(), "gateway.chat.example");
-            let is_host = hosts.contains(addresses, has_answered, || greets_sibling, now);
+            let is_host = hosts.contains(addresses, has_replied, || greets_sibling, now);
             assert_eq!(is_host, expected, "{from}");
         }
     }

@@ -146,8 +146,9 @@ mod tests {
     #[test]
     fn contract_c1_a_hold_counts_from_the_loss_of_the_connection() {
         assert_eq!(expires_at(|world, _| world.restart(0)), Some(20));
-        let vacate = |world: &mut World, key| world.leave(key, Some(Hold::new(15_000, true)));
-        assert_eq!(expires_at(vacate), Some(27));
+        let leave_with_hold =
+            |world: &mut World, key| world.leave(key, Some(Hold::new(15_000, true)));
+        assert_eq!(expires_at(leave_with_hold), Some(27));
         assert_eq!(expires_at(|world, key| world.leave(key, None)), None);
     }
 }

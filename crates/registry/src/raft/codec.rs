@@ -313,7 +313,9 @@ impl From<&RowChange> for pb::RowChange {
         };
         let kind = match change {
             RowChange::Register(new) => register(new, None, None),
-            RowChange::Place(new, placement) => register(new, encode_placement(*placement), None),
+            RowChange::RegisterPlaced(new, placement) => {
+                register(new, encode_placement(*placement), None)
+            }
             RowChange::RegisterWithRecord(new, placement, request) => {
                 register(new, encode_placement(*placement), Some(request.into()))
             }

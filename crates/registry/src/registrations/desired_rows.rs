@@ -311,7 +311,7 @@ impl DesiredRows {
     pub(crate) fn release_placed(&mut self, proposal: &Proposal) -> Vec<(Name, RegistrationId)> {
         let mut released = Vec::new();
         for change in &proposal.changes {
-            if let RowChange::Place(new, _) = change
+            if let RowChange::RegisterPlaced(new, _) = change
                 && self.has(&new.name, new.id)
             {
                 self.release(&new.name, new.id);

@@ -156,7 +156,7 @@ impl RegistryTable {
         for change in &changes.changes {
             let (new, placement, request) = match change {
                 RowChange::Register(new) => (new, Placement::default(), None),
-                RowChange::Place(new, placement) => (new, *placement, None),
+                RowChange::RegisterPlaced(new, placement) => (new, *placement, None),
                 RowChange::RegisterWithRecord(new, placement, request) => {
                     (new, *placement, Some(*request))
                 }

@@ -96,8 +96,8 @@ pub(crate) enum RowChange {
     Register(NewRegistration),
     /// Like [`Self::Register`], with a non-default placement. Repeating it can start draining the
     /// row.
-    Place(NewRegistration, Placement),
-    /// Like [`Self::Place`], for an instance that can outlive its connection. Repeating it can also
+    RegisterPlaced(NewRegistration, Placement),
+    /// Like [`Self::RegisterPlaced`], for an instance that can outlive its connection. Repeating it can also
     /// give the row an instance record, or end its wait as a pending successor.
     RegisterWithRecord(NewRegistration, Placement, InstanceRequest),
     /// Like [`Self::Unregister`], but an instance with a record is awaited.
@@ -114,7 +114,7 @@ impl RowChange {
     fn required_version(&self) -> ClusterVersion {
         match self {
             Self::Register(_) | Self::Unregister { .. } => ClusterVersion::V1,
-            Self::Place(..) => ClusterVersion::V3,
+            Self::RegisterPlaced(..) => ClusterVersion::V3,
             Self::RegisterWithRecord(..) | Self::UnregisterWithHold { .. } => ClusterVersion::V4,
         }
     }
@@ -123,7 +123,7 @@ impl RowChange {
         if placement == Placement::default() {
             Self::Register(new)
         } else {
-            Self::Place(new, placement)
+            Self::RegisterPlaced(new, placement)
         }
     }
 }

@@ -121,7 +121,7 @@ impl Model {
                     );
                     self.register(model_row, new.claim == Claim::TakeOver);
                 }
-                RowChange::Place(..)
+                RowChange::RegisterPlaced(..)
                 | RowChange::RegisterWithRecord(..)
                 | RowChange::UnregisterWithHold { .. } => {
                     unreachable!("this model has no placements")

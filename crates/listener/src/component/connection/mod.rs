@@ -177,23 +177,19 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Authenticates and registers the component, or closes the connection.
     async fn open(
         &mut self,
-        AcceptedSocket {
-            socket,
-            permit: guest,
-            ..
-        }: AcceptedSocket,
+        AcceptedSocket { socket, permit, .. }: AcceptedSocket,
         negotiating: NegotiationSlot,
     ) -> Option<(Box<RegisteredStream>, Box<Transport>, ConnectionSlot)> {
-        let authenticating = Box::pin(self.authenticate_client(socket, &guest));
+        let authenticating = Box::pin(self.authenticate_client(socket, &permit));
         let client = tokio::select! {
             biased;
             client = authenticating => client,
-            () = guest.evicted() => {
+            () = permit.evicted() => {
                 tracing::debug!("Connection closed to make room for others");
                 None
             }
         };
-        drop((guest, negotiating));
+        drop((permit, negotiating));
         let AuthenticatedClient {
             authenticated,
             request,
@@ -219,7 +215,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     async fn authenticate_client(
         &mut self,
         mut socket: TcpStream,
-        guest: &ConnectionPermit,
+        permit: &ConnectionPermit,
     ) -> Option<AuthenticatedClient> {
         let direct_tls = self.direct_tls();
         // Read from the bare socket, because the PROXY header precedes TLS.
@@ -229,7 +225,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             self.refuse(transport, failure, kind).await;
             return None;
         }
-        guest.set_source(self.peer.ip());
+        permit.set_source(self.peer.ip());
         let transport = match direct_tls {
             Some(tls) => self.start_tls(socket, &tls).await,
             None => Ok(Transport::tcp(socket)),

@@ -261,8 +261,8 @@ impl LinkReceiver {
                 self.settlements.discard_after(self.last_seq);
                 return Err(ReceiveError::UnknownDestination);
             };
-            let consignor = Arc::clone(&self.settlements) as Arc<dyn ReceiptSink>;
-            let receipt = Receipt::new(consignor, seq);
+            let sink = Arc::clone(&self.settlements) as Arc<dyn ReceiptSink>;
+            let receipt = Receipt::new(sink, seq);
             let outcome = deliver(to, delivery(batch, small, receipt, now));
             self.last_seq = seq;
             self.note(seq, to, outcome, &mut result);

@@ -230,13 +230,13 @@ impl PeerLink {
     pub(crate) fn status(&self) -> LinkStatus {
         let state = self.state.lock();
         let (batches, bytes) = state.window.size();
-        let (held_parcels, held_bytes) = state.window.held();
+        let (held_batches, held_bytes) = state.window.held();
         LinkStatus {
             peer: self.peer.clone(),
             open: state.phase == LinkPhase::Open,
             batches,
             bytes,
-            held_batches: held_parcels,
+            held_batches,
             held_bytes,
         }
     }

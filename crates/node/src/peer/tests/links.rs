@@ -354,13 +354,13 @@ async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
 
     // The peer's lease expires, then it is declared dead.
     let last = next();
-    let consignor = Arc::clone(last.sink().expect("it is unused"));
-    assert!(consignor.may_write());
+    let sink = Arc::clone(last.sink().expect("it is unused"));
+    assert!(sink.may_write());
     two.ledger.set_alive(None);
     one.peers.node_gone(two.id, Incarnation(20));
     let seen = one.wait(|seen| seen.returned.len() == 3).await;
     assert_eq!(seen.returned.last(), Some(&(4, ReturnReason::PeerGone)));
-    assert!(!consignor.may_write(), "it has bounced");
+    assert!(!sink.may_write(), "it has bounced");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -393,7 +393,7 @@ async fn contract_d1_the_receiver_bounces_lost_batches_when_the_sender_is_gone()
     assert_eq!(seen.returned, [], "the peer has them");
     two.peers.node_gone(one.id, Incarnation(10));
     let first = receipts.next().expect("both have arrived");
-    assert!(first.sink().is_some_and(|consignor| consignor.may_write()));
+    assert!(first.sink().is_some_and(|sink| sink.may_write()));
     assert!(!first.lost(), "the receiver bounces it");
 }
 
