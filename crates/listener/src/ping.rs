@@ -121,7 +121,7 @@ impl<const TRIES: usize, const MAX_PENDING: usize> PingScheduler<TRIES, MAX_PEND
     /// The oldest outstanding ping. `None` if the peer has never replied, so silence proves
     /// nothing.
     pub(crate) fn awaited(&self) -> Option<&Ping> {
-        self.replied_at.and(self.pending.front())
+        self.pending.front().filter(|_| self.replied_at.is_some())
     }
 
     /// What the peer must handle before it can reply to the awaited ping.

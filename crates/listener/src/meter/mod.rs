@@ -6,8 +6,7 @@
 //! The reader and the writer count once per batch. Everything else is recorded only when something
 //! blocks or fails.
 
-mod backlog;
 mod counters;
 
-pub use backlog::{Backlog, Timestamp};
+pub use counters::{Backlog, Timestamp};
 pub use counters::{BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer};

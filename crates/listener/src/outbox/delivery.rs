@@ -9,9 +9,8 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::close_reason::CloseReason;
 use super::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
-use super::{Delivery, Origin, Outbox, Sender};
+use super::{CloseReason, Delivery, Origin, Outbox, Sender};
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
 use crate::xmpp::xml::{Framer, Limits};

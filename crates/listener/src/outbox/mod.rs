@@ -16,7 +16,6 @@
 //! operations are in `queue/` and `delivery.rs`.
 
 mod account;
-mod close_reason;
 mod compactor;
 mod delivery;
 mod ledger;
@@ -34,10 +33,10 @@ use tokio::sync::Notify;
 
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, InstanceOptions, LiveConfig, OutboxLimits};
+use crate::xmpp::{StreamCondition, StreamError};
 
 pub(crate) use account::{LARGE_BYTES, Loan};
 pub use account::{OpenConnection, OutboxAccount, Share};
-pub use close_reason::CloseReason;
 pub use compactor::Compactor;
 pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};
 pub(crate) use queue::DeliverySink;
@@ -245,5 +244,43 @@ impl Outbox {
 
     pub(crate) fn set_silent(&self, is_silent: bool) {
         self.silent.store(is_silent, Ordering::Relaxed);
+    }
+}
+
+/// Why an outbox was closed, which ends its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseReason {
+    /// An operator requested the disconnect.
+    Disconnected,
+    /// The connection ended by itself: the component left, broke the stream or was lost.
+    Ended,
+    /// Another connection took the name over (contract S8, `kick_old`).
+    Replaced,
+    /// The secret, certificate or listener that the connection relied on is gone (contract A4).
+    Reset,
+    /// The node is shutting down (contract S12).
+    SystemShutdown,
+}
+
+impl CloseReason {
+    /// The stream error to send before `</stream:stream>`, if any.
+    pub(crate) fn stream_error(self) -> Option<StreamError> {
+        let (condition, text) = match self {
+            Self::Disconnected => (
+                StreamCondition::PolicyViolation,
+                "Disconnected by an operator",
+            ),
+            Self::Ended => return None,
+            Self::Replaced => (StreamCondition::Conflict, "Replaced by new connection"),
+            Self::Reset => (
+                StreamCondition::Reset,
+                "The configuration of this listener has changed, please connect again",
+            ),
+            Self::SystemShutdown => (
+                StreamCondition::SystemShutdown,
+                "This node is shutting down, please connect again",
+            ),
+        };
+        Some(StreamError::new(condition, text))
     }
 }

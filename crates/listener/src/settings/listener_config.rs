@@ -1,11 +1,15 @@
 //! The options of a listener.
+//!
+//! The reloadable configuration of a running listener.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::{ArcSwap, Guard};
 use strum::{Display, EnumString, VariantNames};
+use tokio::sync::watch;
 
 use super::access::AccessRule;
 use super::domain_patterns::DomainPatterns;
@@ -205,4 +209,75 @@ pub struct ServerRules {
     pub dialback: bool,
     /// The port's own certificates, selected by the name that the peer requests.
     pub certificates: Certificates,
+}
+
+/// The configuration of a running listener, replaced atomically and read without a lock.
+///
+/// A connection keeps the configuration that it was accepted with ([`Self::current`]). Settings
+/// that apply to open connections are read again through [`Self::load`] and [`Self::subscribe`].
+#[derive(Debug)]
+pub struct LiveConfig {
+    current: ArcSwap<ListenerConfig>,
+    instances: ArcSwap<InstanceOptions>,
+    /// Signalled on every change.
+    changes: watch::Sender<()>,
+}
+
+impl LiveConfig {
+    pub(crate) fn new(config: ListenerConfig) -> Self {
+        Self {
+            current: ArcSwap::from_pointee(config),
+            instances: ArcSwap::default(),
+            changes: watch::Sender::default(),
+        }
+    }
+
+    /// An owned snapshot of the configuration.
+    #[must_use]
+    pub fn current(&self) -> Arc<ListenerConfig> {
+        self.current.load_full()
+    }
+
+    /// A short-lived snapshot. It is cheaper than [`Self::current`], but must not be held across an
+    /// `await`.
+    #[must_use]
+    pub fn load(&self) -> Guard<Arc<ListenerConfig>> {
+        self.current.load()
+    }
+
+    /// The current options for instances.
+    #[must_use]
+    pub fn instance_options(&self) -> InstanceOptions {
+        **self.instances.load()
+    }
+
+    pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
+        self.instances.store(Arc::new(options));
+        self.changes.send_replace(());
+    }
+
+    /// Subscribes to later changes.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Replaces the configuration and notifies subscribers.
+    pub(crate) fn replace(&self, config: ListenerConfig) {
+        self.current.store(Arc::new(config));
+        self.changes.send_replace(());
+    }
+}
+
+/// How a listener supervises its instances. It complements [`ListenerConfig`], which cannot gain
+/// fields. Set it with
+/// [`ListenerHandle::set_instance_options`](crate::ListenerHandle::set_instance_options).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InstanceOptions {
+    /// An instance that stops replying to pings for this long is disconnected. Default: `None`, no
+    /// pings.
+    pub ping_timeout: Option<Duration>,
+    /// Whether room joins are replayed to the instance that replaces another. Default: false.
+    pub rejoin: bool,
 }

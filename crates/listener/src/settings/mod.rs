@@ -7,7 +7,6 @@
 mod access;
 mod domain_patterns;
 mod listener_config;
-mod live_config;
 mod secrets;
 
 pub use access::{
@@ -18,6 +17,6 @@ pub use domain_patterns::DomainPatterns;
 pub use listener_config::{
     Balance, ConflictBehaviour, ConflictScope, ListenerConfig, OutboxLimits, ServerRules,
 };
-pub use live_config::{InstanceOptions, LiveConfig};
+pub use listener_config::{InstanceOptions, LiveConfig};
 pub(crate) use secrets::Candidates;
 pub use secrets::{SecretSet, Secrets};

@@ -15,7 +15,6 @@ mod connect;
 mod demo;
 mod exit;
 mod health;
-mod http_client;
 mod manual;
 mod output;
 mod s2s;

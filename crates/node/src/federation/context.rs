@@ -1,4 +1,6 @@
 //! State shared between the federation handle and its stream tasks.
+//!
+//! The secrets behind this cluster's dialback keys.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,15 +10,15 @@ use arc_swap::ArcSwapOption;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{
-    ConnectionLimiter, Domain, LimiterKey, ListenerMetrics, LogLimit, Outbox, OutboxAccount,
-    OutboxLimits,
+    Claim, ConnectionLimiter, DialbackSecret, Domain, LimiterKey, ListenerMetrics, LogLimit,
+    Outbox, OutboxAccount, OutboxLimits,
 };
+use switchyard_registry::Registry;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::dns::ServerResolver;
 use super::failure::{S2sFailure, S2sFailureKind};
-use super::keys::DialbackKeys;
 use super::outgoing::{DomainPair, PairState, RemoteStream, StreamGeneration};
 use super::settings::FederationSettings;
 use crate::telemetry::meters::Meters;
@@ -115,5 +117,44 @@ impl FederationContext {
             OutboxLimits::default(),
             Arc::clone(&self.outboxes),
         ))
+    }
+}
+
+/// The dialback secrets for local domains (contract F6): `s2s.shared`, or else one that each node
+/// generates and publishes in the component table. Any node can therefore verify the keys of all.
+pub(crate) struct DialbackKeys {
+    registry: Registry,
+    shared: ArcSwapOption<DialbackSecret>,
+}
+
+impl DialbackKeys {
+    pub(crate) fn new(registry: Registry) -> Self {
+        Self {
+            registry,
+            shared: ArcSwapOption::empty(),
+        }
+    }
+
+    pub(super) fn set_shared(&self, shared: Option<&DialbackSecret>) {
+        self.shared.store(shared.cloned().map(Arc::new));
+    }
+
+    /// The secret from which this node derives its keys.
+    pub(super) fn secret(&self) -> DialbackSecret {
+        match &*self.shared.load() {
+            Some(shared) => DialbackSecret::clone(shared),
+            None => DialbackSecret::new(self.registry.secret().as_ref()),
+        }
+    }
+
+    /// Whether a node of this cluster generated the key of `claim`.
+    pub(super) fn is_own_key(&self, claim: &Claim) -> bool {
+        // A node that has no `s2s.shared` yet uses its own secret.
+        let others = self.registry.secrets();
+        let others = others.iter().filter(|secret| !secret.as_ref().is_empty());
+        self.secret().has_made(claim)
+            || others
+                .map(|secret| DialbackSecret::new(secret.as_ref()))
+                .any(|secret| secret.has_made(claim))
     }
 }

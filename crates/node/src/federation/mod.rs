@@ -11,7 +11,6 @@ mod dialer;
 mod dns;
 mod driver;
 mod failure;
-mod keys;
 mod outgoing;
 mod policy;
 mod settings;
@@ -20,10 +19,10 @@ mod streams;
 #[cfg(test)]
 mod dns_tests;
 
+pub(crate) use context::DialbackKeys;
 pub(crate) use diagnosis::DiagnosisStep;
 pub(crate) use driver::BounceSink;
 pub(crate) use failure::S2sFailureKind;
-pub(crate) use keys::DialbackKeys;
 pub(crate) use policy::{AddressScope, FederationPolicy};
 pub(crate) use settings::{FederationSettings, ServerAddress};
 pub(crate) use streams::Federation;

@@ -14,12 +14,11 @@ use switchyard_listener::{
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::context::{CONNECT_TIMEOUT, FederationContext};
+use super::context::{CONNECT_TIMEOUT, DialbackKeys, FederationContext};
 use super::diagnosis::{DiagnosisStep, S2sDiagnosis};
 use super::dialer::ServerDialer;
 use super::driver::{BounceSink, OutgoingStreamDriver};
 use super::failure::{S2sFailure, S2sFailureKind, busy, connect_timed_out};
-use super::keys::DialbackKeys;
 use super::outgoing::{DomainPair, PairState};
 use super::settings::FederationSettings;
 use crate::telemetry::meters::{ConnectionKind, Endpoints, Meters, StreamPhase, StreamStatus};

@@ -14,7 +14,6 @@ mod inbound;
 mod lease;
 mod link;
 mod node_events;
-mod outbound;
 mod repeats;
 #[cfg(test)]
 mod tests;
@@ -31,8 +30,7 @@ use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
 use elements::ElementReader;
 use inbound::InboundBuffer;
-use link::NodeLink;
-use outbound::OutboundBuffer;
+use link::{NodeLink, OutboundBuffer};
 
 pub(super) use elements::SM;
 pub(super) use lease::CommandLease;

@@ -12,9 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::close_reason::CloseReason;
 use super::compactor::{COPIED_BELOW, unshare};
-use super::{Delivery, Outbox, OutboxState};
+use super::{CloseReason, Delivery, Outbox, OutboxState};
 use crate::meter::Backlog;
 
 /// Small deliveries are copied once this much is queued, so that memory stays proportional to the

@@ -1,7 +1,9 @@
 //! MongooseIM's access rules and classes, which decide who may send to the components of a listener
 //! (contract L2).
+//!
+//! The text by which nodes compare access rules. Released nodes compare its digest, so its form
+//! must not change.
 
-mod canonical;
 mod matcher;
 #[cfg(test)]
 mod tests;
@@ -163,4 +165,45 @@ impl AccessScope {
             Self::None => false,
         }
     }
+}
+
+impl AccessRule {
+    /// A text that is the same for equal rules in every release.
+    #[must_use]
+    pub fn canonical_text(&self) -> String {
+        format!("AccessRule {{ clauses: {} }}", list(&self.clauses, clause))
+    }
+}
+
+fn clause(AccessClause { class, decision }: &AccessClause) -> String {
+    let class = match class {
+        AccessClass::All => "All".to_owned(),
+        AccessClass::None => "None".to_owned(),
+        AccessClass::Patterns(all) => format!("Patterns({})", list(all, pattern)),
+    };
+    format!("AccessClause {{ class: {class}, decision: {decision:?} }}")
+}
+
+fn pattern(AccessPattern { scope, tests }: &AccessPattern) -> String {
+    let scope = match scope {
+        AccessScope::All => "All".to_owned(),
+        AccessScope::None => "None".to_owned(),
+        AccessScope::Hosted(all) => {
+            format!("Hosted({})", list(all, |it| format!("{:?}", it.as_str())))
+        }
+    };
+    let tests = list(tests, test);
+    format!("AccessPattern {{ scope: {scope}, tests: {tests} }}")
+}
+
+fn test((part, test): &(JidPart, PartTest)) -> String {
+    match test {
+        PartTest::Is(value) => format!("({part:?}, Is({value:?}))"),
+        PartTest::Regexp(it) => format!("({part:?}, Regexp(Regex({:?})))", it.as_str()),
+    }
+}
+
+fn list<T>(items: &[T], text: fn(&T) -> String) -> String {
+    let texts: Vec<_> = items.iter().map(text).collect();
+    format!("[{}]", texts.join(", "))
 }

@@ -281,3 +281,34 @@ fn contract_l2_rules_match_every_spelling_that_stringprep_folds() {
     ));
     assert!(!matches(User, PartTest::glob(User, "＊").unwrap(), "x@a"));
 }
+
+#[test]
+fn contract_a6_the_text_is_that_of_the_releases() {
+    let hosts = ["a.example", "b.example"].map(|it| Domain::prepare(it).unwrap());
+    let tests = vec![
+        (JidPart::User, PartTest::is(JidPart::User, "Bö").unwrap()),
+        (JidPart::Server, PartTest::regexp(r#"^a\."$"#).unwrap()),
+        (JidPart::Resource, PartTest::regexp("").unwrap()),
+    ];
+    let patterns = [
+        AccessPattern::new(AccessScope::Hosted(hosts.into()), tests),
+        AccessPattern::new(AccessScope::All, Vec::new()),
+        AccessPattern::new(AccessScope::None, Vec::new()),
+    ];
+    let clauses = [
+        (AccessClass::Patterns(patterns.into()), Decision::Deny),
+        (AccessClass::None, Decision::Deny),
+        (AccessClass::All, Decision::Allow),
+    ];
+    let clauses = clauses.map(|(class, decision)| AccessClause { class, decision });
+    let released = concat!(
+        r#"AccessRule { clauses: [AccessClause { class: Patterns([AccessPattern { scope: "#,
+        r#"Hosted(["a.example", "b.example"]), tests: [(User, Is("bö")), "#,
+        r#"(Server, Regexp(Regex("^a\\.\"$"))), (Resource, Regexp(Regex("")))] }, "#,
+        r#"AccessPattern { scope: All, tests: [] }, AccessPattern { scope: None, tests: [] }]), "#,
+        r#"decision: Deny }, AccessClause { class: None, decision: Deny }, "#,
+        r#"AccessClause { class: All, decision: Allow }] }"#,
+    );
+    let rule = AccessRule::new(clauses.into());
+    assert_eq!(rule.canonical_text(), released);
+}

@@ -7,7 +7,6 @@ mod prober;
 mod sampler;
 mod schedule;
 mod stanza_acks;
-mod tcp_info;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
 mod tracker;

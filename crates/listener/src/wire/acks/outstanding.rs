@@ -9,9 +9,8 @@ use bytes::Bytes;
 use socket2::Socket;
 use tokio::time::{Instant, sleep};
 
-use super::sampler::{PeerStatus, TcpSampler};
+use super::sampler::{PeerStatus, TcpInfo, TcpSampler};
 use super::stanza_acks::StanzaAcks;
-use super::tcp_info::TcpInfo;
 use crate::outbox::{Delivery, Ledger};
 
 const INTERVAL: Duration = Duration::from_millis(50);

@@ -14,9 +14,8 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::outstanding::{DetachedTcp, Outstanding};
 use super::prober::Prober;
-use super::sampler::{PeerStatus, TcpSampler, TlsRecords};
+use super::sampler::{PeerStatus, TcpInfo, TcpSampler, TlsRecords};
 use super::stanza_acks::StanzaAcks;
-use super::tcp_info::TcpInfo;
 use crate::meter::BlockReason;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Share};
 use crate::port::sockets::limit_unsent;

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cli::http_client;
+use crate::cli::health;
 
 /// How long the cluster may take to form.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -103,7 +103,7 @@ pub(crate) async fn ready(plan: &[NodePlan]) -> anyhow::Result<()> {
 }
 
 async fn is_ready(address: SocketAddr) -> bool {
-    let response = http_client::get(address, "/readyz").await;
+    let response = health::get(address, "/readyz").await;
     response.is_ok_and(|response| response.status == 200)
 }
 

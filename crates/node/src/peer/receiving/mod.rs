@@ -1,6 +1,5 @@
 //! The receiving end of a link: delivers each batch once and in order, and reports its outcome.
 
-mod ack_schedule;
 mod local_delivery;
 mod receivers;
 mod relay;

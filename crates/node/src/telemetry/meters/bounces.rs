@@ -6,7 +6,7 @@ use std::time::Duration;
 use switchyard_listener::{Domain, Meter};
 use tokio::time::Instant;
 
-use super::window::RateWindow;
+use super::trend::RateWindow;
 
 /// Maximum number of tracked domains (contract G3).
 const MAX_DOMAINS: usize = 1024;

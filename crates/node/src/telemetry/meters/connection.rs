@@ -12,8 +12,7 @@ use switchyard_listener::{
 };
 use tokio::time::Instant;
 
-use super::trend::{MeterSample, Trend};
-use super::window::Rates;
+use super::trend::{MeterSample, Rates, Trend};
 use crate::telemetry::metrics::{Count, DeliveryTimes};
 use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 

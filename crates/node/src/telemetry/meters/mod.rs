@@ -8,7 +8,6 @@ mod sampler;
 mod stream_status;
 mod trend;
 mod warnings;
-mod window;
 
 pub(crate) use bounces::DomainBounces;
 pub(crate) use connection::{ConnectionKind, ConnectionStats, Departure, Measurable};

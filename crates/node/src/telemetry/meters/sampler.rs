@@ -12,8 +12,8 @@ use super::connection::{
     ConnectionKind, ConnectionObserver, ConnectionStats, Departure, Measurable, MeteredConnection,
     ObserverSinks,
 };
+use super::trend::{RateWindow, Rates};
 use super::warnings::WarningLog;
-use super::window::{RateWindow, Rates};
 use crate::telemetry::metrics::{DeliveryTimes, MetricsRegistry};
 use crate::telemetry::trace::Tracer;
 
