@@ -26,6 +26,7 @@ mod router;
 mod serve;
 mod signal;
 mod stanzas;
+mod task;
 mod telemetry;
 mod tls;
 mod topology;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +33,8 @@ impl BackgroundTasks {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let task = self.stop.clone().run_until_cancelled_owned(task);
+        // Boxed, so that the runtime is compiled once for each output type and not for each task.
+        let task = self.stop.clone().run_until_cancelled_owned(task.boxed());
         self.all.spawn(task)
     }
 

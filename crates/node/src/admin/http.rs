@@ -21,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::task::spawn;
 use crate::telemetry::metrics::{MetricsRegistry, TextFormat};
 
 /// Maximum lifetime of a connection, from accept to the last byte of its single response. Bounds
@@ -99,7 +100,7 @@ impl HttpServer {
             let (stream, address) = accept(&self.listener, || ()).await;
             let permit = limiter.admit(address.ip()).await;
             let serving = serve_one(stream, address, pages.clone(), self.connection_timeout);
-            tokio::spawn(async move {
+            spawn(async move {
                 tokio::select! {
                     // A pending response is sent before an eviction.
                     biased;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures::FutureExt;
 use switchyard_listener::Secret;
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::{
@@ -479,5 +480,6 @@ pub(super) fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyh
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(work)
+    // Boxed, so that the scheduler is not compiled again for each command.
+    runtime.block_on(work.boxed_local())
 }

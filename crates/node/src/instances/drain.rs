@@ -11,6 +11,7 @@ use super::instance::DrainStep;
 use super::local_components::LocalComponents;
 use super::local_instance::LocalInstance;
 use crate::stanzas::stanzas_in;
+use crate::task::spawn;
 use crate::undeliverable::Undeliverable;
 
 /// How long a closing connection can still produce a response or a bounce for a request that the
@@ -38,7 +39,7 @@ pub(super) fn start(
     instance.state.lock().drain(Instant::now() + limit);
     cx.locals().set_draining(&instance, true);
     let cx = cx.clone();
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             _ = instance.outbox.closed() => {}
             () = run(&registry, &instance) => {}

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Code;
 
 use super::context::InstanceContext;
+use crate::task::spawn;
 use crate::telemetry::proto::ConnectionsRequest;
 use crate::telemetry::proto::traffic_client::TrafficClient;
 
@@ -58,7 +59,7 @@ impl SilenceCheck {
         let (mut queries, now) = (self.queries.lock(), Instant::now());
         if queries.start(name, now) {
             let queries = Arc::clone(&self.queries);
-            tokio::spawn(query(registry.clone(), queries, name.clone(), remote, now));
+            spawn(query(registry.clone(), queries, name.clone(), remote, now));
         }
         queries.has_found(name, now)
     }

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::context::InstanceContext;
 use super::local_instance::LocalInstance;
+use crate::task::spawn;
 
 /// A timeout makes the new connection a pending successor, which costs little if the node is merely
 /// slow.
@@ -52,7 +53,7 @@ pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> S
 /// the old connection.
 pub(super) fn watch_predecessor(cx: &InstanceContext, successor: Arc<LocalInstance>) {
     let cx = cx.clone();
-    tokio::spawn(async move {
+    spawn(async move {
         let (registry, name) = (&cx.registry, &successor.name);
         let mut was_alive = false;
         while let Some(key) = registry

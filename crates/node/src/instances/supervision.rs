@@ -20,6 +20,7 @@ use super::context::InstanceContext;
 use super::drain;
 use super::leases::Leases;
 use super::local_instance::LocalInstance;
+use crate::task::spawn;
 
 /// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
 /// since the last renewal.
@@ -112,7 +113,7 @@ impl CommandLeases {
         };
         let (registry, id) = (&self.cx.registry, instance.registration);
         let (owner, own_name) = (self.clone(), name.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             sleep_until(until).await;
             if owner.leases.lock().remove(connection.0).is_some() {
                 owner.cx.registry.unregister(&own_name, id);

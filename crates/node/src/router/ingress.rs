@@ -21,6 +21,7 @@ use crate::instances::{
 use crate::peer::{
     DeliveryOutcome, Destination, LinkBatch, LinkPeer, LocalDelivery, ReturnReason, ReturnSink,
 };
+use crate::task::spawn;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplink;
@@ -270,7 +271,7 @@ impl ReturnSink for Arc<Dispatcher> {
         }
         if !failed.is_empty() {
             // A whole window can come back, and bouncing it must not block the link.
-            tokio::spawn(Self::clone(self).bounce_all(failed, reason.into()));
+            spawn(Self::clone(self).bounce_all(failed, reason.into()));
         }
     }
 }

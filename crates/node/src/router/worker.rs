@@ -21,6 +21,7 @@ use super::resolver::{REPLY_HOLD, Resolver, RouteRequest};
 use super::route::{HoldReason, Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::config::WaitingLimits;
 use crate::instances::{DEPARTURE_TIMEOUT, RouteGeneration};
+use crate::task::spawn;
 use crate::telemetry::meters::Meters;
 use crate::undeliverable::Undeliverable;
 
@@ -39,7 +40,7 @@ pub(super) fn start(
         let dispatcher = Weak::clone(dispatcher);
         let start_worker = move |key, wake| {
             if let Some(dispatcher) = dispatcher.upgrade() {
-                tokio::spawn(
+                spawn(
                     Worker {
                         dispatcher,
                         key,

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures::FutureExt;
 use switchyard_listener::{Domain, OutboxAccount};
 use switchyard_registry::{
     DomainKey, Incarnation, MAX_REQUEST_BYTES, NodeEvent, PeerServices, Registry,
@@ -227,14 +228,17 @@ impl RunningNode {
             services.add_service(for_peers);
             services.add_service(history);
             services.add_service(self.joins.service());
-            servers.spawn(peer_server::serve(
-                listener,
-                security.peer_server(),
-                budget.peers,
-                services.routes(),
-                self.registry.peer_gate(),
-                stop.clone(),
-            ));
+            servers.spawn(
+                peer_server::serve(
+                    listener,
+                    security.peer_server(),
+                    budget.peers,
+                    services.routes(),
+                    self.registry.peer_gate(),
+                    stop.clone(),
+                )
+                .boxed(),
+            );
         }
         let mut api = RoutesBuilder::default();
         self.registry
@@ -251,30 +255,36 @@ impl RunningNode {
             self.state.clone(),
             stop.clone(),
         );
-        servers.spawn(run_on_own_thread("API", || api));
+        servers.spawn(run_on_own_thread("API", || api).boxed());
         let reminding = security.certificates().clone().log_reminders();
-        servers.spawn(async { match reminding.await {} });
+        servers.spawn(async { match reminding.await {} }.boxed());
         let dispatcher = Arc::clone(&self.switch.dispatcher);
-        servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} });
+        servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} }.boxed());
         let replicating = self.joins.clone().run();
-        servers.spawn(async { match replicating.await {} });
+        servers.spawn(async { match replicating.await {} }.boxed());
         let follow_links = follow_nodes(self.registry.clone(), self.peers.clone());
         let follow_losses = Arc::clone(&self.instances).handle_name_losses(self.registry.losses());
         let sample = Arc::clone(self.switch.meters()).run();
-        servers.spawn(async {
-            tokio::select! {
-                _ = async { tokio::join!(follow_links, follow_losses) } => {}
-                () = sample => {}
+        servers.spawn(
+            async {
+                tokio::select! {
+                    _ = async { tokio::join!(follow_links, follow_losses) } => {}
+                    () = sample => {}
+                }
+                Ok(())
             }
-            Ok(())
-        });
+            .boxed(),
+        );
         if let Some(http) = http {
             let counting = Arc::clone(&self.domains).run();
-            servers.spawn(async { match counting.await {} });
+            servers.spawn(async { match counting.await {} }.boxed());
             let (max_connections, stop) = (budget.http, stop.clone());
-            servers.spawn(run_on_own_thread("HTTP server", move || async move {
-                Ok(http.serve(http_state, max_connections, stop).await?)
-            }));
+            servers.spawn(
+                run_on_own_thread("HTTP server", move || async move {
+                    Ok(http.serve(http_state, max_connections, stop).await?)
+                })
+                .boxed(),
+            );
         }
         for listener in ports.components {
             self.components.serve(listener);
@@ -294,12 +304,15 @@ impl RunningNode {
             PageReporter::new(self.registry.clone(), traffic, recorder.clone());
         if http.page != PageAccess::Off {
             let servers = &mut self.tasks.servers;
-            servers.spawn(async { match recorder.run().await {} });
-            servers.spawn(run_on_own_thread("page", || async {
-                reporter.run().await;
-                // The HTTP server has ended, and its task reports the error.
-                std::future::pending().await
-            }));
+            servers.spawn(async { match recorder.run().await {} }.boxed());
+            servers.spawn(
+                run_on_own_thread("page", || async {
+                    reporter.run().await;
+                    // The HTTP server has ended, and its task reports the error.
+                    std::future::pending().await
+                })
+                .boxed(),
+            );
         }
         server.with_routes(page::routes(http.clone(), requests))
     }

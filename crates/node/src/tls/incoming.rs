@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use switchyard_listener::tls::dns_names;
-use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit, accept, tls};
+use switchyard_listener::tls::{self, dns_names};
+use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit, accept};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -16,6 +16,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{GrpcConnection, LivePortTls, PortTls, Revocable, explain_with};
+use crate::task::spawn;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Established connections that may wait for the gRPC server.
@@ -63,7 +64,7 @@ pub(crate) fn incoming(
         ready,
         log: Arc::default(),
     };
-    tokio::spawn(async move {
+    spawn(async move {
         let closed = port.ready.clone();
         tokio::select! {
             () = closed.closed() => {}
@@ -98,7 +99,7 @@ impl GrpcPort {
         let mut tls = tls.clone();
         let current = tls.borrow_and_update().clone();
         let port = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let secured = tokio::select! {
                 () = port.ready.closed() => return,
                 () = permit.evicted() => return,

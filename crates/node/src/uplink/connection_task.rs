@@ -18,6 +18,7 @@ use super::machine::UplinkEvent;
 use super::overlap::{self, ConnectionOverlap};
 use super::rows::UplinkRows;
 use crate::stanzas::stanzas_in;
+use crate::task::spawn;
 
 pub(super) struct ConnectionTask {
     pub(super) server: ServerType,
@@ -53,7 +54,7 @@ impl ConnectionTask {
         let stream = stream
             .read_only_after(overlap.started.clone(), last)
             .probed_by(&probes);
-        let task = tokio::spawn({
+        let task = spawn({
             let (router, outbox) = (Arc::clone(router), Arc::clone(&outbox));
             let (stop, abandon) = (stop.clone(), abandon.clone());
             async move {

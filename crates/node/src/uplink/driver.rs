@@ -1,8 +1,7 @@
 //! Executes the commands of one uplink's state machine, and feeds it the results.
 
 use std::future::pending;
-use std::io;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +29,13 @@ use super::context::{UplinkContext, UplinkRouter};
 use super::machine::{
     StatusChange, UplinkCommand, UplinkEvent, UplinkMachine, UplinkRecord, UplinkView,
 };
-use super::rows::{OwnedRow, UplinkRows};
+use super::overlap;
+use super::rows::{self, OwnedRow, UplinkRows};
 use super::status::StatusTracker;
-use super::{overlap, rows};
 use crate::config;
 use crate::instances::LocalInstance;
 use crate::peer::Destination;
+use crate::task::spawn;
 use crate::telemetry::meters::ConnectionKind;
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);
@@ -159,7 +159,7 @@ impl UplinkDriver {
             UplinkCommand::Flag(record) => {
                 if resources.records.iter().all(|(it, _)| *it != record) {
                     let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
-                    let task = tokio::spawn(flag(UplinkRows { cx, uplink }, record));
+                    let task = spawn(flag(UplinkRows { cx, uplink }, record));
                     resources
                         .records
                         .push((record, Box::new(AbortOnDropHandle::new(task))));

@@ -9,19 +9,20 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use switchyard_listener::jid::domain_of;
+use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
-    StanzaBatch, StanzaCondition, StanzaKind, error_reply, jid,
+    StanzaBatch, StanzaCondition, StanzaKind, error_reply,
 };
 use tokio::time::Instant;
 
 use super::announcements::{Announcement, Announcements};
 use super::context::{UplinkContext, UplinkRouter};
-use super::overlap::{ConnectionOverlap, QueryGate};
+use super::overlap::{self, ConnectionOverlap, QueryGate};
+use super::rows;
 use super::table::Uplink;
-use super::{overlap, rows};
 use crate::stanzas::{canonical_sender, rewrite_addresses};
+use crate::task::spawn;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
 
@@ -388,7 +389,7 @@ fn start_replay(
 ) {
     cx.table.add_announcements(announcements);
     cx.cluster.invalidate();
-    tokio::spawn(run_replay(
+    spawn(run_replay(
         cx.clone(),
         Arc::clone(router),
         Arc::clone(announcements),

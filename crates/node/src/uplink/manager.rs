@@ -15,8 +15,8 @@ use super::reset;
 use super::rows::UplinkRows;
 use super::status::StatusTracker;
 use super::table::Uplink;
-use crate::config;
-use crate::config::FromFiles;
+use crate::config::{self, FromFiles};
+use crate::task::spawn;
 use crate::telemetry::meters::StreamStatus;
 
 /// Runs one driver for each configured uplink. Every node does, so any node can take any uplink.
@@ -50,8 +50,8 @@ impl UplinkManager {
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
         let (reset_domains, watched) = watch::channel(Vec::new());
-        tokio::spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
-        tokio::spawn(reset::watch_outages(cx.clone()));
+        spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
+        spawn(reset::watch_outages(cx.clone()));
         Arc::new(Self {
             cx,
             run: Box::new(move |driver| Box::pin(driver.run(Arc::clone(&router)))),

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -32,23 +33,25 @@ impl Core {
     }
 
     /// Sends `Hello` to the member `id`, and checks that the response comes from it.
-    pub(crate) async fn probe_member(&self, id: u64) -> HelloResult {
-        let address = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
-            let member = metrics.membership_config.membership().get_node(&id);
-            self.address(id, member)
-        };
-        let address = address.ok_or("its address is unknown")?;
-        let peer = PeerAddress {
-            address: address.to_string(),
-            name: self.name_of(id),
-        };
-        let response = send_hello(self, peer).await?;
-        match response.id == id {
-            true => Ok(response),
-            false => Err(format!("its address is in use by {}", response.name)),
-        }
+    pub(crate) fn probe_member(&self, id: u64) -> BoxFuture<'_, HelloResult> {
+        Box::pin(async move {
+            let address = {
+                let metrics = self.raft.metrics();
+                let metrics = metrics.borrow();
+                let member = metrics.membership_config.membership().get_node(&id);
+                self.address(id, member)
+            };
+            let address = address.ok_or("its address is unknown")?;
+            let peer = PeerAddress {
+                address: address.to_string(),
+                name: self.name_of(id),
+            };
+            let response = send_hello(self, peer).await?;
+            match response.id == id {
+                true => Ok(response),
+                false => Err(format!("its address is in use by {}", response.name)),
+            }
+        })
     }
 }
 

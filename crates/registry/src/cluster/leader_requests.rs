@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
@@ -122,13 +123,15 @@ impl Core {
     /// Returns its log index.
     ///
     /// Retries until `deadline`, so the batch must be idempotent.
-    pub(crate) async fn submit(
-        &self,
-        batch: &CommandBatch,
+    pub(crate) fn submit<'a>(
+        &'a self,
+        batch: &'a CommandBatch,
         deadline: Instant,
-    ) -> Result<u64, SubmitError> {
-        let index = self.retry_until(deadline, |limit| self.propose(batch, limit));
-        self.wait_applied(index.await?, deadline).await
+    ) -> BoxFuture<'a, Result<u64, SubmitError>> {
+        Box::pin(async move {
+            let index = self.retry_until(deadline, |limit| self.propose(batch, limit));
+            self.wait_applied(index.await?, deadline).await
+        })
     }
 
     async fn propose(&self, batch: &CommandBatch, limit: Duration) -> Result<u64, RequestFailure> {

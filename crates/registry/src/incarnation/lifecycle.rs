@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -79,17 +80,19 @@ impl Lifecycle {
 
     /// Begins an incarnation. The node's earlier registrations are dropped, and the connected
     /// components are registered again.
-    pub(crate) async fn begin(&self) -> Result<Incarnation, JoinError> {
-        let begun = self.leaving.run_until_cancelled(async {
-            self.state.send_replace(IncarnationState::default());
-            let incarnation = self.announce().await?;
-            self.state.send_replace(IncarnationState {
-                incarnation: Some(incarnation),
-                settled: false,
+    pub(crate) fn begin(&self) -> BoxFuture<'_, Result<Incarnation, JoinError>> {
+        Box::pin(async move {
+            let begun = self.leaving.run_until_cancelled(async {
+                self.state.send_replace(IncarnationState::default());
+                let incarnation = self.announce().await?;
+                self.state.send_replace(IncarnationState {
+                    incarnation: Some(incarnation),
+                    settled: false,
+                });
+                Ok(incarnation)
             });
-            Ok(incarnation)
-        });
-        begun.await.unwrap_or(Err(JoinError::Leaving))
+            begun.await.unwrap_or(Err(JoinError::Leaving))
+        })
     }
 
     /// Waits until the components that were connected when `incarnation` began are in the table, or
@@ -138,38 +141,42 @@ impl Lifecycle {
     }
 
     /// Leaves gracefully: ends the current incarnation, which removes its registrations at once.
-    pub(crate) async fn end(&self) {
-        self.leaving.cancel();
-        let current = self
-            .state
-            .send_replace(IncarnationState::default())
-            .incarnation;
-        let node = self.core.id();
-        // A removed node cannot commit `NodeLeft`, and neither can one whose log has failed.
-        if self.core.is_removed(node) || self.core.fatal.borrow().is_some() {
-            return;
-        }
-        let deadline = Instant::now() + self.core.config.timings.leave;
-        let incarnation = match current {
-            Some(incarnation) => incarnation,
-            None => match self.unconfirmed_incarnation(deadline).await {
-                Some(incarnation) => incarnation,
-                None => return,
-            },
-        };
-        let batch = CommandBatch::from(TableCommand::NodeLeft { node, incarnation });
-        // `submit` waits until it is applied here too, which no longer matters.
-        match timeout_at(deadline, self.core.submit(&batch, deadline)).await {
-            Ok(Ok(_)) => tracing::info!(event = "cluster_left", "Left the cluster"),
-            Ok(Err(error)) => {
-                tracing::warn!(
-                    event = "leave_failed",
-                    %error,
-                    "Failed to leave the cluster: registrations remain until the lease expires"
-                );
+    pub(crate) fn end(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.leaving.cancel();
+            let current = self
+                .state
+                .send_replace(IncarnationState::default())
+                .incarnation;
+            let node = self.core.id();
+            // A removed node cannot commit `NodeLeft`, and neither can one whose log has failed.
+            if self.core.is_removed(node) || self.core.fatal.borrow().is_some() {
+                return;
             }
-            Err(_) => tracing::warn!(event = "leave_timed_out", "Timed out leaving the cluster"),
-        }
+            let deadline = Instant::now() + self.core.config.timings.leave;
+            let incarnation = match current {
+                Some(incarnation) => incarnation,
+                None => match self.unconfirmed_incarnation(deadline).await {
+                    Some(incarnation) => incarnation,
+                    None => return,
+                },
+            };
+            let batch = CommandBatch::from(TableCommand::NodeLeft { node, incarnation });
+            // `submit` waits until it is applied here too, which no longer matters.
+            match timeout_at(deadline, self.core.submit(&batch, deadline)).await {
+                Ok(Ok(_)) => tracing::info!(event = "cluster_left", "Left the cluster"),
+                Ok(Err(error)) => {
+                    tracing::warn!(
+                        event = "leave_failed",
+                        %error,
+                        "Failed to leave the cluster: registrations remain until the lease expires"
+                    );
+                }
+                Err(_) => {
+                    tracing::warn!(event = "leave_timed_out", "Timed out leaving the cluster")
+                }
+            }
+        })
     }
 
     /// The incarnation, if any, of a `NodeJoined` that was in flight when the node began to leave.

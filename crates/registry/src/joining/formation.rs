@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
@@ -11,13 +11,13 @@ use super::join_error::JoinError;
 use super::step::{
     JoinStep, check_initial_member, check_single_cluster, step_as_initial_member, step_from_seeds,
 };
-use crate::cluster::{Core, HelloResult, Leader};
+use crate::ClusterId;
+use crate::cluster::{self, Core, HelloResult, Leader};
 use crate::config::InitialMember;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::progress::Progress;
 use crate::raft::{RaftMember, RaftMembership, StoredMembership};
-use crate::{ClusterId, cluster};
 
 /// The delay between attempts grows from this to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -25,28 +25,32 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Makes this node a member: forms the cluster with the other initial members, or joins a running
 /// one.
-pub(crate) async fn become_member(core: &Core) -> Result<(), JoinError> {
-    let mut progress = Progress::new(
-        "waiting_for_membership",
-        "Waiting to become a member of the cluster",
-    );
-    let mut requester = JoinRequester::new(core.config.timings.lease);
-    let mut pause = MIN_RETRY_DELAY;
-    while !is_member(core).await? {
-        match decide(core).await? {
-            JoinStep::Initialise(members) => initialise(core, members).await?,
-            JoinStep::RequestJoin(leader) => {
-                match requester.classify(request_join(core, leader).await)? {
-                    None => tracing::info!(event = "admitted", "The cluster admitted this node"),
-                    Some(reason) => progress.report(&reason),
+pub(crate) fn become_member(core: &Core) -> BoxFuture<'_, Result<(), JoinError>> {
+    Box::pin(async move {
+        let mut progress = Progress::new(
+            "waiting_for_membership",
+            "Waiting to become a member of the cluster",
+        );
+        let mut requester = JoinRequester::new(core.config.timings.lease);
+        let mut pause = MIN_RETRY_DELAY;
+        while !is_member(core).await? {
+            match decide(core).await? {
+                JoinStep::Initialise(members) => initialise(core, members).await?,
+                JoinStep::RequestJoin(leader) => {
+                    match requester.classify(request_join(core, leader).await)? {
+                        None => {
+                            tracing::info!(event = "admitted", "The cluster admitted this node")
+                        }
+                        Some(reason) => progress.report(&reason),
+                    }
                 }
+                JoinStep::Wait(reason) => progress.report(&reason),
             }
-            JoinStep::Wait(reason) => progress.report(&reason),
+            tokio::time::sleep(pause).await;
+            pause = MAX_RETRY_DELAY.min(pause * 5 / 4);
         }
-        tokio::time::sleep(pause).await;
-        pause = MAX_RETRY_DELAY.min(pause * 5 / 4);
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// True once Raft has a log or a vote, and the cluster id is known.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
@@ -131,34 +131,37 @@ impl Recovery {
         members.filter(|(id, _)| **id != self.survivor.id().0)
     }
 
-    async fn check_others(&mut self) -> Result<(), RecoveryError> {
-        try_join_all(
-            self.others()
-                .map(|(id, member)| self.check_tls(*id, member)),
-        )
-        .await?;
-        let responses = join_all(
-            self.others()
-                .map(|(id, member)| self.send_hello(*id, member)),
-        )
-        .await;
-        let names = self.others().map(|(_, member)| member.name.clone());
-        self.responses = names.zip(responses).collect();
-        let mut responses: Vec<_> = self.responses.values().flatten().collect();
-        if let Some(first) = responses.iter().find(|response| response.supersedes) {
-            return Err(RecoveryError::Superseded(first.name.clone()));
-        }
-        responses.retain(|response| response.cluster_id == self.survivor.cluster);
-        let up = responses.iter().map(|response| response.id);
-        let up: BTreeSet<u64> = up.chain([self.survivor.id().0]).collect();
-        let membership = self.survivor.state.membership.membership();
-        let mut sets = membership.get_joint_config().iter();
-        let has_majority = sets.all(|voters| voters.intersection(&up).count() * 2 > voters.len());
-        if responses.is_empty() || !has_majority {
-            return Ok(());
-        }
-        let names: Vec<&str> = responses.iter().map(|response| &*response.name).collect();
-        Err(RecoveryError::HasMajority(names.join(", ")))
+    fn check_others(&mut self) -> BoxFuture<'_, Result<(), RecoveryError>> {
+        Box::pin(async move {
+            try_join_all(
+                self.others()
+                    .map(|(id, member)| self.check_tls(*id, member)),
+            )
+            .await?;
+            let responses = join_all(
+                self.others()
+                    .map(|(id, member)| self.send_hello(*id, member)),
+            )
+            .await;
+            let names = self.others().map(|(_, member)| member.name.clone());
+            self.responses = names.zip(responses).collect();
+            let mut responses: Vec<_> = self.responses.values().flatten().collect();
+            if let Some(first) = responses.iter().find(|response| response.supersedes) {
+                return Err(RecoveryError::Superseded(first.name.clone()));
+            }
+            responses.retain(|response| response.cluster_id == self.survivor.cluster);
+            let up = responses.iter().map(|response| response.id);
+            let up: BTreeSet<u64> = up.chain([self.survivor.id().0]).collect();
+            let membership = self.survivor.state.membership.membership();
+            let mut sets = membership.get_joint_config().iter();
+            let has_majority =
+                sets.all(|voters| voters.intersection(&up).count() * 2 > voters.len());
+            if responses.is_empty() || !has_majority {
+                return Ok(());
+            }
+            let names: Vec<&str> = responses.iter().map(|response| &*response.name).collect();
+            Err(RecoveryError::HasMajority(names.join(", ")))
+        })
     }
 
     /// Certificates that were issued together expire together, which looks like a lost majority.

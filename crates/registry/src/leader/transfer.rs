@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -48,38 +48,40 @@ impl MembershipManager {
     /// Transfers the leadership to another voter (Raft dissertation §3.10), which delays
     /// registrations by milliseconds instead of an election timeout. Returns false if this node
     /// does not lead, or the transfer fails.
-    pub(crate) async fn transfer_leadership(&self) -> bool {
-        let others = self.roster().voters().len() > 1;
-        if !self.core.is_leader() || !others {
-            return false;
-        }
-        let transferred = timeout(TRANSFER_TIMEOUT, async {
-            let reached = self.reached().await;
-            self.transfer(None, &reached).await
-        });
-        match transferred
-            .await
-            .unwrap_or_else(|_| Err(transfer_timed_out()))
-        {
-            Ok(successor) => {
-                let name = self.core.name_of(successor.0);
-                tracing::info!(
-                    event = "leadership_transferred",
-                    to = name,
-                    "Transferred leadership"
-                );
-                true
+    pub(crate) fn transfer_leadership(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let others = self.roster().voters().len() > 1;
+            if !self.core.is_leader() || !others {
+                return false;
             }
-            Err(status) => {
-                let reason = status.message();
-                tracing::info!(
-                    event = "leadership_transfer_failed",
-                    reason,
-                    "Leadership transfer failed: an election will follow"
-                );
-                false
+            let transferred = timeout(TRANSFER_TIMEOUT, async {
+                let reached = self.reached().await;
+                self.transfer(None, &reached).await
+            });
+            match transferred
+                .await
+                .unwrap_or_else(|_| Err(transfer_timed_out()))
+            {
+                Ok(successor) => {
+                    let name = self.core.name_of(successor.0);
+                    tracing::info!(
+                        event = "leadership_transferred",
+                        to = name,
+                        "Transferred leadership"
+                    );
+                    true
+                }
+                Err(status) => {
+                    let reason = status.message();
+                    tracing::info!(
+                        event = "leadership_transfer_failed",
+                        reason,
+                        "Leadership transfer failed: an election will follow"
+                    );
+                    false
+                }
             }
-        }
+        })
     }
 
     /// Transfers the leadership to a voter that reaches all members that this node does, and one of

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::error::Fatal;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::cluster::{Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
+use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
 use crate::config::Config;
 use crate::incarnation::{IncarnationState, LeaseKeeper, Lifecycle, OwnLease};
 use crate::joining::{JoinError, become_member, fail_if_superseded};
@@ -40,7 +41,7 @@ use crate::table::{Loss, Routes};
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRequest, Name, NewRegistration, NodeId,
     NodeInfo, NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, RegistrationId,
-    UpgradeRequired, cluster, event_log,
+    UpgradeRequired, event_log,
 };
 
 /// One node's handle to the registry: reads its copy of the component table and proposes changes.
@@ -76,7 +77,17 @@ impl Registry {
     }
 
     /// Like [`Self::open`], with a custom environment.
-    pub(crate) async fn open_in(
+    ///
+    /// The body of an `async fn` is compiled in the crate that polls it. This function and others
+    /// that reach into Raft box their futures, so that the node does not compile openraft again.
+    pub(crate) fn open_in(
+        config: Config,
+        environment: Arc<dyn RegistryEnvironment>,
+    ) -> BoxFuture<'static, Result<(Self, PeerServices), OpenError>> {
+        Box::pin(Self::start(config, environment))
+    }
+
+    async fn start(
         config: Config,
         environment: Arc<dyn RegistryEnvironment>,
     ) -> Result<(Self, PeerServices), OpenError> {

@@ -18,6 +18,7 @@ use super::proto::{Connection, ConnectionsRequest, ConnectionsResponse, NodeTraf
 use super::rows;
 use crate::federation::Federation;
 use crate::router::Switch;
+use crate::task::spawn;
 use crate::units::millis;
 use crate::uplink::UplinkManager;
 
@@ -126,7 +127,7 @@ impl ConnectionLister {
         }
         let lister = Arc::clone(self);
         // Spawned, so that the round completes for other callers if this one is cancelled.
-        let round = tokio::spawn(async move {
+        let round = spawn(async move {
             sleep_until(last.began + last.pause).await;
             (last.began, last.name, last.response) = (Instant::now(), name.clone(), None);
             let response = Arc::new(lister.query_all_nodes(name).await?);

@@ -26,6 +26,7 @@ use crate::api_access::ApiRole;
 use crate::federation::{DiagnosisStep, Federation};
 use crate::instances::Instances;
 use crate::router::Switch;
+use crate::task::spawn;
 use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
 use crate::telemetry::trace::TraceAccess;
 use crate::units::millis;
@@ -389,7 +390,7 @@ impl Traffic for TrafficService {
         let (steps, results) = mpsc::channel(1);
         let federation = Arc::clone(&self.federation);
         let (from, to) = (own.clone(), remote.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             federation
                 .diagnose(from, to, checks_reverse_path, steps)
                 .await

@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use super::fan_out::{FanOut, PEER_TIMEOUT};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{TraceRequest, TraceResponse, TraceStep};
+use crate::task::spawn;
 use crate::telemetry::trace::{JidPattern, Trace, TraceFilter, TraceRecord};
 
 /// The default and the maximum duration of a trace.
@@ -77,7 +78,7 @@ impl ClusterTrace {
             with_payload,
             merger,
         };
-        tokio::spawn(trace.run(caller));
+        spawn(trace.run(caller));
         ReceiverStream::new(steps).boxed()
     }
 

@@ -67,6 +67,10 @@ impl<'a> ConfigValue<'a> {
 
     /// Returns an error at the position of this value.
     pub(crate) fn reject<T>(self, message: impl fmt::Display) -> Parsed<T> {
+        Err(self.error(&message))
+    }
+
+    fn error(self, message: &dyn fmt::Display) -> ValueError {
         let mut message = match self.variables.at(self.at()) {
             Some(Ok(Expanded { names, .. })) if !names.is_empty() => format!(
                 "{message} (with the environment variable {})",
@@ -79,10 +83,10 @@ impl<'a> ConfigValue<'a> {
         {
             message = format!("{message}; the value contains {name}");
         }
-        Err(ValueError {
+        ValueError {
             at: self.at(),
             message,
-        })
+        }
     }
 
     /// Returns a type mismatch error.

@@ -12,6 +12,7 @@ use tokio_util::io::ReaderStream;
 use tonic::{Status, Streaming};
 
 use crate::peer::proto::{DetourRequest, DetourResponse};
+use crate::task::spawn;
 
 /// By the time a write has stalled this long, both ends have abandoned the connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +36,7 @@ pub(super) async fn relay(
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
     let (done_tx, done_rx) = oneshot::channel::<()>();
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             () = copy_to_peer(requests, write) => {}
             () = end => {}

@@ -25,8 +25,9 @@ use super::relay::{RelayDialer, until_direct};
 use super::window::SequenceViolation;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::link_response::Frame;
-use crate::peer::proto::{LinkRequest, LinkResponse, Welcome, link_request};
-use crate::peer::{LocalIncarnation, PeersConfig, config, frame, hello, proto};
+use crate::peer::proto::{self, LinkRequest, LinkResponse, Welcome, link_request};
+use crate::peer::{LocalIncarnation, PeersConfig, config, frame, hello};
+use crate::task::spawn;
 
 /// Keeps one link connected until it is retired.
 pub(crate) struct LinkDriver {
@@ -422,7 +423,7 @@ impl SingleTaskExecutor {
     fn spawn() -> Self {
         let (sender, futures) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
         let all = UnboundedReceiverStream::new(futures).for_each_concurrent(None, |it| it);
-        tokio::spawn(WhenWoken::new(Box::pin(all)));
+        spawn(WhenWoken::new(Box::pin(all)));
         Self(sender)
     }
 }

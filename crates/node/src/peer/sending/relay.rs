@@ -19,6 +19,7 @@ use super::link::PeerLink;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::{DetourRequest, DetourResponse};
 use crate::peer::{PeersConfig, config};
+use crate::task::spawn;
 
 /// Bytes buffered in this process, in each direction.
 const BUFFER_SIZE: usize = 256 * 1024;
@@ -57,7 +58,7 @@ impl RelayDialer {
         });
         let mut client = LinkClient::new(channel);
         let responses = client.detour(stream::iter([first]).chain(others)).await?;
-        tokio::spawn(copy_from_relay(client, responses.into_inner(), write));
+        spawn(copy_from_relay(client, responses.into_inner(), write));
         Ok(near)
     }
 }

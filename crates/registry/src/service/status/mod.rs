@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
@@ -83,12 +84,14 @@ impl StatusCollector {
     }
 
     /// The current status of the cluster.
-    pub(crate) async fn describe(&self) -> StatusResponse {
-        match self.coalescer.read().await {
-            Some(status) => status,
-            // The node is shutting down.
-            None => self.builder.describe().await,
-        }
+    pub(crate) fn describe(&self) -> BoxFuture<'_, StatusResponse> {
+        Box::pin(async move {
+            match self.coalescer.read().await {
+                Some(status) => status,
+                // The node is shutting down.
+                None => self.builder.describe().await,
+            }
+        })
     }
 }
 
