@@ -68,7 +68,8 @@ pub(crate) fn rewrite_addresses(
     out.freeze()
 }
 
-/// `from` with its domain spelled as `domain`. The bounce of a malformed address comes from the bare domain.
+/// `from` with its domain spelled as `domain`. The bounce of a malformed address comes from the
+/// bare domain.
 pub(crate) fn canonical_sender(from: &[u8], domain: &str) -> Option<Bytes> {
     match jid::check(from) {
         Ok(_) => jid::with_domain(from, domain),

@@ -1,8 +1,8 @@
 //! The replicated table that says which node holds which component domain.
 //!
 //! The crate knows nothing of XML or component sockets, and treats a domain as a prepared string
-//! ([`DomainKey`]). Start at [`Registry`], the node's handle. `docs/internals/registry.md` describes
-//! the design.
+//! ([`DomainKey`]). Start at [`Registry`], the node's handle. `docs/internals/registry.md`
+//! describes the design.
 //!
 //! Each module imports only modules above it in this table.
 //!

@@ -58,8 +58,8 @@ pub trait ReceiptSink: Send + Sync + 'static {
     }
 }
 
-/// Reports the outcome of one delivery to a [`ReceiptSink`]. If it is dropped unused, for example in
-/// a panic, it reports the delivery as lost.
+/// Reports the outcome of one delivery to a [`ReceiptSink`]. If it is dropped unused, for example
+/// in a panic, it reports the delivery as lost.
 pub struct Receipt {
     /// `None` once it has been used.
     sink: Option<Arc<dyn ReceiptSink>>,

@@ -22,7 +22,8 @@ use crate::settings::LiveConfig;
 /// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The accept loop. It ignores `max_connections`, which [`ListenerState::wait_for_admission`] enforces later.
+/// The accept loop. It ignores `max_connections`, which [`ListenerState::wait_for_admission`]
+/// enforces later.
 pub(crate) struct Acceptor {
     pub(crate) socket: TcpListener,
     pub(crate) config: Arc<LiveConfig>,

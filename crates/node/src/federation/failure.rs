@@ -30,7 +30,7 @@ pub(crate) enum S2sFailureKind {
     Busy,
 }
 
-/// A [`FailureKind`] with details for operators.
+/// A [`S2sFailureKind`] with details for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct S2sFailure {
     pub(crate) kind: S2sFailureKind,

@@ -7,8 +7,8 @@
 //! [`Peers`] in `peers.rs`.
 //!
 //! A *batch* is a run of stanzas for one destination, and a *frame* carries several batches.
-//! `link.proto` calls them `LinkBatch` and `CommandBatch`. A batch is *taken* once it is in an outbox on the
-//! peer, and *written* once the component has it.
+//! `link.proto` calls them `LinkBatch` and `CommandBatch`. A batch is *taken* once it is in an
+//! outbox on the peer, and *written* once the component has it.
 
 mod batch;
 mod config;

@@ -4,9 +4,9 @@
 //! *holder*), the connections, and the servers' [`Announcements`]. Calls the registry, `instances`,
 //! `peer`, `config` and `telemetry`, and the router only through [`UplinkRouter`].
 //!
-//! Start at [`UplinkManager`] in `manager.rs`, which runs one `driver` per uplink. `machine` decides
-//! when to connect, `rows` stores its records in the registry, and `host_session` handles the
-//! stanzas from the server.
+//! Start at [`UplinkManager`] in `manager.rs`, which runs one `driver` per uplink. `machine`
+//! decides when to connect, `rows` stores its records in the registry, and `host_session` handles
+//! the stanzas from the server.
 
 mod announcements;
 mod connection_task;

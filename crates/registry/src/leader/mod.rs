@@ -1,8 +1,8 @@
 //! The leader's duties: node leases, membership changes, holds and leadership transfer.
 //!
 //! Owns the lease table and the lock on membership changes. Calls `cluster`, `raft` and `table`.
-//! Start at [`LeaseManager`] in `liveness.rs` and [`MembershipManager`] in `membership.rs`; their decisions
-//! are in `lease.rs` and `roster.rs`.
+//! Start at [`LeaseManager`] in `liveness.rs` and [`MembershipManager`] in `membership.rs`; their
+//! decisions are in `lease.rs` and `roster.rs`.
 
 mod admission;
 mod holds;

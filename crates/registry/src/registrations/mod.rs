@@ -2,8 +2,8 @@
 //!
 //! Owns the desired rows, the task that proposes their difference from the table, and the domains
 //! that the configuration expects. Calls `cluster` to submit commands, `raft` and `table` to read
-//! the outcome, and `incarnation` for the current incarnation. Start at [`Reconciler`] in `reconciler.rs`;
-//! its decisions are in `desired_rows.rs`.
+//! the outcome, and `incarnation` for the current incarnation. Start at [`Reconciler`] in
+//! `reconciler.rs`; its decisions are in `desired_rows.rs`.
 
 mod desired_rows;
 #[cfg(test)]

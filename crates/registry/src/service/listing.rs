@@ -15,7 +15,8 @@ use crate::{DomainKey, PrepareDomain};
 /// The filters and the start position of one page of the component table.
 #[derive(Debug)]
 pub(super) struct ListQuery {
-    /// Selects the rows that serve this domain, including those of a prefix (see [`RegistryTable::find`]).
+    /// Selects the rows that serve this domain, including those of a prefix (see
+    /// [`RegistryTable::find`]).
     domain: Option<DomainKey>,
     prefix: Option<String>,
     node: Option<String>,

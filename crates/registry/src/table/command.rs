@@ -97,8 +97,8 @@ pub(crate) enum RowChange {
     /// Like [`Self::Register`], with a non-default placement. Repeating it can start draining the
     /// row.
     RegisterPlaced(NewRegistration, Placement),
-    /// Like [`Self::RegisterPlaced`], for an instance that can outlive its connection. Repeating it can also
-    /// give the row an instance record, or end its wait as a pending successor.
+    /// Like [`Self::RegisterPlaced`], for an instance that can outlive its connection. Repeating it
+    /// can also give the row an instance record, or end its wait as a pending successor.
     RegisterWithRecord(NewRegistration, Placement, InstanceRequest),
     /// Like [`Self::Unregister`], but an instance with a record is awaited.
     UnregisterWithHold {

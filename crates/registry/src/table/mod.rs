@@ -1,16 +1,17 @@
 //! The replicated state machine: which node holds which name, and which instance is active.
 //!
-//! Owns [`RegistryTable`], its [`TableCommand`]s, the [`Delta`] that each log entry yields, and [`Routes`], the
-//! index that routing reads. It uses no Raft and no I/O, and calls no other folder. Start at
-//! [`RegistryTable`] in `component_table.rs`, then read [`RegistryTable::apply`] in `apply.rs`.
+//! Owns [`RegistryTable`], its [`TableCommand`]s, the [`Delta`] that each log entry yields, and
+//! [`Routes`], the index that routing reads. It uses no Raft and no I/O, and calls no other folder.
+//! Start at [`RegistryTable`] in `component_table.rs`, then read [`RegistryTable::apply`] in
+//! `apply.rs`.
 //!
 //! [`RegistryTable`] decides which instance is active, in two steps:
 //!
-//! 1. [`RegistryTable::register`] (`succession.rs`) gives each instance a [`Rank`](crate::Rank), and passes
-//!    it on to the connection that continues the instance.
-//! 2. [`RegistryTable::role`] derives the role from the ranks. Under `standby`, the oldest instance that is
-//!    not draining is active, or keeps that role while it is awaited. Under the other policies,
-//!    every connected instance is active unless it is draining or a pending successor.
+//! 1. [`RegistryTable::register`] (`succession.rs`) gives each instance a [`Rank`](crate::Rank),
+//!    and passes it on to the connection that continues the instance.
+//! 2. [`RegistryTable::role`] derives the role from the ranks. Under `standby`, the oldest instance
+//!    that is not draining is active, or keeps that role while it is awaited. Under the other
+//!    policies, every connected instance is active unless it is draining or a pending successor.
 //!
 //! Roles are not stored. [`Routes`] publishes the ranks, from which `Selector` in the node crate's
 //! router picks an instance for each stanza, also taking reachability into account.

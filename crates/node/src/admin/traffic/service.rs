@@ -37,7 +37,7 @@ const MAX_QUEUES: usize = 1000;
 /// Maximum number of streams in a response.
 const MAX_STREAMS: usize = 10_000;
 
-/// Implements the traffic API for one [`Scope`].
+/// Implements the traffic API for one [`TrafficScope`].
 #[derive(Clone)]
 pub(crate) struct TrafficService {
     switch: Switch,
@@ -151,7 +151,8 @@ impl TrafficService {
         at.is_none_or(|at| at == self.registry.name())
     }
 
-    /// Selects the peers to call: all of them, or the one named `at`. None in [`TrafficScope::Node`].
+    /// Selects the peers to call: all of them, or the one named `at`. None in
+    /// [`TrafficScope::Node`].
     fn fan_out(&self, at: Option<&str>) -> FanOut<'_> {
         FanOut::new(&self.registry, |node| {
             self.scope == TrafficScope::Cluster && at.is_none_or(|at| at == &*node.name)

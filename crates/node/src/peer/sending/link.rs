@@ -433,7 +433,8 @@ impl PeerLink {
     }
 
     /// Changes the state, then passes the returned batches to [`ReturnSink`]. In between,
-    /// [`Self::prepare_reroute`] sees the return in progress, so newer stanzas cannot overtake them.
+    /// [`Self::prepare_reroute`] sees the return in progress, so newer stanzas cannot overtake
+    /// them.
     fn update_and_return<T>(
         &self,
         change: impl FnOnce(&mut LinkState, &mut Vec<Returned>) -> T,

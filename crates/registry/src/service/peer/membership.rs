@@ -1,4 +1,5 @@
-//! The `MembershipManager` peer service: joins, proposals, reads, lease renewals and operators' changes.
+//! The `MembershipManager` peer service: joins, proposals, reads, lease renewals and operators'
+//! changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -128,8 +129,8 @@ impl MembershipService {
 }
 
 /// Whether `from` may propose `batch`. A node may change only its own rows, and must keep its
-/// member name, or it could take another's place. `Expected` and `ExpireHolds` are open to all members.
-/// Only the leader, which writes locally, may end other nodes' incarnations.
+/// member name, or it could take another's place. `Expected` and `ExpireHolds` are open to all
+/// members. Only the leader, which writes locally, may end other nodes' incarnations.
 fn is_authorised(from: NodeId, name: Option<&str>, batch: &CommandBatch) -> bool {
     batch.0.iter().all(|command| match command {
         TableCommand::NodeJoined {
