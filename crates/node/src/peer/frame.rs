@@ -1,4 +1,4 @@
-//! Wire encoding of frames (`proto::CommandBatch`) and their destinations.
+//! Wire encoding of frames (`proto::Batch`) and their destinations.
 
 use std::collections::HashMap;
 

@@ -7,7 +7,7 @@
 //! [`Peers`] in `peers.rs`.
 //!
 //! A *batch* is a run of stanzas for one destination, and a *frame* carries several batches.
-//! `link.proto` calls them `LinkBatch` and `CommandBatch`. A batch is *taken* once it is in an
+//! `link.proto` calls them `Parcel` and `Batch`. A batch is *taken* once it is in an
 //! outbox on the peer, and *written* once the component has it.
 
 mod batch;

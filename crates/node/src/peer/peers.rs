@@ -125,7 +125,7 @@ impl Peers {
         let is_over = |link: &&Arc<PeerLink>| link.peer().incarnation <= incarnation;
         let link = self.links.read().get(&node).filter(is_over).cloned();
         if let Some(link) = link {
-            // The link stays in the map while it returns batches ([`Link::prepare_reroute`]).
+            // The link stays in the map while it returns batches ([`PeerLink::prepare_reroute`]).
             link.retire();
             let mut links = self.links.write();
             if links

@@ -187,7 +187,7 @@ impl Core {
         self.quorum.is_lost() && self.hint.lock().is_none()
     }
 
-    /// A `MembershipManager` client for the node `id` at `address`.
+    /// A `Membership` client for the node `id` at `address`.
     pub(crate) fn client_of(
         &self,
         id: u64,
@@ -224,7 +224,7 @@ impl Core {
         self.replica.name_of(NodeId(id)).or_else(hinted)
     }
 
-    /// A `MembershipManager` client on the control lane.
+    /// A `Membership` client on the control lane.
     pub(crate) fn client(&self, peer: PeerAddress) -> Result<MembershipClient<Channel>, Status> {
         let client = MembershipClient::new(self.channel(peer, ChannelKind::Control)?);
         Ok(client.max_encoding_message_size(usize::MAX))

@@ -19,7 +19,7 @@ use crate::pb::peer::membership_client::MembershipClient;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time for which a transfer blocks writes to the log.
 const MAX_WRITE_PAUSE: Duration = Duration::from_secs(2);
-/// Maximum wait for a `AddressScope` response. The member has to probe its peers first.
+/// Maximum wait for a `Reach` response. The member has to probe its peers first.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// While this node leads, transfers the leadership to a voter that reaches more members, if there

@@ -35,7 +35,7 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_PER_ROW: Duration = Duration::from_micros(25);
 
-/// Implements the `UplinkManager` call.
+/// Implements the `Connections` call.
 pub(super) struct ConnectionLister {
     switch: Switch,
     federation: Arc<Federation>,

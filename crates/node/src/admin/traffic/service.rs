@@ -92,7 +92,7 @@ impl TrafficService {
         })
     }
 
-    /// Runs the `UplinkManager` call for the whole cluster.
+    /// Runs the `Connections` call for the whole cluster.
     pub(crate) async fn cluster_connections(
         &self,
         request: ConnectionsRequest,

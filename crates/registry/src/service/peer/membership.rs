@@ -1,4 +1,4 @@
-//! The `MembershipManager` peer service: joins, proposals, reads, lease renewals and operators'
+//! The `Membership` peer service: joins, proposals, reads, lease renewals and operators'
 //! changes.
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ use crate::registrations::Reconciler;
 use crate::table::{CommandBatch, TableCommand};
 use crate::{ClusterId, Incarnation, NodeId};
 
-/// Serves the `MembershipManager` calls of peers. Most need this node to lead.
+/// Serves the `Membership` calls of peers. Most need this node to lead.
 #[derive(Clone)]
 pub(crate) struct MembershipService {
     core: Core,
