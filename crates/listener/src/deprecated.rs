@@ -3,30 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::WaitForCancellationFuture;
 
 use crate::tls::{Identity, ServerProof, Validity};
 use crate::{
-    BlockReason, BlockedGuard, ConnectionLimiter, ConnectionPermit, Counts, DeliveryPart,
-    HostHandshake, InboundSession, LimiterKey, Listener, Meter, OutboxAccount, Probes, Receipt,
-    ReceiptSink, RegexpError, SourceNetwork, StreamTimings, Tree,
+    BlockReason, BlockedGuard, Claim, ConnectionLimiter, ConnectionPermit, Counts, DeliveryPart,
+    Dial, DialError, HostHandshake, InboundSession, LimiterKey, Listener, Meter, OutboxAccount,
+    Probes, Receipt, ReceiptSink, RegexpError, SourceNetwork, Stanza, StreamTimings, Tree, Verdict,
+    may_bounce, verify_dialback,
 };
-
-// A type alias cannot stand for a trait, a function, or an enum whose variants are imported.
-#[deprecated(note = "use `BlockReason`")]
-pub use crate::BlockReason as Holdup;
-#[deprecated(note = "use `Forwarding`")]
-pub use crate::Forwarding as Passage;
-#[deprecated(note = "use `LimiterKey`")]
-pub use crate::LimiterKey as Source;
-#[deprecated(note = "use `ReceiptSink`")]
-pub use crate::ReceiptSink as Consignor;
-#[deprecated(note = "use `may_bounce`")]
-pub use crate::may_bounce as may_be_answered;
-#[deprecated(note = "use `verify_dialback`")]
-pub use crate::verify_dialback as ask;
 
 /// Why a glob pattern is invalid.
 #[deprecated(note = "use `RegexpError`")]
@@ -65,6 +53,19 @@ pub type Joining = HostHandshake;
 /// The former name of [`StreamTimings`].
 #[deprecated(note = "use `StreamTimings`")]
 pub type Pace = StreamTimings;
+
+/// The former name of [`may_bounce`].
+#[deprecated(note = "use `may_bounce`")]
+#[must_use]
+pub fn may_be_answered(buffer: &[u8], stanza: &Stanza) -> bool {
+    may_bounce(buffer, stanza)
+}
+
+/// The former name of [`verify_dialback`].
+#[deprecated(note = "use `verify_dialback`")]
+pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict, DialError> {
+    verify_dialback(socket, dial, claim).await
+}
 
 impl ConnectionLimiter {
     /// The former name of [`Self::with_spare`].

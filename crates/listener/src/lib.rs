@@ -75,3 +75,13 @@ pub use xmpp::{
     StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,
     escape_bidi, filter, is_bidi_control, jid, may_bounce, xml, xml::for_servers,
 };
+
+// A type alias cannot stand for a trait, or for an enum whose variants are imported.
+#[deprecated(note = "use `LimiterKey`")]
+pub use guard::LimiterKey as Source;
+#[deprecated(note = "use `BlockReason`")]
+pub use meter::BlockReason as Holdup;
+#[deprecated(note = "use `ReceiptSink`")]
+pub use outbox::ReceiptSink as Consignor;
+#[deprecated(note = "use `Forwarding`")]
+pub use xmpp::Forwarding as Passage;

@@ -7,15 +7,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use crate::pb::cluster;
 use crate::{
     Caller, Claim, ClusterId, DomainKey, Hold, InitialMember, InstanceRecord, InstanceRequest,
-    Loss, Name, NewRegistration, NodeEvent, NodeSecret, PeerGate, Placement, Recovery,
-    RecoveryError, RegisteredInstance, Registration, RegistrationError, RegistrationId, Registry,
-    Setting,
+    Loss, MAX_REQUEST_BYTES, Name, NewRegistration, NodeEvent, NodeSecret, PeerGate, Placement,
+    Recovery, RecoveryError, RegisteredInstance, Registration, RegistrationError, RegistrationId,
+    Registry, Setting, certificate_has_name,
 };
-
-#[deprecated(note = "use `MAX_REQUEST_BYTES`")]
-pub use crate::MAX_REQUEST_BYTES as LONGEST_QUESTION;
-#[deprecated(note = "use `certificate_has_name`")]
-pub use crate::certificate_has_name as carries;
 
 /// The cluster as one node sees it.
 #[deprecated(note = "use `cluster_api::StatusResponse`")]
@@ -92,6 +87,17 @@ pub type Seated = RegisteredInstance;
 /// The former name of [`Hold`].
 #[deprecated(note = "use `Hold`")]
 pub type Vacancy = Hold;
+
+/// The former name of [`MAX_REQUEST_BYTES`].
+#[deprecated(note = "use `MAX_REQUEST_BYTES`")]
+pub const LONGEST_QUESTION: usize = MAX_REQUEST_BYTES;
+
+/// The former name of [`certificate_has_name`].
+#[deprecated(note = "use `certificate_has_name`")]
+#[must_use]
+pub fn carries(names: &[String], name: &str) -> bool {
+    certificate_has_name(names, name)
+}
 
 impl Claim {
     /// The former name of [`Self::for_reregistration`].
