@@ -10,6 +10,8 @@ from pathlib import Path
 CRATES = ("switchyard_listener", "switchyard_registry")
 # Everything from these headings on describes other types or other crates.
 FOREIGN = r'<h2 id="(?:blanket-implementations|implementors|foreign-impls|aliased-type)"'
+# The default of a type parameter.
+DEFAULT = r" = \w+"
 # Compiler details that vary between Rust versions or follow private fields.
 IGNORED_TRAITS = r"\b(Freeze|UnsafeUnpin|(Ref)?UnwindSafe|StructuralPartialEq|TrivialClone) for|!\w+ for"
 
@@ -45,10 +47,12 @@ def renamed(docs: Path, crates: Iterable[str]) -> dict[str, str]:
         module = path.removesuffix(last(path))
         if kind == "type":
             alias = re.fullmatch(r"pub type \w+(<.*?>)? = (\w+)(<.*>)?;", declaration_in(page))
-            if not alias or alias[1] != alias[3] or module + alias[2] not in pages:
+            if not alias or re.sub(DEFAULT, "", alias[1] or "") != (alias[3] or "") or module + alias[2] not in pages:
+                continue
+            target = declaration_in(pages[module + alias[2]][1])
+            if re.findall(DEFAULT, alias[1] or "") != re.findall(DEFAULT, re.split(r"[{(]", target)[0]):
                 continue
             # A type alias has no constructor function, and `use Alias::*` imports no variants.
-            target = declaration_in(pages[module + alias[2]][1])
             if re.match(r"(#\[\w+] ?)?pub struct [^(;]*(\{|\(/\* private)", target):
                 aliases[path] = module + alias[2]
         elif kind in ("struct", "enum", "trait") and source(page) and not is_generated(page):
