@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
-use switchyard_registry::{DomainKey, Name, Policy, RegistrationId};
+use switchyard_registry::{DomainKey, Name, Placement, Policy, RegistrationId};
 use tokio::time::Instant;
 
 use super::local_instance::LocalInstance;
@@ -28,6 +28,8 @@ pub(crate) struct LocalComponent {
 /// An instance gets its name as soon as its handshake is verified, before the cluster commits the
 /// registration. Other nodes may see the commit first and send at once; their stanzas wait in the
 /// outbox until `<handshake/>` has been written.
+///
+/// Any thread may read it, but only one at a time may add or remove instances.
 #[derive(Debug)]
 pub(crate) struct LocalComponents {
     /// `general.hosts`.
@@ -42,19 +44,12 @@ pub(crate) struct LocalComponents {
     leaving: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// The instances that are draining, or were drained a moment ago.
     draining: Mutex<Vec<Arc<LocalInstance>>>,
-    /// Held during each change, so that a concurrent registration sees all domains of a name as
-    /// free, or none.
-    changing: Mutex<()>,
     pub(crate) changes: Signal,
     next_registration: AtomicU64,
 }
 
 /// Settled entries are pruned from `leaving` when its length is a multiple of this.
 const PRUNE_INTERVAL: usize = 1024;
-
-/// A later registration has the name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Superseded;
 
 impl LocalComponents {
     /// An empty index for a node that serves `hosts` and numbers its registrations from `first`.
@@ -66,75 +61,24 @@ impl LocalComponents {
             registrations: DashMap::default(),
             leaving: DashMap::default(),
             draining: Mutex::default(),
-            changing: Mutex::default(),
             changes: Signal::default(),
             next_registration: AtomicU64::new(first.0),
         }
     }
 
-    /// Gives `instance` its name, if the name is free or `instance` may share it.
-    ///
-    /// # Errors
-    ///
-    /// Returns the conflicting instances. A prefix can conflict with one at each of its domains.
-    pub(crate) fn take(
-        &self,
-        instance: &Arc<LocalInstance>,
-    ) -> Result<(), Vec<Arc<LocalInstance>>> {
-        let _changing = self.changing.lock();
-        let present = self.present(&instance.name);
-        let placement = instance.placement;
-        let may_join = |it: &Arc<LocalInstance>| {
-            placement.shares_node && it.placement.policy == placement.policy
-        };
-        if !present.iter().all(may_join) {
-            return Err(present);
-        }
+    /// The instances that keep a connection with `placement` from having `name`. A prefix can
+    /// conflict with one at each of its domains.
+    pub(crate) fn rivals(&self, name: &Name, placement: Placement) -> Vec<Arc<LocalInstance>> {
+        let mut present = self.present(name);
+        present.retain(|it| !placement.shares_node || it.placement.policy != placement.policy);
+        present
+    }
+
+    /// Gives `instance` the name of `rivals`, which the caller removes afterwards, so that lookups
+    /// never find the name free.
+    pub(crate) fn supersede(&self, instance: &Arc<LocalInstance>, rivals: &[Arc<LocalInstance>]) {
+        rivals.iter().for_each(|it| self.mark_leaving(it));
         self.insert(instance);
-        Ok(())
-    }
-
-    /// Gives `instance` its name, and returns the instances that it replaces.
-    ///
-    /// # Errors
-    ///
-    /// If a later registration has the name.
-    pub(crate) fn supersede(
-        &self,
-        instance: &Arc<LocalInstance>,
-    ) -> Result<Vec<Arc<LocalInstance>>, Superseded> {
-        let _changing = self.changing.lock();
-        let former = self.present(&instance.name);
-        let is_later = |other: &Arc<LocalInstance>| other.registration > instance.registration;
-        if former.iter().any(is_later) {
-            return Err(Superseded);
-        }
-        // Insert before removing, so that lookups never find the name free.
-        former.iter().for_each(|it| self.mark_leaving(it));
-        self.insert(instance);
-        for former in &former {
-            self.remove(former);
-        }
-        Ok(former)
-    }
-
-    /// Frees `name` if `connection` still has it, and returns its instance. An old connection that
-    /// ends late does not affect its successor (contract R5).
-    pub(crate) fn release(
-        &self,
-        name: &Name,
-        connection: ConnectionId,
-    ) -> Option<Arc<LocalInstance>> {
-        self.remove_if(name, |instance| instance.connection == connection)
-    }
-
-    /// Frees `name` if `registration` has it, and returns its instance.
-    pub(crate) fn release_registration(
-        &self,
-        name: &Name,
-        registration: RegistrationId,
-    ) -> Option<Arc<LocalInstance>> {
-        self.remove_if(name, |instance| instance.registration == registration)
     }
 
     /// Makes `instance` reachable by its registration before it has its name. Stanzas from other
@@ -144,21 +88,20 @@ impl LocalComponents {
             .insert(instance.registration, Arc::clone(instance));
     }
 
-    /// Undoes [`Self::announce`].
-    pub(crate) fn withdraw(&self, instance: &Arc<LocalInstance>) {
-        self.mark_leaving(instance);
-        self.registrations.remove(&instance.registration);
-        self.changed();
+    pub(crate) fn by_registration(&self, id: RegistrationId) -> Option<Arc<LocalInstance>> {
+        self.registrations.get(&id).map(|it| Arc::clone(&it))
+    }
+
+    /// The domains at which `name` is reached on this node (contract R4).
+    pub(crate) fn domains_of(&self, name: &Name) -> Vec<DomainKey> {
+        name.domains(&*self.hosts)
     }
 
     /// The instance that receives a peer's stanzas for `to`.
     pub(crate) fn instance_for(&self, to: &Destination) -> Option<Arc<LocalInstance>> {
         match to.registration {
             RegistrationId(0) => self.names.get(&to.name)?.last().cloned(),
-            id => self
-                .registrations
-                .get(&id)
-                .map(|instance| Arc::clone(&instance)),
+            id => self.by_registration(id),
         }
     }
 
@@ -216,7 +159,7 @@ impl LocalComponents {
         }
         for domain in instance.name.domains(&*self.hosts) {
             let mut instances = self.leaving.entry(domain).or_default();
-            instances.retain(|it| !it.outbox.is_settled());
+            instances.retain(|it| !it.outbox.is_settled() && it.connection != instance.connection);
             instances.push(Arc::clone(instance));
         }
     }
@@ -313,7 +256,8 @@ impl LocalComponents {
         present
     }
 
-    fn insert(&self, instance: &Arc<LocalInstance>) {
+    /// Gives `instance` its name, beside the instances that have it.
+    pub(crate) fn insert(&self, instance: &Arc<LocalInstance>) {
         self.announce(instance);
         attach(&self.names, instance.name.clone(), instance);
         for domain in instance.name.domains(&*self.hosts) {
@@ -328,7 +272,7 @@ impl LocalComponents {
     }
 
     /// Removes `instance` from the indexes. Other instances of its name stay.
-    fn remove(&self, instance: &Arc<LocalInstance>) {
+    pub(crate) fn remove(&self, instance: &Arc<LocalInstance>) {
         // First, so that a lookup which finds no instance knows that stanzas may still be returned.
         self.mark_leaving(instance);
         self.registrations.remove(&instance.registration);
@@ -337,22 +281,6 @@ impl LocalComponents {
             detach(&self.domains, &domain, instance);
         }
         self.changed();
-    }
-
-    fn remove_if(
-        &self,
-        name: &Name,
-        matches: impl Fn(&LocalInstance) -> bool,
-    ) -> Option<Arc<LocalInstance>> {
-        let _changing = self.changing.lock();
-        let instance = self
-            .names
-            .get(name)?
-            .iter()
-            .find(|it| matches(it))
-            .cloned()?;
-        self.remove(&instance);
-        Some(instance)
     }
 
     /// Invalidates cached routes.
@@ -415,54 +343,15 @@ mod tests {
     }
 
     #[test]
-    fn contract_r3_of_two_connections_one_gets_the_name() {
-        let locals = locals();
-        assert!(locals.take(&instance(1, 1)).is_ok());
-        let present = locals.take(&instance(2, 2)).unwrap_err();
-        assert_eq!(present[0].connection, ConnectionId(1));
-    }
-
-    #[test]
     fn contract_c3_a_connection_that_registers_twice_does_not_wait_for_itself() {
         let (locals, first) = (locals(), instance(1, 1));
-        locals.take(&first).unwrap();
-        locals.release(&first.name, first.connection).unwrap();
+        locals.insert(&first);
+        locals.remove(&first);
         assert!(locals.leaving("a.example").is_some());
         let (name, outbox) = (first.name.clone(), Arc::clone(&first.outbox));
         let second = LocalInstance::new(name, first.connection, RegistrationId(2), outbox);
-        locals.take(&Arc::new(second)).unwrap();
+        locals.insert(&Arc::new(second));
         assert!(locals.leaving("a.example").is_none());
-    }
-
-    #[test]
-    fn contract_s8_the_later_registration_wins_whatever_the_order_of_connections() {
-        let locals = locals();
-        locals.take(&instance(2, 1)).unwrap();
-        // Connection 1 is older, but requested the name later.
-        let later = instance(1, 3);
-        let former = locals.supersede(&later).unwrap();
-        assert_eq!(former[0].connection, ConnectionId(2));
-        assert_eq!(locals.supersede(&instance(3, 2)).unwrap_err(), Superseded);
-        assert!(locals.has(&later));
-    }
-
-    #[test]
-    fn contract_r5_a_late_end_of_an_old_connection_leaves_its_successor_alone() {
-        let (locals, name) = (locals(), name("a.example", false));
-        locals.take(&instance(1, 1)).unwrap();
-        locals.supersede(&instance(2, 2)).unwrap();
-        let before = locals.generation();
-        assert!(locals.release(&name, ConnectionId(1)).is_none());
-        assert_eq!(locals.generation(), before);
-        let released = locals
-            .release(&name, ConnectionId(2))
-            .map(|it| it.registration);
-        assert_eq!(released, Some(RegistrationId(2)));
-        assert_eq!(locals.len(), 0);
-        locals.take(&instance(3, 3)).unwrap();
-        let lost = |registration| locals.release_registration(&name, RegistrationId(registration));
-        assert!(lost(2).is_none());
-        assert_eq!(lost(3).unwrap().connection, ConnectionId(3));
     }
 
     fn any_name() -> impl Strategy<Value = Name> {
@@ -504,25 +393,25 @@ mod tests {
                     instances.iter().map(|instance| instance.connection.0).collect()
                 };
                 let expected: HashSet<u64> = same.iter().map(|(_, number)| *number).collect();
+                let rivals = locals.rivals(&name, new.placement);
+                prop_assert_eq!(connections(rivals.clone()), expected);
                 match action {
-                    0 => match locals.take(&new) {
-                        Ok(()) => {
-                            prop_assert!(same.is_empty());
-                            model.push((name, number));
-                        }
-                        Err(present) => prop_assert_eq!(connections(present), expected),
-                    },
+                    0 if rivals.is_empty() => {
+                        locals.insert(&new);
+                        model.push((name, number));
+                    }
+                    0 => {}
                     1 => {
-                        prop_assert_eq!(connections(locals.supersede(&new).unwrap()), expected);
+                        locals.supersede(&new, &rivals);
+                        rivals.iter().for_each(|it| locals.remove(it));
                         model = others;
                         model.push((name, number));
                     }
                     _ => {
-                        let held = model.iter().position(|(other, _)| *other == name);
-                        let held = held.map(|at| model.remove(at).1);
-                        let connection = ConnectionId(held.unwrap_or(number));
-                        let released = locals.release(&name, connection).map(|it| it.registration);
-                        prop_assert_eq!(released, held.map(RegistrationId));
+                        if let Some(held) = rivals.iter().find(|it| it.name == name) {
+                            locals.remove(held);
+                        }
+                        model.retain(|(other, _)| *other != name);
                     }
                 }
                 prop_assert_eq!(locals.len(), model.len());

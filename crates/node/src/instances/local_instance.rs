@@ -1,7 +1,6 @@
 //! An instance's connection to this node, and the keys that identify its stream.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,7 +28,7 @@ pub(crate) struct LocalInstance {
     /// Present if the client asked for resumption.
     pub(crate) token: Option<Box<TokenDigest>>,
     /// Its connector runs the component (contract C7).
-    pub(crate) runs_command: AtomicBool,
+    pub(crate) runs_command: bool,
     pub(crate) state: Mutex<InstanceState>,
 }
 
@@ -49,7 +48,7 @@ impl LocalInstance {
             placement: Placement::default(),
             hold: Duration::ZERO,
             token: None,
-            runs_command: AtomicBool::new(false),
+            runs_command: false,
             state: Mutex::default(),
         }
     }

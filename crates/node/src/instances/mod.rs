@@ -1,39 +1,32 @@
 //! The component instances on this node: registration, resumption, draining and command leases.
 //!
-//! Owns the index of local instances ([`LocalComponents`]), each instance's open iq requests
-//! (`InstanceState`) and the leases under which connectors run their commands. `Leases` in
-//! `leases.rs` owns a command's lease, and `CommandLeases` in `supervision.rs` grants it. The
-//! registry's table decides which instance is active; [`ClusterView`] joins that table with the
-//! local index for other folders to read.
+//! `Lifecycle` in `lifecycle/` owns each instance's phase and lease, and decides without I/O.
+//! [`Instances`] in `driver.rs` runs it. `InstanceState` owns an instance's open iq requests.
+//! The registry's table decides the roles; [`ClusterView`] joins it with the index of local
+//! instances ([`LocalComponents`]) for other folders to read.
 //!
 //! Calls the registry, `topology`, `peer` and `telemetry`, and the router only through
-//! [`InstanceRouter`]. Start at [`Instances`] in `registrar.rs`.
+//! [`InstanceRouter`]. Start at `lifecycle/mod.rs`.
 
-mod context;
 mod drain;
+mod driver;
 mod instance;
 #[cfg(test)]
 mod instance_test;
-mod kick_damper;
-mod leases;
+mod lifecycle;
 mod local_components;
 mod local_instance;
 mod overlap;
-mod registrar;
-mod resumption;
-mod silence;
-mod succession;
-mod supervision;
 mod tag;
 mod unanswered;
 mod view;
 
-pub(crate) use context::{InstanceContext, InstanceRouter, millis};
 pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
+pub(crate) use driver::{InstanceRouter, Instances};
 pub(crate) use instance::{ActiveSet, Requester};
+pub(crate) use lifecycle::millis;
 pub(crate) use local_components::{LocalComponent, LocalComponents};
 pub(crate) use local_instance::{InstanceStreamId, LocalInstance, StreamKey};
 pub(crate) use overlap::OpenIds;
-pub(crate) use registrar::Instances;
 pub(crate) use tag::{Tag, hash, mix};
 pub(crate) use view::{ClusterView, DEPARTURE_TIMEOUT, RouteGeneration};

@@ -193,7 +193,7 @@ fn member(target: &ComponentTarget) -> RoomInstance {
         },
         is_active: target.is_active,
         is_local: local.is_some(),
-        runs_command: local.is_some_and(|it| it.runs_command.load(Ordering::Relaxed)),
+        runs_command: local.is_some_and(|it| it.runs_command),
         rejoin: local.filter(|it| it.rejoins()).map(|it| it.hold),
     }
 }

@@ -33,7 +33,7 @@ use crate::config::profile::NodeProfile;
 use crate::config::{Http, NodeConfig, PageAccess};
 use crate::entity::Entity;
 use crate::federation::{DialbackKeys, Federation};
-use crate::instances::{InstanceContext, Instances};
+use crate::instances::Instances;
 use crate::logging::Logging;
 use crate::peer::{LinkPeer, LocalIncarnation, Peers};
 use crate::rooms::Replication;
@@ -116,12 +116,12 @@ impl RunningNode {
         let switch = Switch::new(switch_config, registry.clone(), entity);
         switch.expect(config.expected_components());
         let routing = Arc::new(switch.clone());
-        let context = InstanceContext {
-            registry: registry.clone(),
-            cluster: Arc::clone(&switch.dispatcher.cluster),
-            router: routing.clone(),
-        };
-        let instances = Instances::new(context, Arc::clone(&meters));
+        let instances = Instances::new(
+            registry.clone(),
+            Arc::clone(&switch.dispatcher.cluster),
+            routing.clone(),
+            Arc::clone(&meters),
+        );
         let peers = Peers::new(
             settings::peers(
                 &config,
@@ -263,12 +263,12 @@ impl RunningNode {
         let replicating = self.joins.clone().run();
         servers.spawn(async { match replicating.await {} }.boxed());
         let follow_links = follow_nodes(self.registry.clone(), self.peers.clone());
-        let follow_losses = Arc::clone(&self.instances).handle_name_losses(self.registry.losses());
+        let follow_table = Arc::clone(&self.instances).run(self.registry.losses());
         let sample = Arc::clone(self.switch.meters()).run();
         servers.spawn(
             async {
                 tokio::select! {
-                    _ = async { tokio::join!(follow_links, follow_losses) } => {}
+                    _ = async { tokio::join!(follow_links, follow_table) } => {}
                     () = sample => {}
                 }
                 Ok(())

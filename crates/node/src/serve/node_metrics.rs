@@ -162,10 +162,11 @@ pub(super) fn router((switch, instances): &(Switch, Arc<Instances>), scrape: &mu
     let ages = queues.map(|it| (it.domain, it.since.elapsed().as_secs()));
     scrape.gauges("waiting_seconds", help, "domain", ages);
 
+    let (damped_kicks, names_lost) = instances.conflicts();
     let help = "Connections that waited to kick another";
-    scrape.counter("damped_kicks", help, instances.damped_kicks.get());
+    scrape.counter("damped_kicks", help, damped_kicks);
     let help = "Components closed because another node has their name";
-    scrape.counter("names_lost", help, instances.names_lost.get());
+    scrape.counter("names_lost", help, names_lost);
     let help = "Names held by components of this node";
     scrape.gauge("local_names", help, switch.local_components() as u64);
 }

@@ -9,7 +9,7 @@ use super::Registry;
 use crate::pb::registry::Component;
 use crate::raft::ReplicaState;
 use crate::service::convert;
-use crate::table::{HoldExpiry, TableCommand};
+use crate::table::{HoldExpiry, NodeView, TableCommand};
 use crate::{
     ClusterVersion, ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum,
     NodeId, Registration, RegistrationError, RegistrationId, TokenDigest,
@@ -27,12 +27,41 @@ impl Registry {
     ///
     /// Without a quorum, or if the cluster does not [support](Self::supports_replicas) it.
     pub fn drain_instance(&self, name: &Name, id: RegistrationId) -> Result<(), RegistrationError> {
-        self.require_replicas("draining an instance")?;
-        if *self.quorum_lost().borrow() {
-            return Err(RegistrationError::NoQuorum);
-        }
-        self.reconciler.drain(name, id);
+        self.check_drain()?;
+        self.mark_draining(name, id);
         Ok(())
+    }
+
+    /// The error that [`Self::drain_instance`] would return.
+    #[doc(hidden)]
+    pub fn check_drain(&self) -> Result<(), RegistrationError> {
+        self.require_replicas("draining an instance")?;
+        match self.core.quorum.is_lost() {
+            true => Err(RegistrationError::NoQuorum),
+            false => Ok(()),
+        }
+    }
+
+    /// Like [`Self::drain_instance`], but the change may wait for a quorum.
+    #[doc(hidden)]
+    pub fn mark_draining(&self, name: &Name, id: RegistrationId) {
+        self.reconciler.drain(name, id);
+    }
+
+    /// Reads this node's copy of the table, which does not change meanwhile.
+    #[doc(hidden)]
+    pub fn view<T>(&self, read: impl FnOnce(NodeView<'_>) -> T) -> T {
+        let (lease_end, has_quorum) = (self.lease.end_time(), !self.core.quorum.is_lost());
+        self.core.replica.read(|state| {
+            read(NodeView {
+                table: &state.table,
+                node: self.node_id(),
+                lease_end,
+                timings: self.core.config.timings,
+                has_quorum,
+                version: self.cluster_version(),
+            })
+        })
     }
 
     /// Whether every member that has ever joined supports [`ClusterVersion::V3`].
@@ -73,7 +102,8 @@ impl Registry {
     pub fn awaited_components(&self) -> Vec<Component> {
         self.core.replica.read(|ReplicaState { table, .. }| {
             let awaited = table.absent.all_awaited();
-            let rows = awaited.map(|(name, it)| table.awaited_row(name, it));
+            let components = awaited.filter(|(name, _)| name.domain.is_domain());
+            let rows = components.map(|(name, it)| table.awaited_row(name, it));
             rows.map(|it| convert::component(&it)).collect()
         })
     }
@@ -187,10 +217,7 @@ impl Registry {
     /// the node is cut off from now on. `None` between two incarnations.
     #[must_use]
     pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
-        let (timings, lease_end) = (self.core.config.timings, self.lease.end_time()?);
-        // The hold starts no earlier than the last renewal, but a new leader can only estimate that
-        // time.
-        Some(lease_end + hold.saturating_sub(timings.lease + timings.election_max))
+        self.view(|view| view.keeps_rows_until(hold))
     }
 
     /// Whether the member `node` responds to a request within `limit`.

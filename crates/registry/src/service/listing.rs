@@ -106,7 +106,7 @@ impl ListQuery {
         let awaited = table
             .absent
             .all_awaited()
-            .filter(|(name, _)| **name >= start);
+            .filter(|(name, _)| **name >= start && name.domain.is_domain());
         let awaited = awaited.map(|(name, it)| (name.clone(), it));
         self.add_all(table, table.components_from(&start), awaited, page)
     }

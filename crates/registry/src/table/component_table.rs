@@ -27,7 +27,7 @@ use crate::{
 /// - An exclusive row is the only row of its name.
 /// - Node names are unique, and no node is also in `removed`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RegistryTable {
+pub struct RegistryTable {
     pub(super) nodes: BTreeMap<NodeId, NodeRecord>,
     /// Each vector is non-empty and sorted by [`ComponentRow::key`].
     pub(super) rows: BTreeMap<Name, Vec<ComponentRow>>,

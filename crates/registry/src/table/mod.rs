@@ -31,15 +31,17 @@ mod rows;
 mod succession;
 #[cfg(test)]
 pub(crate) mod succession_test;
+mod view;
 
 pub(crate) use self::away::{Absence, AwayDomains};
 pub(crate) use self::command::{
     CommandBatch, HoldExpiry, Name, RowChange, RowChanges, TableCommand,
 };
-pub(crate) use self::component_table::RegistryTable;
+pub use self::component_table::RegistryTable;
 pub use self::delta::NodeInfo;
 pub(crate) use self::delta::{Delta, FullRow, IncarnationEnd, TableChange};
 pub use self::routes::{Listing, NodeEvent, Routes};
 pub(crate) use self::rows::{ComponentRow, NodeRecord, ServedHosts};
 pub(crate) use absent::{AwaitedInstance, Expired};
 pub use delta::Loss;
+pub use view::{InstanceRow, NodeView, Presence};

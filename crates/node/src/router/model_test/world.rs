@@ -333,7 +333,7 @@ impl World {
             local.state.lock().expect_tags([tag]);
         }
         if node == OWN.0 {
-            self.dispatcher.cluster.locals.take(&local).unwrap();
+            self.dispatcher.cluster.locals.insert(&local);
         }
         let row = Registration {
             node: NodeId(node),
@@ -404,10 +404,7 @@ impl World {
             ..
         } = &mut self.receivers[index];
         if row.node == OWN {
-            self.dispatcher
-                .cluster
-                .locals
-                .release(&row.name, local.connection);
+            self.dispatcher.cluster.locals.remove(local);
         }
         local.outbox.close(CloseReason::Ended);
         std::mem::take(is_open)

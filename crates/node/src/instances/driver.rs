@@ -1,0 +1,440 @@
+//! Runs the [`Lifecycle`] on this node's registry, router and peers.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all, maybe_done};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use switchyard_listener::{
+    Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Permit, RegisterError,
+    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
+};
+use switchyard_registry::{
+    DomainKey, Loss, Name, NodeId, Registration, RegistrationError, RegistrationId, Registry,
+};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::Code;
+
+use super::lifecycle::{
+    Action, Application, Context, Intent, Lifecycle, NodeHealth, QUERY_TIMEOUT,
+    has_responsive_instance, name_of,
+};
+use super::local_instance::LocalInstance;
+use super::view::ClusterView;
+use crate::task::spawn;
+use crate::telemetry::meters::{ConnectionKind, Meters};
+use crate::telemetry::proto::ConnectionsRequest;
+use crate::telemetry::proto::traffic_client::TrafficClient;
+use crate::undeliverable::Undeliverable;
+
+/// A timeout makes a new connection a pending successor, which costs little if the node is merely
+/// slow.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a closing connection can still produce a response or a bounce for a request that its
+/// drain has already bounced.
+const CLOSING_PERIOD: Duration = Duration::from_secs(60);
+
+/// What instances need from the router.
+pub(crate) trait InstanceRouter: Send + Sync {
+    /// Whether the router itself serves `domain`, so that no component may register it.
+    fn is_reserved(&self, domain: &str) -> bool;
+
+    /// Whether one of the domains of `name` requires an uplink that is down (contract U8).
+    fn lacks_uplink<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, bool>;
+
+    /// Tells the remaining instances which requests `instance` has left open (contract B2).
+    fn report_open_requests(&self, instance: &LocalInstance);
+
+    fn bounce(&self, delivery: &Delivery, why: Undeliverable);
+}
+
+/// Registers this node's component connections as instances, and ends them.
+#[derive(Clone)]
+pub(crate) struct Instances(Arc<Driver>);
+
+struct Driver {
+    registry: Registry,
+    cluster: Arc<ClusterView>,
+    router: Arc<dyn InstanceRouter>,
+    meters: Arc<Meters>,
+    /// The listener's calls that wait for the machine. Held from an event until its actions have
+    /// started, which keeps them in order.
+    callers: Mutex<Callers>,
+    /// Never held during an action, because a writer asks for permits under locks of its own.
+    lifecycle: Mutex<Lifecycle>,
+    deadline_moved: Notify,
+}
+
+type Callers = HashMap<ConnectionId, oneshot::Sender<Result<Admission, RegisterError>>>;
+
+impl Instances {
+    pub(crate) fn new(
+        registry: Registry,
+        cluster: Arc<ClusterView>,
+        router: Arc<dyn InstanceRouter>,
+        meters: Arc<Meters>,
+    ) -> Arc<Self> {
+        Arc::new(Self(Arc::new(Driver {
+            registry,
+            cluster,
+            router,
+            meters,
+            callers: Mutex::default(),
+            lifecycle: Mutex::default(),
+            deadline_moved: Notify::new(),
+        })))
+    }
+
+    /// Passes time and the changes of the table to the machine, until the registry ends.
+    pub(crate) async fn run(self: Arc<Self>, mut losses: UnboundedReceiver<Loss>) {
+        let (this, registry) = (&self.0, &self.0.registry);
+        let (mut incarnation, mut quorum) = (registry.incarnation(), registry.quorum_lost());
+        loop {
+            let seen = registry.routes().generation();
+            while let Ok(loss) = losses.try_recv() {
+                this.update(|it, cx| it.lost(&loss, cx));
+            }
+            this.update(Lifecycle::tick);
+            let deadline = this.lifecycle.lock().deadline();
+            tokio::select! {
+                loss = losses.recv() => match loss {
+                    Some(loss) => this.update(|it, cx| it.lost(&loss, cx)),
+                    None => return,
+                },
+                // Routes under `standby` depend on the node's lease.
+                Ok(()) = incarnation.changed() => this.cluster.invalidate(),
+                Ok(()) = quorum.changed() => {}
+                () = registry.routes().changed(seen) => {}
+                () = this.deadline_moved.notified() => {}
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
+            }
+        }
+    }
+
+    /// Starts to drain an instance of this node, and closes it within `limit`. False if there is no
+    /// such instance.
+    ///
+    /// # Errors
+    ///
+    /// When the cluster cannot record the drain.
+    pub(crate) fn drain(
+        &self,
+        domain: &str,
+        id: RegistrationId,
+        limit: Duration,
+    ) -> Result<bool, RegistrationError> {
+        let mut instances = self.0.cluster.locals.all_at(domain).into_iter();
+        let found = instances.find(|it| it.registration == id);
+        let drained = found.map(|it| self.0.drain(it.connection, limit));
+        Ok(drained.transpose()?.is_some())
+    }
+
+    /// Ends the connections of this node's instances of `domain`. False: there is none.
+    pub(crate) fn disconnect(&self, domain: &str) -> bool {
+        let instances = self.0.cluster.locals.all_at(domain).into_iter();
+        let closed = instances.filter(|it| it.outbox.close(CloseReason::Disconnected));
+        closed.count() > 0
+    }
+
+    pub(crate) fn has_responsive_instance(&self, domain: &str) -> bool {
+        self.0.read(|_, cx| has_responsive_instance(domain, cx))
+    }
+
+    /// The number of delayed kicks, and of components whose name another node has taken.
+    pub(crate) fn conflicts(&self) -> (u64, u64) {
+        let lifecycle = self.0.lifecycle.lock();
+        (lifecycle.damped_kicks, lifecycle.names_lost)
+    }
+
+    async fn apply(
+        &self,
+        request: RegisterRequest,
+        arrival: Option<Arrival>,
+    ) -> Result<Admission, RegisterError> {
+        let (this, name) = (&self.0, name_of(&request.component));
+        let intent = match arrival.as_ref().and_then(|it| it.resumption.as_ref()) {
+            Some(Resumption::Enable(token)) => Intent::New(Some(token.digest())),
+            Some(Resumption::Resume(token)) => Intent::Resume(token.digest()),
+            Some(Resumption::Release(token)) => Intent::Release(token.digest()),
+            _ => Intent::New(None),
+        };
+        let mut domains = this.cluster.locals.domains_of(&name).into_iter();
+        let refusal = match domains.find(|it| this.router.is_reserved(it.as_str())) {
+            _ if matches!(intent, Intent::Release(_)) => None,
+            Some(domain) => Some(Err(RegisterError::Conflict(format!(
+                "{domain} is served by the router itself"
+            )))),
+            None if arrival.is_some() && this.router.lacks_uplink(&name).await => {
+                Some(Ok(Admission::UplinkDown))
+            }
+            None => None,
+        };
+        let (connection, outbox) = (request.connection, Arc::clone(&request.outbox));
+        let application = Application {
+            request,
+            source: arrival.as_ref().map(|it| it.source.to_canonical()),
+            intent,
+            runs_command: arrival.is_some_and(|it| it.runs_command),
+            refusal,
+        };
+        let outcome = this.call(connection, |it, cx| it.arrived(application, cx));
+        let stopped = || RegisterError::Unavailable(RegistrationError::Stopped.to_string());
+        let admission = outcome.await.map_err(|_| stopped())??;
+        if matches!(admission, Admission::Plain | Admission::Resumable) {
+            (this.meters).add(
+                ConnectionKind::Component,
+                name.domain.as_str(),
+                None,
+                &outbox,
+            );
+        }
+        Ok(admission)
+    }
+}
+
+impl Registrar for Instances {
+    async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
+        self.apply(request, None).await.map(drop)
+    }
+
+    async fn admit(
+        &self,
+        request: RegisterRequest,
+        arrival: Arrival,
+    ) -> Result<Admission, RegisterError> {
+        self.apply(request, Some(arrival)).await
+    }
+
+    async fn suspend(&self, _: &Component, id: ConnectionId, why: Suspension) {
+        let _departed = self.0.call(id, |it, cx| it.closed(id, Some(why), cx)).await;
+    }
+
+    async fn unregister(&self, _: &Component, id: ConnectionId) {
+        let _departed = self.0.call(id, |it, cx| it.closed(id, None, cx)).await;
+    }
+
+    fn supervise(&self, component: &Component, id: ConnectionId) -> Option<Arc<dyn Supervision>> {
+        let present = self.0.cluster.locals.present(&name_of(component));
+        let instance = present.into_iter().find(|it| it.connection == id)?;
+        Some(Arc::new(SupervisedConnection(
+            Arc::clone(&self.0),
+            instance,
+        )))
+    }
+
+    fn is_isolated(&self) -> bool {
+        *self.0.registry.quorum_lost().borrow()
+    }
+
+    fn has_other_instance(&self, component: &Component) -> bool {
+        let name = name_of(component);
+        self.0.update(|it, cx| it.has_replacement(&name, cx))
+    }
+}
+
+/// A connection whose client runs a command.
+struct SupervisedConnection(Arc<Driver>, Arc<LocalInstance>);
+
+impl Supervision for SupervisedConnection {
+    fn permit(&self, is_moving: bool) -> Permit {
+        self.0
+            .read(|it, cx| it.permit(self.1.connection, is_moving, cx))
+    }
+
+    fn permitted(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let routes = self.0.registry.routes();
+            while let seen = routes.generation()
+                && self.permit(false) == Permit::Denied
+            {
+                routes.changed(seen).await;
+            }
+        })
+    }
+
+    fn drain(&self, limit: Duration) {
+        if self.0.drain(self.1.connection, limit).is_err() {
+            self.1.outbox.close(CloseReason::Disconnected);
+        }
+    }
+}
+
+// === events and actions ===
+
+impl Driver {
+    fn drain(self: &Arc<Self>, id: ConnectionId, limit: Duration) -> Result<(), RegistrationError> {
+        self.registry.check_drain()?;
+        self.update(|it, cx| it.drain(id, limit, cx));
+        Ok(())
+    }
+
+    /// For an event that yields no action.
+    fn read<T>(&self, event: impl FnOnce(&mut Lifecycle, Context<'_>) -> T) -> T {
+        let (mut lifecycle, locals) = (self.lifecycle.lock(), &self.cluster.locals);
+        self.registry.view(|table| {
+            let now = Instant::now();
+            event(&mut lifecycle, Context { table, locals, now })
+        })
+    }
+
+    fn update<T>(self: &Arc<Self>, event: impl FnOnce(&mut Lifecycle, Context<'_>) -> T) -> T {
+        self.perform(&mut self.callers.lock(), event)
+    }
+
+    /// For an event that the machine responds to.
+    fn call(
+        self: &Arc<Self>,
+        connection: ConnectionId,
+        event: impl FnOnce(&mut Lifecycle, Context<'_>),
+    ) -> oneshot::Receiver<Result<Admission, RegisterError>> {
+        let ((reply, outcome), mut callers) = (oneshot::channel(), self.callers.lock());
+        callers.insert(connection, reply);
+        self.perform(&mut callers, event);
+        outcome
+    }
+
+    fn perform<T>(
+        self: &Arc<Self>,
+        callers: &mut Callers,
+        event: impl FnOnce(&mut Lifecycle, Context<'_>) -> T,
+    ) -> T {
+        let (result, actions, now) = self.read(|lifecycle, cx| {
+            let (before, result) = (lifecycle.deadline(), event(lifecycle, cx));
+            if lifecycle
+                .deadline()
+                .is_some_and(|at| before.is_none_or(|it| at < it))
+            {
+                self.deadline_moved.notify_one();
+            }
+            (result, lifecycle.take_actions(), cx.now)
+        });
+        for action in actions {
+            self.start(action, callers, now);
+        }
+        result
+    }
+
+    fn start(self: &Arc<Self>, action: Action, callers: &mut Callers, now: Instant) {
+        let (this, registry) = (Arc::clone(self), &self.registry);
+        match action {
+            Action::Register(connection, new, placement, record) => {
+                let (registry, id) = (registry.clone(), new.id);
+                let mut result = Box::pin(maybe_done(async move {
+                    registry.register_with_record(new, placement, record).await
+                }));
+                // The first poll requests the row, which must precede its removal.
+                result.as_mut().now_or_never();
+                spawn(async move {
+                    result.as_mut().await;
+                    if let Some(result) = result.as_mut().take_output() {
+                        this.update(|it, cx| it.registered(connection, id, result, cx));
+                    }
+                });
+            }
+            Action::Unregister(name, id, None) => registry.unregister(&name, id),
+            Action::Unregister(name, id, Some(hold)) => {
+                registry.unregister_with_hold(&name, id, hold);
+            }
+            Action::MarkDraining(name, id) => registry.mark_draining(&name, id),
+            Action::CancelSuccession(name, id) => registry.cancel_succession(&name, id),
+            Action::Confirm(connection) => drop(spawn(async move {
+                let has_quorum = this.registry.confirm().await.is_ok();
+                this.update(|it, cx| it.confirmed(connection, has_quorum, cx));
+            })),
+            Action::Dismiss(connection, name, key) => drop(spawn(async move {
+                let has_quorum = this.registry.dismiss(&name, &[key]).await.is_ok();
+                this.update(|it, cx| it.confirmed(connection, has_quorum, cx));
+            })),
+            Action::Probe(connection, rows) => drop(spawn(async move {
+                let probe = async |row: &Registration| ((row.node, row.id), this.probe(row).await);
+                let nodes = join_all(rows.iter().map(|it| probe(it))).await;
+                this.update(|it, cx| it.probed(connection, &nodes, cx));
+            })),
+            Action::FindReplacement(name, nodes) => drop(spawn(async move {
+                if timeout(QUERY_TIMEOUT, this.is_any_responsive(&nodes)).await == Ok(true) {
+                    this.lifecycle.lock().found_replacement(&name, now);
+                }
+            })),
+            Action::Admit(connection, outcome) => {
+                // A caller that has stopped waiting closes the connection itself.
+                let _unread = callers.remove(&connection).map(|it| it.send(outcome));
+            }
+            Action::Departed(connection) => drop(callers.remove(&connection)),
+            Action::ReportOpenRequests(instance) => self.router.report_open_requests(&instance),
+            Action::FailRequests(instance) => drop(spawn(async move {
+                // Once the outbox has settled, the unwritten requests have gone to another instance.
+                instance.outbox.settled().await;
+                let requests = instance.state.lock().fail_requests();
+                if requests.count > 0 {
+                    this.router.bounce(&requests, Undeliverable::Drained);
+                }
+                sleep(CLOSING_PERIOD).await;
+                this.cluster.locals.set_draining(&instance, false);
+            })),
+        }
+    }
+}
+
+// === other nodes ===
+
+impl Driver {
+    async fn probe(&self, row: &Registration) -> NodeHealth {
+        // A restarted node responds, but has no link to its old incarnation.
+        if self.cluster.is_connected(row) && self.registry.responds(row.node, PROBE_TIMEOUT).await {
+            return NodeHealth::Alive;
+        }
+        if let Some(node) = self.registry.routes().node(row.node)
+            && let Ok(Err(error)) =
+                timeout(PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await
+            && error.kind() == ErrorKind::ConnectionRefused
+        {
+            return NodeHealth::Dead;
+        }
+        // If a link that is still connecting opens in time, its node has just joined.
+        let topology = &self.cluster.topology;
+        let Some(link) = (topology.link(row)).filter(|it| !it.is_down() && !it.is_open()) else {
+            return NodeHealth::Silent;
+        };
+        let phases = &topology.link_events().phases;
+        let opened = timeout(PROBE_TIMEOUT, async {
+            while let seen = phases.count()
+                && !link.is_open()
+            {
+                phases.changed(seen).await;
+            }
+        });
+        (opened.await).map_or(NodeHealth::Silent, |()| NodeHealth::Alive)
+    }
+
+    async fn is_any_responsive(&self, nodes: &BTreeMap<NodeId, DomainKey>) -> bool {
+        let queries = nodes.iter().map(|(node, it)| self.is_responsive(*node, it));
+        let responses: FuturesUnordered<_> = queries.collect();
+        responses.any(std::future::ready).await
+    }
+
+    /// An unreachable node has no usable instance. If a node's release lacks this query, its
+    /// instances count as responsive.
+    async fn is_responsive(&self, node: NodeId, domain: &DomainKey) -> bool {
+        let node = self.registry.routes().node(node);
+        let Some(channel) = node.and_then(|it| self.registry.channel(&it).ok()) else {
+            return false;
+        };
+        let request = ConnectionsRequest {
+            domain: Some(domain.to_string()),
+            node: self.registry.node_id().0,
+            only_responsiveness: true,
+            ..ConnectionsRequest::default()
+        };
+        match TrafficClient::new(channel).connections(request).await {
+            Ok(response) => !response.into_inner().unresponsive,
+            Err(status) => status.code() == Code::Unimplemented,
+        }
+    }
+}

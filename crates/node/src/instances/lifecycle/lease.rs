@@ -1,0 +1,259 @@
+//! Tells a connector when it may run its command, so that two copies never run at once under
+//! `standby` (contract C7).
+//!
+//! A lease is a row of its own in the table, under a name that only one row can have. The token of
+//! the instance takes it to the next connection. Nothing that removes an instance removes this row:
+//! it goes when the connector releases it, or when the leader has timed its hold.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::{Balance, ConflictBehaviour, ConnectionId, Permit};
+use switchyard_registry::internal::{InstanceRow, Presence};
+use switchyard_registry::{
+    Claim, DomainKey, Hold, InstanceRequest, Name, NewRegistration, Placement, Policy,
+    RegistrationId, Succession, TokenDigest,
+};
+use tokio::time::Instant;
+
+use super::{Action, Application, Context, Intent, Lifecycle, Phase, millis};
+use crate::instances::local_instance::LocalInstance;
+
+/// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
+/// since the last renewal.
+pub(super) const MIN_HOLD: Duration = Duration::from_secs(15);
+/// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
+/// connector that is cut off.
+const DURATION: Duration = Duration::from_secs(10);
+/// The time for a kicked copy to stop, if it has no lease row: it has no connector, or its node
+/// runs 0.2.0.
+const KICK_DELAY: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The lease of one connection.
+pub(super) struct Lease {
+    connection: ConnectionId,
+    /// The name of its row.
+    name: Name,
+    record: InstanceRequest,
+    hold: Duration,
+    /// The row that it has requested. It has the lease once the table lists that.
+    row: Option<RegistrationId>,
+    not_before: Instant,
+    /// The end of the longest lease on which the connector may rely.
+    until: Option<Instant>,
+}
+
+impl Lease {
+    /// `None` unless the client runs a command under `standby`.
+    pub(super) fn of(application: &Application, cx: Context<'_>) -> Option<Box<Self>> {
+        let (request, name) = (&application.request, application.name());
+        let (token, kicks) = match application.intent {
+            _ if !application.runs_command || request.balance != Balance::Standby => return None,
+            Intent::New(token) => (
+                token?,
+                request.conflict == ConflictBehaviour::KickOld
+                    && !request.share
+                    && !cx.table.rows(&name).is_empty(),
+            ),
+            Intent::Resume(token) => (token, false),
+            Intent::Release(_) => return None,
+        };
+        Some(Box::new(Self {
+            connection: request.connection,
+            name: row_name(&name, cx),
+            record: InstanceRequest::new(application.source?, Some(token), Succession::Any),
+            hold: application.hold(),
+            row: None,
+            not_before: cx.now + KICK_DELAY * u32::from(kicks),
+            until: None,
+        }))
+    }
+
+    pub(super) fn has_row(&self, id: RegistrationId) -> bool {
+        self.row == Some(id)
+    }
+
+    pub(super) fn runs_until(&self, now: Instant) -> Option<Instant> {
+        self.until.filter(|until| now < *until)
+    }
+
+    /// Assumes the longest lease that an earlier connection can have had. Its node is not asked.
+    pub(super) fn inherit(&mut self, now: Instant) {
+        self.until = self.until.max(Some(now + self.hold));
+    }
+
+    /// Holds the lease row while the instance `id` may run its command. Returns when to call again.
+    pub(super) fn follow_role(
+        &mut self,
+        name: &Name,
+        id: RegistrationId,
+        cx: Context<'_>,
+        actions: &mut Vec<Action>,
+    ) -> Option<Instant> {
+        if !cx.table.may_run(name, id) {
+            self.end(false, cx.now, actions);
+        } else if cx.now < self.not_before {
+            return Some(self.not_before);
+        } else if self.row.is_none()
+            && (self.own_row(cx).is_some() || cx.table.rows(&self.name).is_empty())
+        {
+            self.request_row(cx, actions);
+        }
+        None
+    }
+
+    /// Renews the running lease of a client whose resumption is refused, because that has not seen
+    /// its command exit. True until the table has decided.
+    pub(super) fn extend(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) -> bool {
+        if self.until.is_none() && self.own_row(cx).is_some() {
+            self.request_row(cx, actions);
+        }
+        self.row
+            .is_some_and(|id| cx.table.own_row(&self.name, id).is_none())
+    }
+
+    /// The table has decided on the row `id`, or has lost it.
+    pub(super) fn registered(
+        &mut self,
+        id: RegistrationId,
+        cx: Context<'_>,
+        actions: &mut Vec<Action>,
+    ) {
+        // A row that was accepted without a quorum would have no hold.
+        if self.has_row(id) && cx.table.own_row(&self.name, id).is_none() {
+            self.end(false, cx.now, actions);
+            self.not_before = cx.now + RETRY_DELAY;
+        }
+    }
+
+    /// Gives up the row. Returns the rest of the lease, for which the table still awaits that.
+    pub(super) fn end(
+        &mut self,
+        is_released: bool,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) -> Duration {
+        self.until.take_if(|_| is_released);
+        let rest = self.runs_until(now).map(|until| until - now);
+        if let Some(id) = self.row.take() {
+            let hold = rest.map(|rest| Hold::new(millis(rest), true));
+            actions.push(Action::Unregister(self.name.clone(), id, hold));
+        }
+        rest.unwrap_or_default()
+    }
+
+    /// The row of a running lease of this instance, on any node.
+    fn own_row(&self, cx: Context<'_>) -> Option<InstanceRow> {
+        let row = cx.table.find_token(&self.name, &self.record.token?);
+        row.filter(|it| it.presence != Presence::Expired)
+    }
+
+    fn request_row(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) {
+        let mut record = self.record;
+        if let Some(previous) = self.own_row(cx) {
+            // The listener of an earlier connection may have had a longer hold.
+            let hold = Duration::from_millis(previous.registration.hold_ms.into());
+            self.hold = self.hold.max(hold);
+            self.inherit(cx.now);
+            record.succession = Succession::Resumes(previous.key());
+        }
+        let new = NewRegistration {
+            name: self.name.clone(),
+            id: cx.locals.next_registration(),
+            hidden: true,
+            internal: false,
+            hold_ms: millis(self.hold),
+            claim: Claim::Exclusive,
+        };
+        // Otherwise it would replace an older row of this node.
+        let placement = Placement {
+            shares_node: true,
+            ..Placement::default()
+        };
+        self.row = Some(new.id);
+        actions.push(Action::Register(
+            self.connection,
+            new,
+            placement,
+            Some(record),
+        ));
+    }
+}
+
+impl Lifecycle {
+    /// Whether the client of `connection` may run its command. `is_moving` is set while it is being
+    /// sent to another node. Yields no action.
+    pub(in crate::instances) fn permit(
+        &mut self,
+        connection: ConnectionId,
+        is_moving: bool,
+        cx: Context<'_>,
+    ) -> Permit {
+        self.grant(connection, is_moving, cx)
+            .unwrap_or(Permit::Denied)
+    }
+
+    fn grant(
+        &mut self,
+        connection: ConnectionId,
+        is_moving: bool,
+        cx: Context<'_>,
+    ) -> Option<Permit> {
+        let entry = self.entries.get_mut(&connection)?;
+        let (instance, is_draining) = match &entry.phase {
+            Phase::Connected {
+                instance,
+                is_draining,
+                ..
+            } if cx.table.may_run(&entry.name, instance.registration) => (instance, *is_draining),
+            _ => return None,
+        };
+        if instance.placement.policy != Policy::Standby {
+            return Some(Permit::Unlimited);
+        }
+        let lease = entry.lease.as_mut()?;
+        cx.table.own_row(&lease.name, lease.row?)?;
+        let wanted = if is_moving { instance.hold } else { DURATION };
+        let until = (cx.table.keeps_rows_until(instance.hold)?).min(cx.now + wanted);
+        // A draining instance does not start its command.
+        if until <= cx.now || instance.outbox.is_silent() || is_draining && lease.until.is_none() {
+            return None;
+        }
+        lease.until = lease.until.max(Some(until));
+        Some(Permit::Lease(until - cx.now))
+    }
+
+    /// The connections of this node that the instance with `token` has, or had while its row stays.
+    pub(super) fn connections_of(
+        &self,
+        name: &Name,
+        token: &TokenDigest,
+        cx: Context<'_>,
+    ) -> Vec<ConnectionId> {
+        let present = cx.locals.present(name);
+        let all = present.iter().chain(self.kept_rows(name));
+        let own = all.filter(|it| it.token.as_deref() == Some(token));
+        own.map(|it| it.connection).collect()
+    }
+
+    /// The ended instances of `name` whose rows stay for their leases.
+    fn kept_rows(&self, name: &Name) -> impl Iterator<Item = &Arc<LocalInstance>> {
+        let watched = self.watched.iter().filter_map(|it| self.entries.get(it));
+        watched.filter_map(move |entry| match &entry.phase {
+            Phase::Ended {
+                instance,
+                keeps_row: true,
+                ..
+            } if entry.name == *name => Some(instance),
+            _ => None,
+        })
+    }
+}
+
+/// The name of the lease row of `name`. It is no domain, so nothing is routed to it.
+pub(super) fn row_name(name: &Name, cx: Context<'_>) -> Name {
+    let domains = cx.locals.domains_of(name);
+    let domain = domains.iter().min().unwrap_or(&name.domain);
+    Name::of_domain(DomainKey::prepared(format!("lease/{domain}")))
+}

@@ -1,0 +1,132 @@
+//! The table as one node reads it when it decides about its own instances.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::component_table::RegistryTable;
+use super::rows::ComponentRow;
+use crate::{
+    ClusterVersion, ConnectionKey, InstanceRecord, InstanceRole, Name, NodeId, Policy,
+    Registration, RegistrationId, Timings, TokenDigest,
+};
+
+/// A node's copy of the table, and its standing in the cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeView<'a> {
+    /// At least as new as `lease_end`.
+    pub table: &'a RegistryTable,
+    /// The node that reads.
+    pub node: NodeId,
+    /// When its lease expires or expired. `None` between two incarnations.
+    pub lease_end: Option<Instant>,
+    /// The cluster's timings.
+    pub timings: Timings,
+    /// Whether it can reach a majority.
+    pub has_quorum: bool,
+    /// The version that all members support.
+    pub version: ClusterVersion,
+}
+
+/// The present or last row of an instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceRow {
+    /// Unless it is connected, `hold_ms` is that of its [`Hold`](crate::Hold).
+    pub registration: Registration,
+    /// Present if the instance can outlive its connection.
+    pub record: Option<InstanceRecord>,
+    /// Whether it has a connection.
+    pub presence: Presence,
+}
+
+/// Whether an instance has a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// It has one.
+    Connected,
+    /// It has none, and keeps its role.
+    Awaited,
+    /// Its hold has ended, but its token is valid.
+    Expired,
+}
+
+impl InstanceRow {
+    /// Its current or last connection.
+    #[must_use]
+    pub const fn key(&self) -> ConnectionKey {
+        (self.registration.node, self.registration.id)
+    }
+}
+
+impl NodeView<'_> {
+    /// Until when the table keeps this node's rows that have `hold`, connected or awaited, if the
+    /// node is cut off from now on.
+    #[must_use]
+    pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
+        // The hold starts no earlier than the last renewal, but a new leader can only estimate that
+        // time.
+        Some(self.lease_end? + hold.saturating_sub(self.timings.lease + self.timings.election_max))
+    }
+
+    /// The connected and the awaited instances that have a domain of `name`.
+    #[must_use]
+    pub fn rows(&self, name: &Name) -> Vec<InstanceRow> {
+        let connected = self.table.overlapping(name, self.node).into_iter();
+        let awaited = self.table.awaited_overlapping(name, self.node).into_iter();
+        connected
+            .map(|((name, _), row)| self.convert(&name, &row, Presence::Connected))
+            .chain(awaited.map(|(name, row)| self.convert(&name, &row, Presence::Awaited)))
+            .collect()
+    }
+
+    /// The row of a connection of this node, once it is committed.
+    #[must_use]
+    pub fn own_row(&self, name: &Name, id: RegistrationId) -> Option<InstanceRow> {
+        Some(self.convert(name, self.own(name, id)?, Presence::Connected))
+    }
+
+    /// The instance of `name` that has `token`.
+    #[must_use]
+    pub fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<InstanceRow> {
+        let absent = &self.table.absent;
+        let connected = self.table.holders(name).iter();
+        let (awaited, expired) = (absent.awaited(name).iter(), absent.expired(name).iter());
+        let (row, presence) = connected
+            .map(|it| (it, Presence::Connected))
+            .chain(awaited.map(|it| (&it.row, Presence::Awaited)))
+            .chain(expired.map(|it| (&it.row, Presence::Expired)))
+            .find(|(row, _)| row.record.is_some_and(|it| it.token == Some(*token)))?;
+        Some(self.convert(name, row, presence))
+    }
+
+    /// Whether it is the turn of this node's connection `id` to run its command (contract C7).
+    ///
+    /// That is the active role, except that under `standby` the turn passes only when an older,
+    /// draining instance has left the table.
+    #[must_use]
+    pub fn may_run(&self, name: &Name, id: RegistrationId) -> bool {
+        let Some(own) = self.own(name, id) else {
+            return false;
+        };
+        if own.placement.policy != Policy::Standby {
+            return self.table.role(name, own) == InstanceRole::Active;
+        }
+        let rows = self.rows(name).into_iter();
+        let ranked = rows.filter(|it| it.record.is_none_or(|it| it.heir_to.is_none()));
+        let oldest = ranked.min_by_key(|it| (it.registration.rank.order, it.key()));
+        oldest.is_some_and(|it| it.key() == own.key())
+    }
+
+    fn own(&self, name: &Name, id: RegistrationId) -> Option<&ComponentRow> {
+        let rows = self.table.rows_on(name, self.node);
+        rows.iter().find(|it| it.id == id)
+    }
+
+    fn convert(&self, name: &Name, row: &ComponentRow, presence: Presence) -> InstanceRow {
+        InstanceRow {
+            registration: self.table.registration(name, row),
+            record: row.record,
+            presence,
+        }
+    }
+}
