@@ -258,6 +258,16 @@ impl Component {
 // === impl Handshaking ===
 
 impl Handshaking {
+    /// Sends an element ahead of the handshake.
+    ///
+    /// # Errors
+    ///
+    /// When the connection is gone.
+    pub fn preceded_by(mut self, xml: &str) -> Result<Self> {
+        self.component.send(xml)?;
+        Ok(self)
+    }
+
     /// Sends the digest of `secret`, and returns once the component is registered.
     ///
     /// # Errors

@@ -39,6 +39,7 @@ mod reload;
 mod renewal;
 mod replicas;
 mod restarts;
+mod resumable;
 mod routing;
 mod steering;
 mod unwritten;

@@ -85,6 +85,15 @@ impl Delivery {
         self.origin.is_none() && self.receipt.is_none()
     }
 
+    /// Whether its connection was fenced before it was acknowledged. The client then resends it
+    /// under `<uncertain/>`, so it must not be delivered late or bounce again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        let origin = self.origin.as_ref();
+        origin.is_some_and(|it| it.sender.outbox.fence.covers(it.number))
+    }
+
     /// Reports the latency of `written` to the observers of their senders, with one call for
     /// adjacent deliveries that were read together.
     pub fn note_delivered<'a>(written: impl Iterator<Item = &'a Self>) {

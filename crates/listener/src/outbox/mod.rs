@@ -6,6 +6,7 @@
 //! | an unacknowledged stanza | [`Ledger`], held by the writer | `ledger/` |
 //! | a stanza that TCP has acknowledged, until a ping confirms it | [`Unconfirmed`] | `ledger/` |
 //! | the duty to report to the sending node | [`Receipt`] | `receipt.rs` |
+//! | how far a resumable sender is acknowledged | its [`Outbox`] | `fence.rs` |
 //! | the memory budget | [`OutboxAccount`], one per node | `account.rs` |
 //!
 //! Does no I/O: `wire` writes the stanzas and supplies the acknowledgements. Calls `meter`,
@@ -18,19 +19,21 @@
 mod account;
 mod compactor;
 mod delivery;
+mod fence;
 mod ledger;
 mod queue;
 mod receipt;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::fence::Fence;
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, InstanceOptions, LiveConfig, OutboxLimits};
 use crate::xmpp::{StreamCondition, StreamError};
@@ -71,6 +74,11 @@ pub struct Outbox {
     silent: AtomicBool,
     /// See [`Self::note_needs_input`].
     needs_input: AtomicBool,
+    fence: Fence,
+    /// See [`Self::connection`].
+    connection: OnceLock<u64>,
+    /// See [`Self::resumable_stream`].
+    resumable_stream: OnceLock<(u64, u64)>,
     is_strict: bool,
     meter: Arc<Meter>,
 }
@@ -172,6 +180,9 @@ impl Outbox {
             settled: AtomicBool::new(false),
             silent: AtomicBool::new(false),
             needs_input: AtomicBool::new(false),
+            fence: Fence::default(),
+            connection: OnceLock::new(),
+            resumable_stream: OnceLock::new(),
             is_strict: false,
             meter: Arc::default(),
             account,
@@ -223,6 +234,41 @@ impl Outbox {
     pub fn instance_options(&self) -> InstanceOptions {
         let listener = self.listener.as_ref();
         listener.map(|it| it.instance_options()).unwrap_or_default()
+    }
+
+    /// Records the node's ids for the connection and its stream. Later calls do not change them.
+    #[doc(hidden)]
+    pub fn identify(&self, connection: u64, resumable_stream: Option<(u64, u64)>) {
+        self.connection.get_or_init(|| connection);
+        if let Some(stream) = resumable_stream {
+            self.resumable_stream.get_or_init(|| stream);
+        }
+    }
+
+    /// The id of the connection, once the node has registered it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn connection(&self) -> Option<u64> {
+        self.connection.get().copied()
+    }
+
+    /// The id of the stream, if another connection can resume it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resumable_stream(&self) -> Option<(u64, u64)> {
+        self.resumable_stream.get().copied()
+    }
+
+    /// Leaves the connection's unacknowledged stanzas to its client, and acknowledges no more.
+    #[doc(hidden)]
+    pub fn fence(&self) {
+        self.fence.set();
+    }
+
+    /// Must precede the acknowledgement of the connection's deliveries that are numbered below
+    /// `end`. False if the connection is fenced, and must not get it.
+    pub(crate) fn acknowledge_input(&self, end: u64) -> bool {
+        self.fence.advance(end)
     }
 
     pub(crate) fn account(&self) -> &Arc<OutboxAccount> {

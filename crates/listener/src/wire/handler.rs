@@ -93,6 +93,12 @@ pub trait RouteSession: Send + 'static {
         Weak::new()
     }
 
+    /// An origin number above those of the stanzas routed so far, and not above any later one.
+    #[doc(hidden)]
+    fn next_number(&self) -> u64 {
+        0
+    }
+
     /// Bounces stanzas that the client's previous node may or may not have delivered.
     fn bounce_uncertain(&mut self, _batch: StanzaBatch<'_>) {}
 

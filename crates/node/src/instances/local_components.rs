@@ -84,6 +84,7 @@ impl LocalComponents {
     /// Makes `instance` reachable by its registration before it has its name. Stanzas from other
     /// nodes then wait in its outbox.
     pub(crate) fn announce(&self, instance: &Arc<LocalInstance>) {
+        instance.identify_outbox();
         self.registrations
             .insert(instance.registration, Arc::clone(instance));
     }
@@ -131,10 +132,7 @@ impl LocalComponents {
     /// The former connection of `domain` that has `outbox`, until that is settled.
     pub(crate) fn leaving_with(&self, domain: &str, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
         let leaving = self.leaving.get(domain)?;
-        leaving
-            .iter()
-            .find(|it| std::ptr::eq(&*it.outbox, outbox))
-            .cloned()
+        leaving.iter().find(|it| it.owns(outbox)).cloned()
     }
 
     /// Whether newer stanzas may have reached another instance than `delivery`, which an ended
@@ -188,13 +186,13 @@ impl LocalComponents {
         self.domains
             .get(domain)?
             .iter()
-            .find(|it| std::ptr::eq(&*it.outbox, outbox))
+            .find(|it| it.owns(outbox))
             .cloned()
     }
 
     pub(crate) fn set_draining(&self, instance: &Arc<LocalInstance>, is_draining: bool) {
         let mut draining = self.draining.lock();
-        draining.retain(|it| !Arc::ptr_eq(it, instance));
+        draining.retain(|it| it.registration != instance.registration);
         draining.extend(is_draining.then(|| Arc::clone(instance)));
     }
 
@@ -205,7 +203,7 @@ impl LocalComponents {
     /// The draining instance that has `outbox`, also after its connection has ended.
     pub(crate) fn draining_with(&self, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
         let draining = self.draining.lock();
-        let found = draining.iter().find(|it| std::ptr::eq(&*it.outbox, outbox));
+        let found = draining.iter().find(|it| it.owns(outbox));
         found.cloned()
     }
 
@@ -264,7 +262,7 @@ impl LocalComponents {
             // A connection that registers again keeps its outbox, which will not settle while it is
             // open.
             if let Some(mut leaving) = self.leaving.get_mut(&domain) {
-                leaving.retain(|it| !Arc::ptr_eq(&it.outbox, &instance.outbox));
+                leaving.retain(|it| it.connection != instance.connection);
             }
             attach(&self.domains, domain, instance);
         }
@@ -306,7 +304,7 @@ fn detach<K: Hash + Eq>(
     instance: &Arc<LocalInstance>,
 ) {
     index.remove_if_mut(key, |_, instances| {
-        instances.retain(|it| !Arc::ptr_eq(it, instance));
+        instances.retain(|it| it.registration != instance.registration);
         instances.is_empty()
     });
 }

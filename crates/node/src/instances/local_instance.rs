@@ -60,6 +60,24 @@ impl LocalInstance {
         token.map_or(plain, |it| StreamKey::Resumable(*it))
     }
 
+    /// Its client may have resumed. The node drops the stanzas that it has not acknowledged, because
+    /// the client resends them to be bounced (contract C5).
+    pub(crate) fn fence(&self) {
+        self.outbox.fence();
+    }
+
+    /// Labels the outbox, which outlives the instance in the stanzas that it has sent.
+    pub(super) fn identify_outbox(&self) {
+        let stream = self.token.as_deref().map(InstanceStreamId::of_token);
+        let stream = stream.map(|it| (it.0, it.1));
+        self.outbox.identify(self.connection.0, stream);
+    }
+
+    /// Whether `outbox` belongs to its connection.
+    pub(crate) fn owns(&self, outbox: &Outbox) -> bool {
+        outbox.connection() == Some(self.connection.0)
+    }
+
     /// Whether its listener has `rejoin`.
     pub(crate) fn rejoins(&self) -> bool {
         self.outbox.instance_options().rejoin
@@ -100,15 +118,24 @@ pub(crate) enum StreamKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct InstanceStreamId(pub(crate) u64, pub(crate) u64);
 
+impl InstanceStreamId {
+    fn of_token(digest: &TokenDigest) -> Self {
+        let (words, _) = digest.as_chunks();
+        Self(u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1]))
+    }
+
+    /// The stream of `outbox`, if another connection can resume it.
+    pub(crate) fn of_resumable(outbox: &Outbox) -> Option<Self> {
+        outbox.resumable_stream().map(|it| Self(it.0, it.1))
+    }
+}
+
 impl StreamKey {
     /// `node` is the one that has the connection.
     pub(crate) fn id(self, node: NodeId) -> InstanceStreamId {
         match self {
             Self::Plain((_, registration)) => InstanceStreamId(node.0, registration.0),
-            Self::Resumable(digest) => {
-                let (words, _) = digest.as_chunks();
-                InstanceStreamId(u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1]))
-            }
+            Self::Resumable(digest) => InstanceStreamId::of_token(&digest),
         }
     }
 }

@@ -1,11 +1,9 @@
 //! The instances of the cluster, as this node sees them.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
-use switchyard_listener::{Delivery, Domain, Outbox};
+use switchyard_listener::Domain;
 use switchyard_registry::{Name, Registration, RegistrationId};
 
 use super::local_components::LocalComponents;
@@ -19,7 +17,6 @@ pub(crate) struct ClusterView {
     /// `general.hosts`.
     pub(crate) hosts: Arc<[Domain]>,
     pub(crate) locals: LocalComponents,
-    pub(crate) fenced: FencedOutboxes,
     pub(crate) topology: Arc<dyn Topology>,
 }
 
@@ -40,7 +37,6 @@ impl ClusterView {
     ) -> Arc<Self> {
         Arc::new(Self {
             locals: LocalComponents::new(Arc::clone(&hosts), first),
-            fenced: FencedOutboxes::default(),
             hosts,
             topology,
         })
@@ -79,30 +75,5 @@ impl ClusterView {
     pub(crate) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
         let domains = name.domains(&*self.hosts).into_iter();
         domains.filter_map(|it| Domain::prepare(it.as_str()).ok())
-    }
-}
-
-/// Resumable connections that have broken or been replaced. Their clients bounce whatever this node
-/// did not acknowledge, so it must not be delivered late or bounce again.
-///
-/// Keyed by the address of the outbox, which the weak reference keeps unique.
-#[derive(Default)]
-pub(crate) struct FencedOutboxes(RwLock<HashMap<usize, Weak<Outbox>>>);
-
-impl FencedOutboxes {
-    pub(crate) fn insert(&self, outbox: &Arc<Outbox>) {
-        let mut fenced = self.0.write();
-        if fenced.len() == fenced.capacity() {
-            fenced.retain(|_, it| it.strong_count() > 0);
-        }
-        fenced.insert(Arc::as_ptr(outbox) as usize, Arc::downgrade(outbox));
-    }
-
-    /// Whether a fenced connection sent `delivery`.
-    pub(crate) fn sent(&self, delivery: &Delivery) -> bool {
-        delivery.origin.as_ref().is_some_and(|origin| {
-            let address = Arc::as_ptr(&origin.sender.outbox) as usize;
-            self.0.read().contains_key(&address)
-        })
     }
 }

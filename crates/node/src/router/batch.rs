@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{Delivery, Domain, Progress, Sender, Stanza};
 
+use crate::instances::InstanceStreamId;
 use crate::stanzas::{split, stanzas_in};
 
 /// Consecutive stanzas of one connection that share a route.
@@ -24,6 +25,9 @@ pub(crate) struct Envelope {
     pub(crate) ticket: u64,
     /// The egress must look at each stanza, because an address is unusual.
     pub(crate) needs_inspection: bool,
+    /// For replies to an ended connection: its stream, which gets them if it is awaited or has
+    /// resumed.
+    pub(crate) stream: Option<InstanceStreamId>,
 }
 
 impl Envelope {
@@ -33,6 +37,7 @@ impl Envelope {
             from: None,
             ticket,
             needs_inspection: false,
+            stream: None,
         }
     }
 }
@@ -70,10 +75,9 @@ impl RouteBatch {
             };
             let from = from.and_then(|from| jid::prepared_domain(from).ok());
             let envelope = Envelope {
-                to,
                 from,
-                ticket,
                 needs_inspection: true,
+                ..Envelope::new(to, ticket)
             };
             Ok(Self { delivery, envelope })
         });

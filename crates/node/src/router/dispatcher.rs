@@ -19,7 +19,7 @@ use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{Resolver, RouteRequest};
 use super::route::{Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::federation::{BounceSink, S2sFailureKind};
-use crate::instances::{ClusterView, LocalInstance, RouteGeneration, Tag};
+use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration, Tag};
 use crate::peer::{ConnectionRef, LinkBatch, ReturnReason};
 use crate::rooms::Rejoin;
 use crate::stanzas::{rewrite_addresses, stanzas_in};
@@ -230,7 +230,9 @@ impl Dispatcher {
             (Ok(()), Result::is_ok),
         ) {
             // Waiting for this instance would block the traffic of the others.
-            Err((responses, Blocked::Gone)) if !is_active && !is_held => {
+            Err((responses, Blocked::Gone))
+                if !is_active && !is_held && envelope.stream.is_none() =>
+            {
                 self.egress.discard(
                     &responses,
                     "the instance that sent the request is unreachable",
@@ -248,13 +250,23 @@ impl Dispatcher {
     ) -> Option<RouteBatch> {
         let seen = self.generation();
         let why = match self.route(&batch.envelope, batch.sender()) {
-            Route::Send(targets) if !targets.needs_choice(&batch.delivery) => {
+            Route::Send(targets) => {
+                let Some(index) = targets.sole_target(&batch.envelope, &batch.delivery) else {
+                    return Some(batch);
+                };
                 let (delivery, _) = self
-                    .offer(&targets, 0, seen, &batch.envelope, batch.delivery, rejected)
+                    .offer(
+                        &targets,
+                        index,
+                        seen,
+                        &batch.envelope,
+                        batch.delivery,
+                        rejected,
+                    )
                     .err()?;
                 return Some(RouteBatch { delivery, ..batch });
             }
-            Route::Send(_) | Route::Queue(_) => return Some(batch),
+            Route::Queue(_) => return Some(batch),
             Route::Entity => Undeliverable::UnknownDomain,
             Route::Bounce(why) => why,
         };
@@ -323,9 +335,10 @@ impl Dispatcher {
             {
                 batch.delivery.bytes = bytes;
             }
-            if !batch.delivery.is_reply()
-                && locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery)
-            {
+            if batch.delivery.is_reply() {
+                batch.envelope.stream = outbox.and_then(InstanceStreamId::of_resumable);
+                self.take_back(batch, None);
+            } else if locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery) {
                 self.bounce(&batch.delivery, ReturnReason::Lost.into());
             } else {
                 self.take_back(batch, None);
@@ -367,7 +380,7 @@ impl Dispatcher {
         why: Undeliverable,
         replies: &mut VecDeque<Replies>,
     ) {
-        if self.egress.is_announcement(delivery) || self.cluster.fenced.sent(delivery) {
+        if self.egress.is_announcement(delivery) || delivery.is_fenced() {
             return self.egress.discard(delivery, why.error().1);
         }
         let sender = delivery.origin.as_ref().map(|origin| &*origin.sender);
@@ -439,13 +452,17 @@ impl Dispatcher {
     /// The one loop that sends replies, including the errors for replies that are rejected in turn.
     fn send_replies(self: &Arc<Self>, mut queue: VecDeque<Replies>) {
         while let Some((connection, replies)) = queue.pop_front() {
+            let stream = connection
+                .as_deref()
+                .and_then(InstanceStreamId::of_resumable);
             let unsent = match connection {
                 _ if replies.count == 0 => None,
                 Some(outbox) => self.reply_directly(&outbox, replies),
                 None => Some(replies),
             };
             let mut rejected = Vec::new();
-            for batch in unsent.into_iter().flat_map(|it| self.recover(it)) {
+            for mut batch in unsent.into_iter().flat_map(|it| self.recover(it)) {
+                batch.envelope.stream = stream;
                 if let Some(batch) = self.offer_batch(batch, &mut rejected)
                     && let Some(refused) =
                         self.enqueue(&batch.envelope.to.clone().into(), batch, Ceiling::None)

@@ -8,6 +8,7 @@ use switchyard_registry::{InstanceId, NodeId};
 use tokio::time::Instant;
 
 use super::balance::Selector;
+use super::batch::Envelope;
 use crate::federation::Federation;
 use crate::instances::{ActiveSet, LocalInstance, StreamKey, Tag};
 use crate::peer::{ConnectionRef, Destination, InstanceSetHash, PeerLink};
@@ -107,9 +108,19 @@ impl Targets {
         })
     }
 
-    /// Whether the stanzas of `delivery` may have different targets, or none.
-    pub(crate) fn needs_choice(&self, delivery: &Delivery) -> bool {
-        self.all.len() > 1 || self.components().next().is_some() && Tag::may_be_in(&delivery.bytes)
+    /// The index of the target that takes all of `delivery`. `None` if its stanzas may have
+    /// different targets, or none.
+    pub(crate) fn sole_target(&self, envelope: &Envelope, delivery: &Delivery) -> Option<usize> {
+        if let Some(stream) = envelope.stream
+            && let Some(index) = self
+                .components()
+                .position(|it| it.stream.id(it.node) == stream)
+        {
+            return Some(index);
+        }
+        let needs_choice = self.all.len() > 1
+            || self.components().next().is_some() && Tag::may_be_in(&delivery.bytes);
+        (!needs_choice).then_some(0)
     }
 
     /// The instance that takes new traffic between two addresses as written.

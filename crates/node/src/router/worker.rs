@@ -123,7 +123,7 @@ impl Worker {
         delivery: Delivery,
         seen: DispatchGeneration,
     ) -> StepResult {
-        if self.dispatcher.cluster.fenced.sent(&delivery) {
+        if delivery.is_fenced() {
             let why = "the sender's connection broke before the stanza was acknowledged";
             self.dispatcher.egress.discard(&delivery, why);
             return Ok(());
@@ -177,8 +177,8 @@ impl Worker {
         delivery: Delivery,
         seen: DispatchGeneration,
     ) -> StepResult {
-        if !targets.needs_choice(&delivery) {
-            return self.send(targets, 0, envelope, delivery, seen);
+        if let Some(index) = targets.sole_target(envelope, &delivery) {
+            return self.send(targets, index, envelope, delivery, seen);
         }
         let bytes = delivery.bytes.clone();
         let mut parts = group(delivery, |stanza| {

@@ -9,4 +9,5 @@ mod limits;
 mod node_events;
 mod pings;
 mod proxy;
+mod resumed_senders;
 mod tls;

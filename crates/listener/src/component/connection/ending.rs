@@ -285,7 +285,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         };
         let (unsent, finished) = read_during(&mut reader, &abandon, flushing).await;
         let mut close_frame = self.choose_close_frame(open, ReadEnd::Stopped, &finished);
-        if let Some(resumable) = &reader.handler.resumable {
+        if let Some(resumable) = &reader.handler.resumable
+            && open.outbox.acknowledge_input(u64::MAX)
+        {
             close_frame.bytes = resumable.hand_over(&unsent, &close_frame.bytes);
         }
         drop(unsent);

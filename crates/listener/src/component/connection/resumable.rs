@@ -153,7 +153,10 @@ impl ResumableInput {
                 }
             }
             _ if self.state != State::Open => {}
-            (SM, "r") => self.acks.respond(self.received, session.checkpoint()),
+            (SM, "r") => {
+                let end = (self.received, session.next_number());
+                self.acks.respond(end, session.checkpoint());
+            }
             (RS, "uncertain") => self.uncertain = Some(number(&element, "count")?),
             (RS, "drain") if self.supervision.is_some() => {
                 let limit = Duration::from_secs(number(&element, "seconds")?.into());

@@ -119,17 +119,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The list is not searched for settled checkpoints below this length.
 const SWEEP_MIN_LEN: usize = 32;
 
+/// The client's stanza count at a request, and the origin number that later stanzas start at.
+pub(super) type EpochEnd = (u32, u64);
+
 #[derive(Debug, Default)]
 pub(super) struct AckResponses {
-    /// The stanza count of each open request, and a marker that lives until the stanzas since the
+    /// The position of each open request, and a marker that lives until the stanzas since the
     /// previous one are delivered or bounced.
-    checkpoints: VecDeque<(u32, Weak<Sender>)>,
+    checkpoints: VecDeque<(EpochEnd, Weak<Sender>)>,
     /// The length after the latest sweep.
     swept: usize,
     /// When the oldest checkpoint became the oldest.
     since: Option<Instant>,
     /// A count that waits for bounces, and the number of written stanzas at which they are out.
-    waiting: Option<(u32, u64)>,
+    waiting: Option<(EpochEnd, u64)>,
     acknowledged: u32,
 }
 
@@ -143,12 +146,12 @@ impl AckResponses {
     pub(super) fn requested(&self) -> u32 {
         let open = self.checkpoints.back().map(|it| it.0);
         open.or_else(|| self.waiting.map(|it| it.0))
-            .unwrap_or(self.acknowledged)
+            .map_or(self.acknowledged, |(count, _)| count)
     }
 
     /// Adds a request. The list stays within twice the number of unsettled markers, whose stanzas
     /// the outbox budgets bound.
-    pub(super) fn request(&mut self, count: u32, marker: Weak<Sender>, now: Instant) {
+    pub(super) fn request(&mut self, count: EpochEnd, marker: Weak<Sender>, now: Instant) {
         self.since.get_or_insert(now);
         self.checkpoints.push_back((count, marker));
         if self.checkpoints.len() < SWEEP_MIN_LEN.max(2 * self.swept) {
@@ -172,17 +175,19 @@ impl AckResponses {
     }
 
     /// True if a response is due after `written` stanzas. `until_last_reply` counts the stanzas in
-    /// the outbox up to its last bounce, which a response must not overtake.
+    /// the outbox up to its last bounce, which a response must not overtake. `commit` gets the
+    /// origin number of each response, and can forbid it.
     pub(super) fn advance(
         &mut self,
         written: u64,
         until_last_reply: impl Fn() -> u64,
+        commit: impl Fn(u64) -> bool,
         now: Instant,
     ) -> bool {
         let mut is_due = false;
         loop {
-            if let Some((count, position)) = self.waiting {
-                if written < position && until_last_reply() > 0 {
+            if let Some(((count, number), position)) = self.waiting {
+                if written < position && until_last_reply() > 0 || !commit(number) {
                     return is_due;
                 }
                 (self.acknowledged, self.waiting, is_due) = (count, None, true);
@@ -270,19 +275,25 @@ mod tests {
                 5000 => Arc::downgrade(&second),
                 _ => Weak::new(),
             };
-            responses.request(count, marker, now);
+            responses.request((count, count.into()), marker, now);
             assert!(responses.checkpoints.len() <= SWEEP_MIN_LEN);
         }
-        assert!(!responses.advance(0, || 0, now));
+        assert!(!responses.advance(0, || 0, |_| true, now));
         drop(first);
-        assert!(responses.advance(0, || 0, now));
+        let commit = |number| number != 4999;
+        assert!(!responses.advance(0, || 0, commit, now));
+        assert_eq!(responses.acknowledged(), 0);
+        assert!(responses.advance(0, || 0, |_| true, now));
         assert_eq!(responses.acknowledged(), 4999);
         drop(second);
-        assert!(!responses.advance(0, || 3, now), "a bounce is queued");
-        assert!(!responses.advance(2, || 7, now));
+        assert!(
+            !responses.advance(0, || 3, |_| true, now),
+            "a bounce is queued"
+        );
+        assert!(!responses.advance(2, || 7, |_| true, now));
         assert_eq!(responses.acknowledged(), 4999);
         assert!(
-            responses.advance(3, || 6, now),
+            responses.advance(3, || 6, |_| true, now),
             "later bounces do not count"
         );
         assert_eq!(responses.acknowledged(), 10_000);

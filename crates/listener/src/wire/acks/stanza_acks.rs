@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::schedule::{AckPolicy, AckRequests, AckResponses};
+use super::schedule::{AckPolicy, AckRequests, AckResponses, EpochEnd};
 use crate::outbox::{Ledger, Outbox, Sender};
 
 /// The namespace of XEP-0198.
@@ -133,9 +133,10 @@ impl StanzaAcks {
         self.update(|state| state.is_refused = true);
     }
 
-    /// Acknowledges `count` stanzas once `marker` and all earlier ones have no strong references.
-    pub(crate) fn respond(&self, count: u32, marker: Weak<Sender>) {
-        self.update_client(|it| it.responses.request(count, marker, Instant::now()));
+    /// Acknowledges the stanzas up to `end` once `marker` and all earlier ones have no strong
+    /// references.
+    pub(crate) fn respond(&self, end: EpochEnd, marker: Weak<Sender>) {
+        self.update_client(|it| it.responses.request(end, marker, Instant::now()));
     }
 
     /// The client's stanza count at its latest request, and the count that the node has
@@ -329,7 +330,8 @@ impl MutualAcks {
     fn write(&mut self, ledger: &Ledger, outbox: &Outbox, now: Instant, actions: &mut AckActions) {
         let written = ledger.written_stanzas();
         let replies = || outbox.stanzas_until_last_reply();
-        if self.responses.advance(written, replies, now) || self.is_heartbeat_due {
+        let commit = |end| outbox.acknowledge_input(end);
+        if self.responses.advance(written, replies, commit, now) || self.is_heartbeat_due {
             let ack = ack_element(self.responses.acknowledged());
             actions.output.extend(ack.as_bytes());
         }

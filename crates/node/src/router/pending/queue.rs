@@ -171,10 +171,10 @@ impl SenderLane {
     pub(super) fn push(&mut self, mut batch: RouteBatch) {
         let length = batch.len();
         let fits = self.open.len() + length <= MAX_MERGED_BYTES;
-        if let Some(last) = self
-            .last
-            .as_mut()
-            .filter(|last| fits && last.envelope.from == batch.envelope.from)
+        if let Some(last) = &mut self.last
+            && fits
+            && last.envelope.from == batch.envelope.from
+            && last.envelope.stream == batch.envelope.stream
         {
             last.envelope.ticket = last.envelope.ticket.max(batch.envelope.ticket);
             last.envelope.needs_inspection |= batch.envelope.needs_inspection;

@@ -441,6 +441,10 @@ impl RouteSession for RouterSession {
         self.epochs.end(&mut self.sender)
     }
 
+    fn next_number(&self) -> u64 {
+        self.sent + Origin::STEP
+    }
+
     fn bounce_uncertain(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
         let xml = stanzas
             .iter()

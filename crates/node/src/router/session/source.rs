@@ -64,7 +64,7 @@ impl IqSource {
         (self.generation, self.spelling) = (generation, spelling.into());
         let found = jid::prepared_domain(spelling).ok().and_then(|domain| {
             let targets = resolver.instances(&domain);
-            let is_own = |it: &Arc<LocalInstance>| Arc::ptr_eq(it, &self.instance);
+            let is_own = |it: &Arc<LocalInstance>| it.registration == self.instance.registration;
             let own = targets
                 .components()
                 .find(|it| it.local.as_ref().is_some_and(is_own))?;
