@@ -3,7 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Element, Host, SECRET, TIMEOUT, eventually, http};
+use switchyard_tests::{
+    Cluster, Component, Element, Host, HostFailure, SECRET, TIMEOUT, eventually, http,
+};
+
+use crate::resumable::Resumable;
 
 const ROOMS: &str = "muc.host.test";
 const MUC: &str = "http://jabber.org/protocol/muc";
@@ -342,6 +346,138 @@ fn contract_j4_the_record_survives_a_rolling_restart_and_the_loss_of_a_node() ->
             users == ["bob@host.test/r", "amy@host.test/r"],
             "{replayed:?}"
         );
+        Ok(())
+    })
+}
+
+/// A resumable room service on the first node, with `users` in its room.
+fn resumable_room(
+    host: &Host,
+    cluster: &Cluster,
+    users: &[&str],
+) -> Result<(Resumable, Vec<Element>)> {
+    let mut service = Resumable::connect(cluster[0].config().spare, ROOMS)?;
+    let mut joins = Vec::new();
+    for user in users {
+        host.send(ROOMS, &join_request(user))?;
+        let request = service.receive()?;
+        service.send(&[notice(&request, "", "")])?;
+        host.receive()?;
+        joins.push(request);
+    }
+    service.wait_for_acknowledgement()?;
+    wait_for_record(cluster, users.len())?;
+    Ok((service, joins))
+}
+
+fn join_request(user: &str) -> String {
+    let rest = format!("><x xmlns='{MUC}'><password>{PASSWORD}</password></x></presence>");
+    presence(user, &format!("room/{user}"), &rest)
+}
+
+/// Connects a new copy, and expects the join with the nickname `first`, and then exactly `rest`.
+fn expect_takeover(host: &Host, cluster: &Cluster, first: &str, rest: &[&str]) -> Result<()> {
+    let mut new = connect(cluster, 2)?;
+    let replayed = new.receive()?;
+    ensure!(
+        replayed.attribute("to") == format!("room@{ROOMS}/{first}"),
+        "{replayed:?}"
+    );
+    expect_replay(host, &mut new, rest)
+}
+
+#[test]
+fn contract_j1_j3_a_rooms_uncertain_presence_counts_and_removed_users_are_told() -> Result<()> {
+    for node in [0, 1] {
+        let host = Host::start("")?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let users = ["banned", "kicked", "destroyed", "dropped", "bob", "amy"];
+            let (mut service, joins) = resumable_room(&host, cluster, &users)?;
+            let gone = |join, details| notice(join, "type='unavailable'", details);
+            // Amy is kicked and joins again, and the node acknowledges none of it.
+            let mut uncertain = vec![absent(&joins[5], 307), notice(&joins[5], "", "")];
+            service.send(&uncertain[..1])?;
+            host.receive()?;
+            host.send(ROOMS, &join_request("amy"))?;
+            service.receive()?;
+            service.send(&uncertain[1..])?;
+            host.receive()?;
+            wait_for_record(cluster, users.len())?;
+            uncertain.extend([
+                absent(&joins[0], 301),
+                absent(&joins[1], 307),
+                gone(&joins[2], "<destroy/>"),
+                gone(&joins[3], ""),
+                gone(&joins[4], "<item nick='robert'/><status code='303'/>"),
+            ]);
+            service.resume(cluster[node].config().spare, &uncertain)?;
+            let told = [(); 4].map(|()| host.receive());
+            let told = told.into_iter().collect::<Result<Vec<_>>>()?;
+            let is_told = |user: &&str| told.iter().any(|it| is_removal(it, user));
+            ensure!(users[..4].iter().all(is_told), "{told:?}");
+            wait_for_record(cluster, 2)?;
+            service.close()?;
+            expect_takeover(&host, cluster, "robert", &["amy room/amy"])
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_j1_a_users_uncertain_leave_ends_the_join_unless_a_join_follows() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        let mut users = Resumable::connect(cluster[1].config().spare, "bots.test")?;
+        let own = |xml: String| xml.replace("@host.test", "@bots.test");
+        let leave = |user| {
+            own(presence(
+                user,
+                &format!("room/{user}"),
+                "type='unavailable'/>",
+            ))
+        };
+        for user in ["amy", "bob"] {
+            users.send(&[own(join_request(user))])?;
+            let request = service.receive()?;
+            service.send(&notice(&request, "", ""))?;
+            users.receive()?;
+        }
+        users.wait_for_acknowledgement()?;
+        wait_for_record(cluster, 2)?;
+        let uncertain = [leave("amy"), leave("bob"), own(join_request("amy"))];
+        users.resume(cluster[2].config().spare, &uncertain)?;
+        wait_for_record(cluster, 1)?;
+        let left = service.receive()?;
+        let seen = ["from", "type"].map(|it| left.attribute(it));
+        ensure!(seen == ["bob@bots.test/r", "unavailable"], "{left:?}");
+        service.close()?;
+        expect_takeover(&host, cluster, "amy", &[])
+    })
+}
+
+#[test]
+fn contract_j3_a_user_is_told_of_a_ban_that_was_fenced_or_has_bounced() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let (mut service, joins) = resumable_room(&host, cluster, &["bob", "eve", "amy"])?;
+        host.wait_for_probes()?;
+        host.fail(HostFailure::Discarding);
+        service.send(&[absent(&joins[0], 301)])?;
+        service.wait_for_acknowledgement()?;
+        host.fail(HostFailure::Down);
+        host.hang_up()?;
+        ensure!(service.receive()?.attribute("from") == "bob@host.test/r");
+        // This one waits for the server, and the service does not resend it.
+        service.send(&[absent(&joins[1], 301)])?;
+        wait_for_record(cluster, 1)?;
+        service.resume(cluster[1].config().spare, &[])?;
+        host.fail(HostFailure::None);
+        let mut waiting = vec!["bob", "eve"];
+        while !waiting.is_empty() {
+            let told = host.receive().with_context(|| format!("{waiting:?}"))?;
+            waiting.retain(|user| !is_removal(&told, user));
+        }
         Ok(())
     })
 }

@@ -102,6 +102,10 @@ pub trait RouteSession: Send + 'static {
     /// Bounces stanzas that the client's previous node may or may not have delivered.
     fn bounce_uncertain(&mut self, _batch: StanzaBatch<'_>) {}
 
+    /// The last stanza of an `<uncertain/>` has been bounced.
+    #[doc(hidden)]
+    fn end_uncertain(&mut self) {}
+
     /// Prepares the client's move to another node: takes back, in order, its stanzas that still
     /// wait for their receivers, and waits briefly until later stanzas cannot overtake the rest.
     /// Call [`Self::flush`] first.

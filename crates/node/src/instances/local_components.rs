@@ -190,6 +190,12 @@ impl LocalComponents {
             .cloned()
     }
 
+    /// The instance that has `outbox`, at any domain. Takes linear time.
+    pub(crate) fn owner_of(&self, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
+        let found = self.registrations.iter().find(|it| it.owns(outbox));
+        found.map(|it| Arc::clone(&it))
+    }
+
     pub(crate) fn set_draining(&self, instance: &Arc<LocalInstance>, is_draining: bool) {
         let mut draining = self.draining.lock();
         draining.retain(|it| it.registration != instance.registration);

@@ -6,8 +6,9 @@
 //! copies changes to the other nodes.
 //!
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
-//! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` updates the
-//! record from stanzas, and `placement.rs` moves joins between instances.
+//! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` and
+//! `undelivered.rs` update the record from the stanzas that `watch.rs` picks, and
+//! `placement.rs` moves joins between instances.
 
 mod fuzzing;
 mod gates;
@@ -22,8 +23,10 @@ mod rejoin;
 mod replication;
 mod state;
 mod traffic;
+mod undelivered;
 mod usage;
 mod view;
+mod watch;
 
 pub use fuzzing::RoomsDriver;
 pub(crate) use gates::ReleasedDelivery;
@@ -33,3 +36,4 @@ pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use state::Rooms;
 pub(crate) use view::{DomainView, RoomInstance};
+pub(crate) use watch::PresenceSource;

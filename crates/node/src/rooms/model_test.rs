@@ -638,3 +638,21 @@ fn contract_j2_a_join_is_retried_although_a_gateway_that_is_logging_in_kicks_its
     world.wait(Duration::from_secs(2));
     world.check();
 }
+
+#[test]
+fn contract_j1_c4_a_recalled_leave_does_not_end_a_later_join() {
+    let pair = ("u@a.test/r".to_owned(), "r@muc.test".to_owned());
+    let (mut rooms, stream, now) = (
+        Rooms::new(NodeId(0)),
+        InstanceStreamId(1, 0),
+        Instant::now(),
+    );
+    let parse =
+        |xml: &str| RoomNotice::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+    let occupant = request_join(&mut rooms, &pair, 0, " ");
+    let (left, joined) = (absent(&pair, "n", ""), notice(&pair, "n", "", ""));
+    rooms.recalled_notice(stream, parse(&left), now);
+    assert!(rooms.notice(stream, parse(&left), now) && rooms.notice(stream, parse(&joined), now));
+    let phase = rooms.record.find(&occupant).map(|it| it.phase);
+    assert_eq!(phase, Some(super::JoinPhase::Joined));
+}

@@ -170,6 +170,23 @@ impl RoomNotice {
         };
         Some((occupant, notice))
     }
+
+    /// Whether it is about its recipient, whose recorded presence is `own`. Old room services do
+    /// not send status 110.
+    pub(super) fn is_about_user(&self, own: Option<&Presence>) -> bool {
+        self.is_self || self.nick.is_some() && own.is_some_and(|it| it.nick() == self.nick)
+    }
+
+    /// Whether it says that its recipient is out of the room.
+    pub(super) fn is_exit(&self) -> bool {
+        use RoomNoticeKind::{Absent, Fault, Removed, Shutdown};
+        self.is_self && matches!(self.kind, Absent | Fault | Removed | Shutdown)
+    }
+
+    /// See [`Presence::removal`].
+    pub(super) fn removal(&self) -> Bytes {
+        removal(&self.stanza, ["from", "to"])
+    }
 }
 
 impl Presence {
@@ -211,12 +228,7 @@ impl Presence {
 
     /// The presence that tells the user that a technical fault has ended the occupancy.
     pub(super) fn removal(&self) -> Bytes {
-        let addresses = addresses(&Tree::read(&self.0).unwrap_or_default(), ["to", "from"]);
-        format!(
-            "<presence type='unavailable' {addresses}><x xmlns='{MUC_USER}'>\
-             <item affiliation='none' role='none'/><status code='110'/><status code='333'/></x></presence>"
-        )
-        .into()
+        removal(&self.0, ["to", "from"])
     }
 
     /// Without `<history/>`, a room would send its default history again.
@@ -240,6 +252,16 @@ impl Presence {
         };
         (join.len() <= 2 * MAX_STANZA).then(|| Self(join.into()))
     }
+}
+
+/// `names` are the attributes of `presence` that hold the occupant address and the user.
+fn removal(presence: &[u8], names: [&str; 2]) -> Bytes {
+    let addresses = addresses(&Tree::read(presence).unwrap_or_default(), names);
+    format!(
+        "<presence type='unavailable' {addresses}><x xmlns='{MUC_USER}'>\
+         <item affiliation='none' role='none'/><status code='110'/><status code='333'/></x></presence>"
+    )
+    .into()
 }
 
 fn resource_of(address: &[u8]) -> Option<String> {

@@ -9,12 +9,12 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Outbox, Stanza, StanzaKind, jid};
+use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Stanza};
 use tokio::time::{Instant, sleep_until};
 
 use super::gates::ReleasedDelivery;
 use super::join::JoinLocation;
-use super::presence::{RoomNotice, UserRequest};
+use super::presence::UserRequest;
 use super::state::Rooms;
 use super::view::DomainView;
 use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
@@ -59,12 +59,12 @@ pub(crate) trait RoomRouter: Send + Sync {
 
 /// This node's [`Rooms`], shared between tasks (contract J).
 pub(crate) struct Rejoin {
-    cluster: Arc<ClusterView>,
+    pub(super) cluster: Arc<ClusterView>,
     pub(super) state: Mutex<RejoinState>,
     /// The number of joins, readable without the lock.
     len: AtomicUsize,
     /// Whether a replayed join is under way here.
-    is_replaying: AtomicBool,
+    pub(super) is_replaying: AtomicBool,
     pub(super) changes: Signal,
     log: LogLimit,
     /// Joins sent to a new instance (contract J2).
@@ -212,67 +212,6 @@ impl Rejoin {
 }
 
 impl Rejoin {
-    /// Updates the record from the stanzas that a connection sends. `component` is its outbox, or
-    /// `None` for a server. If any stanzas are withheld, returns the remaining ones to route.
-    pub(crate) fn watch_presence(
-        &self,
-        router: &dyn RoomRouter,
-        component: Option<&Outbox>,
-        bytes: &Bytes,
-        stanzas: &[Stanza],
-    ) -> Option<Bytes> {
-        if self.is_replaying.load(Ordering::Acquire)
-            && component.is_some_and(|it| it.instance_options().rejoin)
-        {
-            let users = stanzas
-                .iter()
-                .filter_map(|it| jid::bare_prepared(it.recipient_in(bytes)).ok());
-            let gates = &mut self.state.lock().rooms.gates;
-            users.for_each(|it| gates.mark_addressed(&it));
-        }
-        if stanzas.iter().all(|it| it.kind != StanzaKind::Presence) {
-            return None;
-        }
-        if self.recorded_joins() > 0 {
-            let leaving = stanzas
-                .iter()
-                .filter_map(|it| UserRequest::leaving_occupant(bytes, it));
-            let leaving: Vec<_> = leaving.collect();
-            if !leaving.is_empty() {
-                let now = Instant::now();
-                self.with_rooms(router, |joins| {
-                    leaving.iter().for_each(|it| joins.rooms.leave(it, now))
-                });
-            }
-        }
-        let outbox = component.filter(|it| it.instance_options().rejoin)?;
-        let cluster = &self.cluster;
-        let notices = stanzas.iter().map(|stanza| {
-            let notice = RoomNotice::parse(bytes, stanza)?;
-            let (locals, domain) = (&cluster.locals, notice.0.domain.as_str());
-            let instance = locals
-                .with_outbox(domain, outbox)
-                .or_else(|| locals.leaving_with(domain, outbox))?;
-            Some((instance.stream().id(cluster.topology.own_node()), notice))
-        });
-        let (notices, now): (Vec<_>, _) = (notices.collect(), Instant::now());
-        let (routed, withheld): (Vec<_>, Vec<_>) = self.with_rooms(router, |joins| {
-            let decisions = notices.into_iter().map(|it| {
-                it.is_none_or(|(stream, notice)| joins.rooms.notice(stream, notice, now))
-            });
-            let stanzas = stanzas.iter().map(|it| bytes.slice_ref(it.span.of(bytes)));
-            stanzas
-                .zip(decisions)
-                .partition(|(_, is_routed)| *is_routed)
-        });
-        for (stanza, _) in &withheld {
-            let stanza = Delivery::reply(stanza.clone(), 1);
-            router.discard(&stanza, "the user stays in the room");
-        }
-        let routed = || routed.iter().flat_map(|it| it.0.iter().copied()).collect();
-        (!withheld.is_empty()).then(routed)
-    }
-
     /// Queues `delivery` for `instance` with `push`, after replaying the joins that its senders
     /// need.
     ///
@@ -365,21 +304,6 @@ impl Rejoin {
             result
         })
     }
-
-    /// Ends the requested joins among `stanzas`, which are about to bounce.
-    pub(crate) fn watch_bounces(&self, bytes: &[u8], stanzas: &[Stanza]) {
-        if self.recorded_joins() == 0 {
-            return;
-        }
-        for stanza in stanzas.iter().filter(|it| it.kind == StanzaKind::Presence) {
-            if let Some((occupant, UserRequest::Join(_))) = UserRequest::parse(bytes, stanza) {
-                let mut joins = self.state.lock();
-                joins.rooms.join_bounced(&occupant, Instant::now());
-                // Wakes [`Self::run`], which sends any output.
-                self.changes.raise();
-            }
-        }
-    }
 }
 
 /// Takes `delivery` over, and puts the stanzas that must wait behind their gates.
@@ -415,7 +339,7 @@ fn hold(
     }
 }
 
-fn concat<'a>(stanzas: impl ExactSizeIterator<Item = &'a Bytes>) -> (Bytes, u32) {
+pub(super) fn concat<'a>(stanzas: impl ExactSizeIterator<Item = &'a Bytes>) -> (Bytes, u32) {
     let count = u32::try_from(stanzas.len()).unwrap_or(u32::MAX);
     let stanzas: Vec<&[u8]> = stanzas.map(|it| &it[..]).collect();
     (stanzas.concat().into(), count)

@@ -101,9 +101,7 @@ impl Rooms {
     ) -> bool {
         self.expire_injected_leaves(now);
         let join = self.record.find(&occupant).cloned();
-        // Old room services do not send status 110.
-        let has_own_nick = |it: &Join| notice.nick.is_some() && it.presence.nick() == notice.nick;
-        let is_self = notice.is_self || join.as_ref().is_some_and(has_own_nick);
+        let is_self = notice.is_about_user(join.as_ref().map(|it| &it.presence));
         let is_leave = is_self
             && matches!(
                 notice.kind,
@@ -211,7 +209,13 @@ impl Rooms {
         true
     }
 
-    fn set(&mut self, mut join: Join, phase: JoinPhase, presence: Option<Presence>, now: Instant) {
+    pub(super) fn set(
+        &mut self,
+        mut join: Join,
+        phase: JoinPhase,
+        presence: Option<Presence>,
+        now: Instant,
+    ) {
         join.phase = phase;
         join.presence = presence.unwrap_or(join.presence);
         self.edit(join, now);

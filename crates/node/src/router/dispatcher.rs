@@ -367,7 +367,8 @@ impl Dispatcher {
         }
     }
 
-    /// Bounces each stanza of `delivery`, or counts it as dropped if it must not be bounced.
+    /// Bounces each stanza of `delivery`, or counts it as dropped if it must not be bounced or is
+    /// fenced.
     pub(super) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
         let mut replies = VecDeque::new();
         self.build_errors(delivery, why, &mut replies);
@@ -380,7 +381,7 @@ impl Dispatcher {
         why: Undeliverable,
         replies: &mut VecDeque<Replies>,
     ) {
-        if self.egress.is_announcement(delivery) || delivery.is_fenced() {
+        if self.egress.is_announcement(delivery) {
             return self.egress.discard(delivery, why.error().1);
         }
         let sender = delivery.origin.as_ref().map(|origin| &*origin.sender);
@@ -390,7 +391,12 @@ impl Dispatcher {
             framer = framer.lenient();
         }
         framer.read_elements(&delivery.bytes, usize::MAX, &mut stanzas);
-        self.rejoin.watch_bounces(&delivery.bytes, &stanzas);
+        let removals = self.rejoin.watch_bounces(delivery, &stanzas, why);
+        replies.extend(removals.map(|it| (None, it)));
+        if delivery.is_fenced() {
+            let why = "the sender's connection broke before the stanza was acknowledged";
+            return self.egress.discard(delivery, why);
+        }
         let to = stanzas
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());

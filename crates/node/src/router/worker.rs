@@ -124,8 +124,7 @@ impl Worker {
         seen: DispatchGeneration,
     ) -> StepResult {
         if delivery.is_fenced() {
-            let why = "the sender's connection broke before the stanza was acknowledged";
-            self.dispatcher.egress.discard(&delivery, why);
+            self.dispatcher.bounce(&delivery, Undeliverable::Uncertain);
             return Ok(());
         }
         let now = Instant::now();

@@ -62,6 +62,7 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
     fn end_uncertain(&mut self) {
         if let Some(resumable) = &mut self.resumable {
             resumable.uncertain = None;
+            self.session.end_uncertain();
         }
     }
 

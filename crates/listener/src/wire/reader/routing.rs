@@ -99,6 +99,9 @@ impl<H: StreamHandler> Reader<H> {
         }
         self.route_rewritten().await;
         self.route(chunk, &stanzas[start..]).await;
+        if self.handler.uncertain() == Some(0) {
+            self.handler.end_uncertain();
+        }
         ControlFlow::Continue(())
     }
 

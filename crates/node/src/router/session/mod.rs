@@ -33,6 +33,7 @@ use super::dispatcher::SendRefusal;
 use super::egress::Blocked;
 use super::pending::{QueueKey, QueueKind};
 use super::route::{Route, Wait};
+use crate::rooms::PresenceSource;
 use crate::stanzas::stanzas_in;
 use crate::undeliverable::Undeliverable;
 
@@ -61,6 +62,7 @@ pub(crate) struct RouterSession {
     /// False for a server, which has no open outbox.
     is_component: bool,
     iq_source: Option<Box<IqSource>>,
+    presence: PresenceSource,
     epochs: Epochs,
     backpressure: Backpressure,
     /// The number of the last batch, see [`Origin`].
@@ -79,11 +81,14 @@ pub(crate) struct RouterSession {
 
 impl RouterSession {
     pub(super) fn new(context: Arc<SessionContext>, sender: Arc<Sender>) -> Self {
+        let is_component = sender.outbox.close_reason().is_none();
+        let outbox = is_component.then(|| Arc::clone(&sender.outbox));
         Self {
             _open: context.dispatcher.pending.outboxes.open(),
             cache: RouteCache::new(Arc::clone(&context.cached)),
-            is_component: sender.outbox.close_reason().is_none(),
+            is_component,
             iq_source: None,
+            presence: context.dispatcher.rejoin.source(outbox),
             epochs: Epochs::default(),
             context,
             sender,
@@ -320,10 +325,9 @@ impl RouteSession for RouterSession {
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
         let resolver = &self.context.dispatcher.resolver;
         let outbox = &self.sender.outbox;
-        let component = self.is_component.then_some(&**outbox);
         let kept = self.context.dispatcher.rejoin.watch_presence(
             &self.context.dispatcher,
-            component,
+            &self.presence,
             bytes,
             stanzas,
         );
@@ -446,6 +450,10 @@ impl RouteSession for RouterSession {
     }
 
     fn bounce_uncertain(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        let dispatcher = &self.context.dispatcher;
+        dispatcher
+            .rejoin
+            .watch_uncertain(dispatcher, &mut self.presence, bytes, stanzas);
         let xml = stanzas
             .iter()
             .map(|it| it.span.of(bytes))
@@ -457,11 +465,21 @@ impl RouteSession for RouterSession {
             .bounce(&delivery, Undeliverable::Uncertain);
     }
 
+    fn end_uncertain(&mut self) {
+        let dispatcher = &self.context.dispatcher;
+        dispatcher
+            .rejoin
+            .end_uncertain(dispatcher, &mut self.presence);
+    }
+
     async fn recall(&mut self) -> Vec<Delivery> {
-        let mut recalled = self
-            .epochs
-            .recall(&self.context.dispatcher, &self.sender)
-            .await;
+        let dispatcher = &self.context.dispatcher;
+        let mut recalled = self.epochs.recall(dispatcher, &self.sender).await;
+        for Delivery { bytes, .. } in &recalled {
+            dispatcher
+                .rejoin
+                .watch_recalled(dispatcher, &self.presence, bytes);
+        }
         if let Some(source) = &self.iq_source {
             let instance = source.instance.state.lock();
             for delivery in &mut recalled {
@@ -485,6 +503,7 @@ impl RouteSession for RouterSession {
 
 impl Drop for RouterSession {
     fn drop(&mut self) {
+        self.end_uncertain();
         if let Some(source) = &self.iq_source {
             self.context
                 .dispatcher
