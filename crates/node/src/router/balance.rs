@@ -2,6 +2,7 @@
 
 use memchr::{memchr2, memmem};
 use switchyard_listener::{Domain, Stanza, Tree, jid};
+use switchyard_registry::internal::Precedence;
 use switchyard_registry::{InstanceId, NodeId, Placement, Policy, Rank, RegistrationId};
 
 use crate::instances::{Tag, hash, mix};
@@ -69,16 +70,17 @@ impl Selector {
             prefer(&|it| !it.placement.is_draining);
             prefer(&|it| Some(it.node) == preferred);
         }
-        // Under `standby`, an unreachable node may feed its instance until the table drops that
-        // instance.
-        if policy != Policy::Standby {
-            prefer(&|it| it.is_reachable || it.is_held);
-        }
-        prefer(&|it| it.rank.is_some());
-        prefer(&|it| !it.placement.is_draining);
         if policy == Policy::Standby {
+            // An unreachable node may feed its instance until the table drops that instance.
+            let key = |it: &BalanceCandidate| {
+                Some((Precedence::of(it.placement, it.rank?), it.node, it.id))
+            };
             let listed = active.into_iter().filter(|(_, it)| it.rank.is_some());
-            active = vec![listed.min_by_key(|(_, it)| (order(it), it.node, it.id))?];
+            active = vec![listed.min_by_key(|(_, it)| key(it))?];
+        } else {
+            prefer(&|it| it.is_reachable || it.is_held);
+            prefer(&|it| it.rank.is_some());
+            prefer(&|it| !it.placement.is_draining);
         }
         let seed = |it: &BalanceCandidate| match it.rank.filter(|_| policy != Policy::Local) {
             Some(rank) => hash(&[&rank.slot.to_be_bytes()]),

@@ -8,11 +8,16 @@ use super::absent::{AbsentInstances, AwaitedInstance};
 use super::away::AwayDomains;
 use super::command::Name;
 use super::delta::{Delta, FullRow, IncarnationEnd, NodeInfo, TableChange};
+use super::precedence::Precedence;
 use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
     RegisteredInstance, Registration, RegistrationId,
 };
+
+const fn precedence(row: &ComponentRow) -> Precedence {
+    Precedence::of(row.placement, row.rank)
+}
 
 /// The replicated state machine: each node's incarnation, and the names that it holds.
 ///
@@ -266,7 +271,7 @@ impl RegistryTable {
 
     /// Derives the role of `row` from the ranks. An older awaited instance keeps a standby waiting.
     pub(crate) fn role(&self, name: &Name, row: &ComponentRow) -> InstanceRole {
-        let is_ahead = |other: &ComponentRow| other.rank.order < row.rank.order;
+        let is_ahead = |other: &ComponentRow| precedence(other) < precedence(row);
         let has_older = || {
             let awaited = self.awaited_overlapping(name, row.node);
             let mut others = self.oldest(name, row.node).into_iter().chain(awaited);
@@ -291,7 +296,7 @@ impl RegistryTable {
             .map(|((name, _), row)| (name, row));
         overlapping
             .filter(|(_, row)| !row.placement.is_draining)
-            .min_by_key(|(_, row)| row.rank.order)
+            .min_by_key(|(_, row)| precedence(row))
     }
 
     /// Repeats the rows that the changes from index `start` on affect: a promoted standby, and a

@@ -13,8 +13,8 @@
 //!    that is not draining is active, or keeps that role while it is awaited. Under the other
 //!    policies, every connected instance is active unless it is draining or a pending successor.
 //!
-//! Roles are not stored. [`Routes`] publishes the ranks, from which `Selector` in the node crate's
-//! router picks an instance for each stanza, also taking reachability into account.
+//! Roles are not stored. [`Routes`] publishes the ranks, and the node crate's router takes the first
+//! instance by the same [`Precedence`], leaving out connections that it knows to have ended.
 
 mod absent;
 mod apply;
@@ -24,6 +24,7 @@ mod component_table;
 mod delta;
 #[cfg(test)]
 mod model_test;
+mod precedence;
 #[cfg(test)]
 mod replicas_test;
 mod routes;
@@ -40,6 +41,7 @@ pub(crate) use self::command::{
 pub use self::component_table::RegistryTable;
 pub use self::delta::NodeInfo;
 pub(crate) use self::delta::{Delta, FullRow, IncarnationEnd, TableChange};
+pub use self::precedence::Precedence;
 pub use self::routes::{Listing, NodeEvent, Routes};
 pub(crate) use self::rows::{ComponentRow, NodeRecord, ServedHosts};
 pub(crate) use absent::{AwaitedInstance, Expired};
