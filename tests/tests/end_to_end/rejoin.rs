@@ -175,7 +175,11 @@ fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Resu
             received.push(new.receive()?);
         }
         // The queued leave is another user's stanza, so it can arrive before or after the joins.
-        received.retain(|it| it.attribute("type") != "unavailable");
+        let position = received.iter().position(|it| it.attribute("type") == "unavailable");
+        let leave = received.remove(position.context("no leave")?);
+        ensure!(leave.attribute("from") == "late@host.test/r", "{leave:?}");
+        ensure!(leave.attribute("to") == format!("room@{ROOMS}/late"), "{leave:?}");
+        ensure!(received.iter().all(|it| it.attribute("type").is_empty()), "{received:?}");
         let nicks = received
             .iter()
             .filter_map(|it| it.attribute("to").split('/').nth(1));
