@@ -19,9 +19,11 @@ mod relay;
 mod server;
 mod session;
 mod supervisor;
+mod suspend;
 
 pub use dial::NodeAddress;
 pub use fuzzing::ConnectorDriver;
 pub use login::SecretSource;
 pub use server::{Connector, ConnectorConfig};
 pub use supervisor::{Program, ProgramEvent};
+pub use suspend::{SUSPEND_CHECK_INTERVAL, boot_time};

@@ -18,6 +18,7 @@ use super::dial::{ClosingGuard, ConfiguredNode, DialContext, NodeDialer, reset};
 use super::header::ComponentHeader;
 use super::login::Login;
 use super::session::ConnectorSession;
+use super::suspend::SuspendMeter;
 use crate::component::HANDSHAKE;
 use crate::guard::Secret;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
@@ -42,6 +43,8 @@ pub(super) struct SessionRelay {
     upstream: Option<NodeConnection>,
     dialer: NodeDialer,
     closing: Option<ClosingGuard>,
+    /// Present for a supervised command.
+    suspends: Option<SuspendMeter>,
 }
 
 impl SessionRelay {
@@ -62,6 +65,7 @@ impl SessionRelay {
             ),
             dial_context,
             closing: None,
+            suspends: None,
         }
     }
 
@@ -86,6 +90,7 @@ impl SessionRelay {
             let mut has_progressed = self.read_component(cx, &mut buffer, now);
             self.close_detached();
             has_progressed |= self.read_node(cx, &mut buffer, now);
+            self.report_suspend();
             self.session.advance(now);
             if !self.session.has_node() {
                 self.upstream = None;
@@ -162,7 +167,10 @@ impl SessionRelay {
                 let cause = "the node closed the connection".to_owned();
                 self.session.node_lost(cause, now);
             }
-            Poll::Ready(Ok(())) => self.session.node_input(buffer.filled(), now),
+            Poll::Ready(Ok(())) => {
+                self.report_suspend();
+                self.session.node_input(buffer.filled(), now);
+            }
         }
         true
     }
@@ -224,6 +232,7 @@ impl SessionRelay {
             if let Some(previous) = previous {
                 reset(previous.transport);
             }
+            self.report_suspend();
             self.session.accepted(joined.accepted, now);
         }
         true
@@ -311,6 +320,14 @@ impl SessionRelay {
             dialer: NodeDialer::new(domain, header, secret, Arc::clone(&dial_context)),
             dial_context,
             closing: None,
+            suspends: Some(SuspendMeter::new()),
+        }
+    }
+
+    /// Call it between reading a node's input and passing that on.
+    fn report_suspend(&mut self) {
+        if let Some(duration) = self.suspends.as_mut().and_then(SuspendMeter::take) {
+            self.session.suspended(duration);
         }
     }
 

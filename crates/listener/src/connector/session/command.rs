@@ -37,6 +37,20 @@ impl ConnectorSession {
         self.command.as_ref()?.lease
     }
 
+    /// The machine was suspended for this long, which `now` omits. Call it before passing on input
+    /// that was read afterwards.
+    pub(in crate::connector) fn suspended(&mut self, duration: Duration) {
+        let Some(command) = &mut self.command else {
+            return;
+        };
+        command.lease = command.lease.map(|it| it.after_suspend(duration));
+        command.is_handshake_stale = true;
+        if let Some((link, _)) = &mut self.link {
+            link.lease = link.lease.map(|it| it.after_suspend(duration));
+            link.clock.suspended(duration);
+        }
+    }
+
     pub(in crate::connector) fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }

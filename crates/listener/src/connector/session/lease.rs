@@ -1,5 +1,5 @@
 //! A command's lease on the local clock. It counts from when the node sent it, so that network
-//! delay does not extend it.
+//! delay and suspended time do not extend it.
 
 use std::time::Duration;
 
@@ -7,6 +7,9 @@ use tokio::time::Instant;
 
 /// The two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 1000;
+/// A node writes twice a second. Input after a longer gap has been delayed, or has waited for a
+/// frozen connector.
+const MAX_INPUT_GAP: Duration = Duration::from_secs(2);
 
 /// The node's permission to run the command. The supervisor enforces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,20 +19,62 @@ pub(in crate::connector) enum CommandLease {
     Until(Instant),
 }
 
-/// The latest timestamp of the node, and its time on this machine's clock.
-#[derive(Debug, Default)]
-pub(super) struct NodeClock(Option<(Duration, Instant)>);
+impl CommandLease {
+    /// The lease after a suspend, during which the node's clock ran and this machine's did not.
+    pub(in crate::connector) fn after_suspend(self, suspended: Duration) -> Self {
+        match self {
+            Self::Unlimited => self,
+            Self::Until(end) => Self::Until(earlier(end, suspended)),
+        }
+    }
+}
+
+/// Relates the timestamps of one connection to this machine's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NodeClock {
+    /// No timestamp has arrived, so the first will count from its arrival.
+    Unset { last_input: Instant },
+    /// The latest timestamp of the node, and its time on this machine's clock.
+    Set { at: Duration, sent: Instant },
+    /// The first timestamp may have waited for any time. Only a new connection gives a lease.
+    Unknown,
+}
 
 impl NodeClock {
+    pub(super) fn note_input(&mut self, now: Instant) {
+        if let Self::Unset { last_input } = *self {
+            *self = match now < last_input + MAX_INPUT_GAP {
+                true => Self::Unset { last_input: now },
+                false => Self::Unknown,
+            };
+        }
+    }
+
+    pub(super) fn suspended(&mut self, suspended: Duration) {
+        match self {
+            Self::Set { sent, .. } => *sent = earlier(*sent, suspended),
+            Self::Unset { .. } | Self::Unknown => *self = Self::Unknown,
+        }
+    }
+
     /// Estimates when an element with the timestamp `at`, received `now`, was sent. The estimate is
     /// late by the smallest delay so far.
-    pub(super) fn sent(&mut self, at: Duration, now: Instant) -> Instant {
-        let predicted = self.0.and_then(|(earlier, sent)| {
-            let elapsed = at.saturating_sub(earlier);
-            sent.checked_add(elapsed.saturating_add(elapsed / DRIFT))
-        });
+    pub(super) fn sent(&mut self, at: Duration, now: Instant) -> Option<Instant> {
+        let predicted = match *self {
+            Self::Unknown => return None,
+            Self::Unset { .. } => None,
+            Self::Set { at: previous, sent } => {
+                let elapsed = at.saturating_sub(previous);
+                sent.checked_add(elapsed.saturating_add(elapsed / DRIFT))
+            }
+        };
         let sent = predicted.map_or(now, |it| it.min(now));
-        self.0 = Some((at, sent));
-        sent
+        *self = Self::Set { at, sent };
+        Some(sent)
     }
+}
+
+/// On Unix, an instant can precede the boot.
+fn earlier(instant: Instant, by: Duration) -> Instant {
+    instant.checked_sub(by).unwrap_or(instant)
 }

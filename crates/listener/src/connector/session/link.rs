@@ -62,7 +62,7 @@ pub(super) struct NodeLink {
     pub(super) begun: usize,
     /// The latest `<run/>`.
     pub(super) lease: Option<CommandLease>,
-    clock: NodeClock,
+    pub(super) clock: NodeClock,
     has_requested_drain: bool,
     stage: LinkStage,
     liveness: NodeLiveness,
@@ -95,7 +95,7 @@ impl NodeLink {
             unwritten,
             begun: 0,
             lease: None,
-            clock: NodeClock::default(),
+            clock: NodeClock::Unset { last_input: now },
             has_requested_drain: false,
             stage: LinkStage::Open,
             liveness: NodeLiveness::Active(now),
@@ -126,6 +126,11 @@ impl NodeLink {
     pub(super) fn is_isolated(&self) -> bool {
         let is_lasting = |(first, latest)| latest >= first + MIN_ISOLATION;
         self.isolated.is_some_and(is_lasting) && self.stage == LinkStage::Open
+    }
+
+    /// Whether a command that waits for a lease cannot get one on this connection.
+    pub(super) fn is_stale(&self) -> bool {
+        self.clock == NodeClock::Unknown && self.lease.is_none() && self.stage == LinkStage::Open
     }
 
     pub(super) const fn note_activity(&mut self, now: Instant) {
@@ -179,8 +184,9 @@ impl NodeLink {
             }
             (RS, "run") => {
                 let at = element.attribute("at").and_then(|it| it.parse().ok());
-                if let (Some(at), Some(lease)) = (at, number("lease")) {
-                    let sent = self.clock.sent(Duration::from_millis(at), now);
+                if let (Some(at), Some(lease)) = (at, number("lease"))
+                    && let Some(sent) = self.clock.sent(Duration::from_millis(at), now)
+                {
                     self.lease = Some(CommandLease::Until(
                         sent + Duration::from_millis(lease.into()),
                     ));

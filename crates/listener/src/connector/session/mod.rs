@@ -110,6 +110,8 @@ enum Phase {
 struct CommandState {
     socket: CommandSocket,
     lease: Option<CommandLease>,
+    /// The machine was suspended after the latest handshake began.
+    is_handshake_stale: bool,
     drain: Option<Duration>,
     /// The last bytes for a connection that the command has ended.
     closing_bytes: Option<BytesMut>,

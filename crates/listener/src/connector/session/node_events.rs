@@ -4,6 +4,7 @@ use tokio::time::Instant;
 
 use super::component_events::{MAX_ERRORS, ROUND_TRIP};
 use super::elements::{ElementReader, RS};
+use super::lease::NodeClock;
 use super::link::NodeLink;
 use super::{
     AcceptedStream, ComponentReadState, ConnectorSession, DialReason, InputMode, MAX_INBOUND, Phase,
@@ -23,6 +24,7 @@ impl ConnectorSession {
             _ if !self.is_active() => None,
             None => Some(DialReason::Disconnected),
             Some((link, _)) if link.is_silent() => Some(DialReason::Silent),
+            Some((link, _)) if link.is_stale() && self.has_command() => Some(DialReason::Silent),
             Some((link, _)) => link.is_isolated().then_some(DialReason::Isolated),
         }
     }
@@ -36,6 +38,9 @@ impl ConnectorSession {
     pub(in crate::connector) fn begin_handshake(&mut self) -> Option<String> {
         if let Some((link, _)) = &mut self.link {
             link.may_be_fenced = true;
+        }
+        if let Some(command) = &mut self.command {
+            command.is_handshake_stale = false;
         }
         self.handshakes = self.handshakes.saturating_add(1);
         self.token.clone()
@@ -73,6 +78,11 @@ impl ConnectorSession {
         if self.has_replied_to_ping && link.is_resumable {
             let responsive = format!("<responsive xmlns='{RS}'/>");
             link.unwritten.push(responsive.as_bytes());
+        }
+        if let Some(command) = &self.command
+            && command.is_handshake_stale
+        {
+            link.clock = NodeClock::Unknown;
         }
         link.may_be_fenced = std::mem::take(&mut self.handshakes) > 1 && is_resumption;
         self.link = Some((link, ElementReader::new(accepted.framer)));
@@ -115,6 +125,7 @@ impl ConnectorSession {
             return;
         };
         link.note_activity(now);
+        link.clock.note_input(now);
         if !bytes.is_empty() && bytes.trim_ascii().is_empty() && elements.incomplete().is_empty() {
             self.keepalive_at = now;
         }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::mpsc::Receiver;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -22,6 +22,7 @@ use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
 use crate::connector::login::{Authenticator, Login};
 use crate::connector::relay::{SessionRelay, close_with};
+use crate::connector::suspend::{SUSPEND_CHECK_INTERVAL, SuspendMeter};
 use crate::guard::{LogLimit, Secret};
 use crate::wire::Transport;
 use crate::xmpp::Domain;
@@ -82,6 +83,8 @@ pub(in crate::connector) struct SupervisorDriver<'a, P> {
     is_stopping: bool,
     is_shutting_down: bool,
     refusal_log: LogLimit,
+    suspends: SuspendMeter,
+    ticks: Interval,
 }
 
 impl<'a, P: Program> SupervisorDriver<'a, P> {
@@ -91,6 +94,8 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
         authenticator: &'a Authenticator,
         candidates: Receiver<CommandConnection>,
     ) -> Self {
+        let mut ticks = interval(SUSPEND_CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             supervisor: Supervisor::new(dial_context.timeout, Instant::now()),
             program,
@@ -107,6 +112,8 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
             is_stopping: false,
             is_shutting_down: false,
             refusal_log: LogLimit::default(),
+            suspends: SuspendMeter::new(),
+            ticks,
         }
     }
 
@@ -129,6 +136,10 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
         loop {
             while let Poll::Ready(event) = self.program.poll_event(cx) {
                 self.program_event(event);
+            }
+            while self.supervisor.is_running() && self.ticks.poll_tick(cx).is_ready() {}
+            if let Some(duration) = self.suspends.take() {
+                self.supervisor.suspended(duration);
             }
             self.poll_relay(cx, relay_timer.as_mut());
             if self.poll_candidates(cx) {

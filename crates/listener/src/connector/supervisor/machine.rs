@@ -182,6 +182,16 @@ impl Supervisor {
         self.instance = InstancePhase::Absent { register_at };
     }
 
+    /// The machine was suspended for this long, which `now` omits. The session needs to know too.
+    pub(super) fn suspended(&mut self, duration: Duration) {
+        self.round.lease = self.round.lease.map(|it| it.after_suspend(duration));
+        if let Some(latest) = self.before_lease_end(KILL_MARGIN)
+            && let ProcessPhase::Terminated { kill_at } = &mut self.round.process
+        {
+            *kill_at = latest.min(*kill_at);
+        }
+    }
+
     pub(super) fn shut_down(&mut self, now: Instant) {
         self.shutdown_at.get_or_insert(now);
     }
@@ -256,6 +266,14 @@ impl Supervisor {
         self.is_open()
             && self.round.process == ProcessPhase::Running
             && self.round.exited_at.is_none()
+    }
+
+    /// Whether a process of the command may exist.
+    pub(super) const fn is_running(&self) -> bool {
+        !matches!(
+            self.round.process,
+            ProcessPhase::NotStarted | ProcessPhase::Gone
+        )
     }
 
     /// The time `margin` before another copy may start.

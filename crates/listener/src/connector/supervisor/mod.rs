@@ -5,6 +5,8 @@ mod driver;
 mod machine;
 #[cfg(test)]
 mod model;
+#[cfg(test)]
+mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver, release};
 pub use driver::{Program, ProgramEvent};

@@ -79,6 +79,16 @@ impl World {
         self.check();
     }
 
+    /// The node's clock advances by `time`, and this machine's does not.
+    fn suspend(&mut self, time: Duration) {
+        if let Some(CommandLease::Until(end)) = &mut self.lease {
+            *end -= time;
+        }
+        self.supervisor.suspended(time);
+        self.act();
+        self.check();
+    }
+
     fn check(&self) {
         if let Some(at) = self.shutdown_at {
             assert!(self.has_exited || self.now < at + 25 * SECOND, "no exit");
@@ -128,6 +138,7 @@ impl World {
             SupervisorAction::Start => {
                 self.starts_in_round += 1;
                 assert!(before == Registration::Open && self.lease.is_some());
+                assert!(!matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now));
                 assert!(self.starts_in_round == 1 && self.shutdown_at.is_none());
                 self.command = Some(Running {
                     unconnected_since: Some(self.now),
@@ -234,6 +245,10 @@ impl World {
             (24, _) if self.random.u8(..3) == 0 => {
                 self.shutdown_at.get_or_insert(now);
                 self.supervisor.shut_down(now);
+            }
+            (25..28, _) => {
+                let time = Duration::from_millis(self.random.u64(..15_000));
+                self.suspend(time);
             }
             _ => {}
         }

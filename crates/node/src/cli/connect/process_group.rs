@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, wait,
 };
+use switchyard_listener::internal::boot_time;
 use switchyard_listener::{Program, ProgramEvent};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
@@ -31,6 +32,8 @@ pub(super) struct ProcessGroup {
     /// `None` after it has died, until the next start.
     watchdog: Option<Watchdog>,
     order: KillOrder,
+    /// The time in `order`, as the supervisor gave it.
+    kill_at: Option<Instant>,
     children: unix::Signal,
     ticks: Interval,
 }
@@ -57,6 +60,7 @@ impl ProcessGroup {
             children: unix::signal(SignalKind::child())?,
             watchdog: Some(Watchdog::start()?),
             order: KillOrder::default(),
+            kill_at: None,
             ticks,
         })
     }
@@ -145,8 +149,9 @@ impl Program for ProcessGroup {
     }
 
     fn guard(&mut self, token: Option<&str>, kill_at: Option<Instant>) {
-        if (self.order.token.as_deref(), self.order.kill_at) != (token, kill_at) {
-            (self.order.token, self.order.kill_at) = (token.map(str::to_owned), kill_at);
+        if (self.order.token.as_deref(), self.kill_at) != (token, kill_at) {
+            (self.order.token, self.kill_at) = (token.map(str::to_owned), kill_at);
+            self.order.kill_at = kill_at.map(|at| boot_time() + (at - Instant::now()));
             self.send_order();
         }
     }

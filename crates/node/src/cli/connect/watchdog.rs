@@ -10,10 +10,11 @@ use std::time::Duration;
 use rustix::process::{
     Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, waitpid,
 };
+use switchyard_listener::internal::{SUSPEND_CHECK_INTERVAL, boot_time};
 use switchyard_listener::{ConnectorConfig, Domain};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::helper::Helper;
 use crate::serve::Signals;
@@ -27,7 +28,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct KillOrder {
     pub(super) group: Option<Pid>,
     pub(super) token: Option<String>,
-    pub(super) kill_at: Option<Instant>,
+    /// A [`boot_time`], so that neither a suspend nor a wait in the pipe postpones it.
+    pub(super) kill_at: Option<Duration>,
 }
 
 /// The connector's handle to the watchdog process.
@@ -37,19 +39,19 @@ pub(super) struct Watchdog {
 }
 
 impl KillOrder {
-    fn to_line(&self, now: Instant) -> String {
-        let left = self.kill_at.map(|at| (at - now).as_millis().to_string());
+    fn to_line(&self) -> String {
+        let kill_at = self.kill_at.map(|at| at.as_millis().to_string());
         let (group, token) = (Pid::as_raw(self.group), self.token.as_deref());
         format!(
             "{group},{},{}\n",
             token.unwrap_or_default(),
-            left.unwrap_or_default()
+            kill_at.unwrap_or_default()
         )
     }
 
-    fn from_line(line: &str, now: Instant) -> Option<Self> {
+    fn from_line(line: &str) -> Option<Self> {
         let mut fields = line.split(',');
-        let (group, token, left) = (fields.next()?, fields.next()?, fields.next()?);
+        let (group, token, kill_at) = (fields.next()?, fields.next()?, fields.next()?);
         Some(Self {
             group: group
                 .parse()
@@ -57,7 +59,7 @@ impl KillOrder {
                 .filter(|it| *it > 1)
                 .and_then(Pid::from_raw),
             token: (!token.is_empty()).then(|| token.to_owned()),
-            kill_at: left.parse().ok().map(|it| now + Duration::from_millis(it)),
+            kill_at: kill_at.parse().ok().map(Duration::from_millis),
         })
     }
 }
@@ -74,7 +76,7 @@ impl Watchdog {
     pub(super) fn send(&mut self, order: &KillOrder) {
         // A watchdog that has stopped reading must not block the connector. A line is written whole
         // or not at all.
-        let _best_effort = self.pipe.write(order.to_line(Instant::now()).as_bytes());
+        let _best_effort = self.pipe.write(order.to_line().as_bytes());
     }
 
     pub(super) fn stop(self) {
@@ -99,7 +101,7 @@ pub(super) async fn run(
         let line = tokio::select! {
             biased;
             line = lines.next_line() => line,
-            () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if kill_at.is_some() => {
+            () = wait_until(kill_at.unwrap_or_default(), boot_time), if kill_at.is_some() => {
                 execute(std::mem::take(&mut order), domain, &configure).await;
                 continue;
             }
@@ -108,7 +110,14 @@ pub(super) async fn run(
             execute(order, domain, &configure).await;
             return Ok(());
         };
-        order = KillOrder::from_line(&line, Instant::now()).unwrap_or(order);
+        order = KillOrder::from_line(&line).unwrap_or(order);
+    }
+}
+
+/// A single timer would not count suspended time.
+async fn wait_until(deadline: Duration, clock: impl Fn() -> Duration) {
+    while let Some(left) = deadline.checked_sub(clock()).filter(|it| !it.is_zero()) {
+        sleep(left.min(SUSPEND_CHECK_INTERVAL)).await;
     }
 }
 
@@ -133,5 +142,23 @@ async fn execute(
         && let Some(config) = configure()
     {
         let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_c7_the_deadline_counts_suspended_time() {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let suspended_after_a_second = || match start.elapsed() {
+            awake if awake < second => awake,
+            awake => awake + 60 * second,
+        };
+        wait_until(10 * second, suspended_after_a_second).await;
+        assert!((second..=second + SUSPEND_CHECK_INTERVAL).contains(&start.elapsed()));
     }
 }

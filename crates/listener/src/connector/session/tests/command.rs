@@ -20,6 +20,66 @@ fn a_delayed_permit_does_not_extend_the_lease() {
     assert_eq!(it.session.lease(), Some(CommandLease::Until(end)));
 }
 
+fn run(at: u64) -> String {
+    format!("<run xmlns='{RS}' at='{at}' lease='10000'/>")
+}
+
+fn lease_until(end: Instant) -> Option<CommandLease> {
+    Some(CommandLease::Until(end))
+}
+
+#[test]
+fn contract_c7_a_permit_that_waited_during_a_suspend_counts_from_when_it_was_sent() {
+    let (mut it, millis) = (registered(), Duration::from_millis);
+    it.node_writes(&run(0));
+    it.session.suspended(millis(30_000));
+    assert_eq!(it.session.lease(), lease_until(it.now - millis(20_000)));
+    it.node_writes(" ");
+    assert_eq!(it.session.lease(), lease_until(it.now - millis(20_000)));
+    it.node_writes(&run(1000));
+    assert_eq!(it.session.lease(), lease_until(it.now - millis(18_999)));
+    it.node_writes(&run(30_000));
+    assert_eq!(it.session.lease(), lease_until(it.now + millis(10_000)));
+    assert_eq!(it.session.need(), None);
+}
+
+#[test]
+fn contract_c7_a_first_permit_that_may_have_waited_needs_a_new_connection() {
+    const LONG: Duration = Duration::from_secs(30);
+    let interruptions: [fn(&mut Fixture); 3] = [
+        |it| it.session.suspended(LONG),
+        // A frozen process.
+        |it| it.now += LONG,
+        |it| {
+            it.lose_node();
+            it.session.begin_handshake();
+            it.session.suspended(LONG);
+            it.session.accepted(accepted(Some("token")), it.now);
+        },
+    ];
+    for interrupt in interruptions {
+        let mut it = registered();
+        interrupt(&mut it);
+        it.node_writes(&[run(500), run(1000)].concat());
+        assert_eq!(it.session.lease(), None);
+        assert_eq!(it.session.need(), Some(DialReason::Silent));
+        it.resume();
+        it.node_writes(&run(0));
+        let end = it.now + Duration::from_secs(10);
+        assert_eq!(it.session.lease(), lease_until(end));
+        assert_eq!(it.session.need(), None);
+    }
+}
+
+#[test]
+fn a_suspend_does_not_affect_a_permit_without_a_lease() {
+    let mut it = registered();
+    it.node_writes(&format!("<run xmlns='{RS}'/>"));
+    it.session.suspended(Duration::from_secs(30));
+    assert_eq!(it.session.lease(), Some(CommandLease::Unlimited));
+    assert_eq!(it.session.need(), None);
+}
+
 #[test]
 fn a_new_connection_starts_at_a_whole_stanza() {
     let mut it = registered();
