@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::dial::{DialContext, NodeAddress};
 use super::login::{Authenticator, Login, SecretSource};
 use super::relay::SessionRelay;
-use super::supervisor::{CommandConnection, Program, SupervisorDriver, release};
+use super::supervisor::{CommandConnection, Program, RoleClient, SupervisorDriver};
 use crate::guard::{ConnectionLimiter, LogLimit, Printable};
 use crate::port::{AcceptedSocket, ConnectionSlot, Listener, ListenerState};
 use crate::settings::{ListenerConfig, Secrets};
@@ -55,10 +55,24 @@ impl ConnectorConfig {
     /// Tells the cluster that the command of the instance with `token` is gone. See
     /// [`Program::guard`].
     pub async fn release(&self, domain: &Domain, token: String) {
-        if let Ok(secret) = (self.secret)() {
-            let nodes = DialContext::new(self.nodes.clone(), self.timeout).nodes;
-            release(nodes, None, domain.clone(), (secret, token)).await;
+        if let Some(client) = self.role_client(domain, token) {
+            client.release().await;
         }
+    }
+
+    /// Keeps other copies from starting while the command of the instance with `token` cannot be
+    /// killed. Returns only if the secret cannot be read.
+    #[doc(hidden)]
+    pub async fn keep_role(&self, domain: &Domain, token: String) {
+        if let Some(client) = self.role_client(domain, token) {
+            match client.keep().await {}
+        }
+    }
+
+    fn role_client(&self, domain: &Domain, token: String) -> Option<RoleClient> {
+        let secret = (self.secret)().ok()?;
+        let nodes = DialContext::new(self.nodes.clone(), self.timeout).nodes;
+        Some(RoleClient::new(nodes, None, domain, (secret, token)))
     }
 }
 

@@ -43,7 +43,8 @@ impl Connector {
         Self::run(command, [cluster[0].config().spare], &[])
     }
 
-    fn run(
+    /// `command` ends with the binary.
+    pub(super) fn run(
         mut command: Command,
         nodes: impl IntoIterator<Item = impl ToString>,
         options: &[&str],

@@ -1,6 +1,7 @@
 //! One attempt to reach a node. [`open`] exchanges headers and registers nothing, so several can
 //! run at once. [`handshake`] then registers or resumes an instance, or [`release`] removes it.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,6 +28,8 @@ use crate::xmpp::xml::{Limits, STREAMS};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node waits up to four seconds for a leader.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short enough to try several nodes within a lease.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 const STARTTLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 
@@ -181,6 +184,22 @@ pub(in crate::connector) async fn release(
     conversation.write(request.as_bytes()).await?;
     let is_released = next_element(conversation).await?.is("released", RS);
     is_released.then_some(()).ok_or_else(unsupported)
+}
+
+/// Resumes the instance of `token` only for its lease, and stays while the node renews that. It
+/// acknowledges no stanza, so all of them bounce.
+pub(in crate::connector) async fn keep_lease(
+    mut opened: OpenedStream,
+    secret: &Secret,
+    token: &str,
+) -> Result<Infallible, AttemptError> {
+    let renewal = || until(Instant::now() + RENEWAL_TIMEOUT);
+    opened.conversation.set_timeouts(renewal());
+    negotiate(&mut opened, secret, Some(token.to_owned())).await?;
+    loop {
+        opened.conversation.set_timeouts(renewal());
+        while !next_element(&mut opened.conversation).await?.is("run", RS) {}
+    }
 }
 
 /// Returns the instance's token, if it has one.

@@ -20,7 +20,7 @@ use super::session::{ConnectorSession, DialReason};
 use crate::guard::{Printable, Secret};
 use crate::xmpp::Domain;
 
-pub(super) use attempt::{AttemptError, release, reset};
+pub(super) use attempt::{AttemptError, keep_lease, release, reset};
 pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
 pub(super) use search::{Avoid, NodeSearch};

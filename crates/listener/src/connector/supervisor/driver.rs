@@ -1,5 +1,6 @@
 //! Carries out the [`Supervisor`]'s decisions on a session and a [`Program`].
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -14,16 +15,14 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep}
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::machine::{
-    DRAIN_LIMIT, InstanceEnding, KILL_MARGIN, StopReason, Supervisor, SupervisorAction,
-};
-use crate::connector::dial::{self, AttemptError, Avoid, ConfiguredNode, DialContext, NodeSearch};
+use super::machine::{DRAIN_LIMIT, InstanceEnding, StopReason, Supervisor, SupervisorAction};
+use super::role::RoleClient;
+use crate::connector::dial::{ConfiguredNode, DialContext};
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::ComponentHeader;
 use crate::connector::login::{Authenticator, Login};
 use crate::connector::relay::{SessionRelay, close_with};
 use crate::connector::suspend::{SUSPEND_CHECK_INTERVAL, SuspendMeter};
-use crate::guard::{LogLimit, Secret};
+use crate::guard::LogLimit;
 use crate::wire::Transport;
 use crate::xmpp::Domain;
 
@@ -40,8 +39,14 @@ pub trait Program {
     /// Asks the command to exit.
     fn terminate(&mut self);
 
-    /// Kills the command.
+    /// Kills the command. It is called again while the command is not gone.
     fn kill(&mut self);
+
+    /// Fails if a process of the command is known to be out of reach of signals.
+    #[doc(hidden)]
+    fn check_signals(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Each run yields [`ProgramEvent::Exited`] and then [`ProgramEvent::Gone`].
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent>;
@@ -79,6 +84,10 @@ pub(in crate::connector) struct SupervisorDriver<'a, P> {
     /// Keeps the command's socket open while the command shuts down.
     discarding: Option<AbortOnDropHandle<()>>,
     releasing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    keeping_role: Option<AbortOnDropHandle<Infallible>>,
+    /// The latest result of [`Program::check_signals`].
+    signal_error: Option<io::Error>,
+    has_logged_survivor: bool,
     /// The instance has ended, so an exit of the command is expected.
     is_stopping: bool,
     is_shutting_down: bool,
@@ -109,6 +118,9 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
             last_node: None,
             discarding: None,
             releasing: None,
+            keeping_role: None,
+            signal_error: None,
+            has_logged_survivor: false,
             is_stopping: false,
             is_shutting_down: false,
             refusal_log: LogLimit::default(),
@@ -137,7 +149,9 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
             while let Poll::Ready(event) = self.program.poll_event(cx) {
                 self.program_event(event);
             }
-            while self.supervisor.is_running() && self.ticks.poll_tick(cx).is_ready() {}
+            while self.supervisor.is_running() && self.ticks.poll_tick(cx).is_ready() {
+                self.check_signals();
+            }
             if let Some(duration) = self.suspends.take() {
                 self.supervisor.suspended(duration);
             }
@@ -152,8 +166,8 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
             {
                 self.released();
             }
-            // The margin leaves the connector time to send SIGKILL itself.
-            let kill_at = self.supervisor.before_lease_end(KILL_MARGIN / 2);
+            self.handle_survivor();
+            let kill_at = self.supervisor.watchdog_deadline();
             self.program.guard(self.token.as_deref(), kill_at);
             match self.supervisor.poll(Instant::now()) {
                 Some(SupervisorAction::Exit) => return Poll::Ready(()),
@@ -185,8 +199,13 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
         self.supervisor
             .observe(session.lease(), relay.has_component(), now);
         // A session without an instance only waits to bounce the command's backlog.
-        let has_ended = has_ended || !session.is_active();
-        if let Some(relay) = self.relay.take_if(|_| has_ended) {
+        if has_ended || !session.is_active() {
+            self.close_relay(now);
+        }
+    }
+
+    fn close_relay(&mut self, now: Instant) {
+        if let Some(relay) = self.relay.take() {
             let failure = relay.session.failure();
             let ending = match failure {
                 Some(failure) if failure.is_planned() => InstanceEnding::Planned,
@@ -202,6 +221,45 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
             (self.is_stopping, self.last_node) = (true, relay.last_node());
             self.discarding = Some(AbortOnDropHandle::new(tokio::spawn(relay.discard_input())));
         }
+    }
+
+    fn check_signals(&mut self) {
+        self.signal_error = self.program.check_signals().err();
+        self.supervisor.set_unkillable(self.signal_error.is_some());
+    }
+
+    /// Keeps the role for a command that does not stop, and logs that once.
+    fn handle_survivor(&mut self) {
+        if !self.supervisor.must_extend_lease() {
+            self.keeping_role = None;
+        } else if self.keeping_role.is_none() {
+            let task = self.role_client().map(|it| tokio::spawn(it.keep()));
+            self.keeping_role = task.map(AbortOnDropHandle::new);
+        }
+        if !self.supervisor.has_survivor(Instant::now()) {
+            return;
+        }
+        // Many components exit when they lose their connection.
+        self.discarding = None;
+        if !std::mem::replace(&mut self.has_logged_survivor, true) {
+            let error = self.signal_error.as_ref().map(ToString::to_string);
+            tracing::error!(
+                event = "command_kill_failed",
+                domain = %self.domain,
+                error = %error.as_deref().unwrap_or("it has not exited after SIGKILL"),
+                "Cannot kill the command: keeping the role until it exits"
+            );
+        }
+    }
+
+    fn role_client(&self) -> Option<RoleClient> {
+        let token = self.token.clone()?;
+        Some(RoleClient::new(
+            Arc::clone(&self.dial_context.nodes),
+            self.last_node.as_ref(),
+            &self.domain,
+            (self.authenticator.secret(), token),
+        ))
     }
 
     /// True if a connection was attached.
@@ -281,7 +339,7 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
                     secret,
                     dial_context,
                 ));
-                self.is_stopping = false;
+                (self.is_stopping, self.has_logged_survivor) = (false, false);
             }
             SupervisorAction::Start => match self.program.start() {
                 Ok(pid) => {
@@ -309,26 +367,31 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
                     relay.session.finish(now);
                 }
             }
-            SupervisorAction::Terminate => self.program.terminate(),
+            SupervisorAction::Abandon => {
+                self.log_reason(StopReason::LeaseEnds);
+                self.close_relay(now);
+            }
+            SupervisorAction::Terminate => {
+                self.program.terminate();
+                self.check_signals();
+            }
             SupervisorAction::Kill => {
-                tracing::warn!(
-                    event = "command_killed",
-                    %domain,
-                    "The command has not exited after SIGTERM: sending SIGKILL"
-                );
+                if !self.supervisor.has_survivor(now) {
+                    tracing::warn!(
+                        event = "command_killed",
+                        %domain,
+                        "The command has not exited after SIGTERM: sending SIGKILL"
+                    );
+                }
                 self.program.kill();
+                self.check_signals();
             }
             SupervisorAction::Release => {
                 self.discarding = None;
-                let Some(token) = self.token.clone() else {
-                    return self.released();
-                };
-                self.releasing = Some(Box::pin(release(
-                    Arc::clone(&self.dial_context.nodes),
-                    self.last_node.take(),
-                    domain.clone(),
-                    (self.authenticator.secret(), token),
-                )));
+                match self.role_client() {
+                    Some(client) => self.releasing = Some(Box::pin(client.release())),
+                    None => self.released(),
+                }
             }
             SupervisorAction::Exit => {}
         }
@@ -364,35 +427,6 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
                 domain = %self.domain, %reason, undelivered,
                 "The command's instance was refused or has ended"
             );
-        }
-    }
-}
-
-/// Tells the cluster that the command of the instance with `token` is gone. Returns when a node has
-/// released the instance, or has refused to; after a refusal, the lease has to expire.
-pub(in crate::connector) async fn release(
-    nodes: Arc<[Arc<ConfiguredNode>]>,
-    last_node: Option<(Arc<ConfiguredNode>, SocketAddr)>,
-    domain: Domain,
-    (secret, token): (Secret, String),
-) {
-    let header = Arc::new(ComponentHeader::for_command(&domain));
-    // Only that node can remove a row that is still its own.
-    let mut search = NodeSearch::new(nodes, header, Avoid::Nothing, Instant::now());
-    if let Some((node, address)) = last_node {
-        search.begin_with(&node, address);
-    }
-    loop {
-        let outcome = match search.next().await {
-            Ok(opened) => {
-                let (node, address) = (Arc::clone(&opened.node), opened.address);
-                let released = dial::release(opened, &secret, &token).await;
-                released.map_err(|error| error.reported(&node, Some(address)))
-            }
-            Err(error) => Err(error),
-        };
-        if let Ok(()) | Err(AttemptError::Refused(_)) = outcome {
-            return;
         }
     }
 }

@@ -2,7 +2,7 @@
 //! inputs.
 //!
 //! One round registers an instance, runs the command at most once, stops both, and releases the
-//! instance.
+//! instance. The role is kept until the command is seen gone, even if it cannot be killed.
 
 use std::time::Duration;
 
@@ -14,7 +14,9 @@ use crate::connector::session::CommandLease;
 const PLANNED_GRACE: Duration = Duration::from_secs(5);
 const URGENT_GRACE: Duration = Duration::from_millis(1500);
 /// SIGKILL is sent at least this long before the lease ends.
-pub(super) const KILL_MARGIN: Duration = Duration::from_millis(500);
+const KILL_MARGIN: Duration = Duration::from_millis(500);
+/// SIGKILL is repeated at this interval.
+const KILL_RETRY: Duration = Duration::from_secs(1);
 /// A command does not start on a shorter lease.
 const MIN_LEASE: Duration = Duration::from_secs(3);
 pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(10);
@@ -41,6 +43,8 @@ pub(super) enum SupervisorAction {
     Drain,
     /// End the instance, and forward nothing more from the command.
     End(StopReason),
+    /// Drop the session, but leave the instance resumable, and report it as ended.
+    Abandon,
     Terminate,
     Kill,
     /// Tell the cluster that the command is gone, so that another copy may start.
@@ -93,7 +97,11 @@ enum ProcessPhase {
     Terminated {
         kill_at: Instant,
     },
-    Killed,
+    Killed {
+        retry_at: Instant,
+        /// It has outlasted an earlier SIGKILL.
+        is_overdue: bool,
+    },
     /// With all its children.
     Gone,
 }
@@ -109,6 +117,7 @@ struct SupervisionRound {
     working_since: Option<Instant>,
     exited_at: Option<Instant>,
     is_planned: bool,
+    is_unkillable: bool,
     /// The pause before the next round.
     pause: Duration,
 }
@@ -174,7 +183,12 @@ impl Supervisor {
     /// No process of the command is left.
     pub(super) fn command_gone(&mut self, now: Instant) {
         self.command_exited(now);
-        self.round.process = ProcessPhase::Gone;
+        (self.round.process, self.round.is_unkillable) = (ProcessPhase::Gone, false);
+    }
+
+    /// Whether a process of the command is out of reach of signals.
+    pub(super) const fn set_unkillable(&mut self, is_unkillable: bool) {
+        self.round.is_unkillable = is_unkillable && self.is_running();
     }
 
     pub(super) fn released(&mut self, now: Instant) {
@@ -206,9 +220,12 @@ impl Supervisor {
         if let Some((_, reason)) = self.end().filter(|(at, _)| *at <= now) {
             self.end_round(reason == StopReason::Shutdown, now);
             self.instance = InstancePhase::Ending;
-            return Some(SupervisorAction::End(reason));
+            return Some(match self.stays_open() {
+                true => SupervisorAction::Abandon,
+                false => SupervisorAction::End(reason),
+            });
         }
-        let is_stopping = self.shutdown_at.is_some();
+        let is_stopping = self.shutdown_at.is_some() && !self.stays_open();
         Some(match (self.instance, self.round.process) {
             _ if self.exit_at().is_some_and(|at| at <= now) => {
                 self.instance = InstancePhase::Finished;
@@ -239,8 +256,11 @@ impl Supervisor {
                 self.round.process = ProcessPhase::Terminated { kill_at };
                 SupervisorAction::Terminate
             }
-            (_, ProcessPhase::Terminated { kill_at }) if kill_at <= now => {
-                self.round.process = ProcessPhase::Killed;
+            (_, process) if self.kill_at().is_some_and(|at| at <= now) => {
+                self.round.process = ProcessPhase::Killed {
+                    retry_at: now + KILL_RETRY,
+                    is_overdue: matches!(process, ProcessPhase::Killed { .. }),
+                };
                 SupervisorAction::Kill
             }
             (InstancePhase::Ended, ProcessPhase::NotStarted | ProcessPhase::Gone) => {
@@ -252,10 +272,9 @@ impl Supervisor {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let own = match (self.instance, self.round.process) {
-            (InstancePhase::Absent { register_at }, _) => Some(register_at),
-            (_, ProcessPhase::Terminated { kill_at }) => Some(kill_at),
-            _ => None,
+        let own = match self.instance {
+            InstancePhase::Absent { register_at } => Some(register_at),
+            _ => self.kill_at(),
         };
         let all = [own, self.exit_at(), self.end().map(|(at, _)| at)];
         all.into_iter().flatten().min()
@@ -276,11 +295,29 @@ impl Supervisor {
         )
     }
 
-    /// The time `margin` before another copy may start.
-    pub(super) fn before_lease_end(&self, margin: Duration) -> Option<Instant> {
-        match self.round.lease? {
-            CommandLease::Unlimited => None,
-            CommandLease::Until(end) => Some(end.checked_sub(margin).unwrap_or(end)),
+    /// Whether the command should have stopped, and cannot be made to.
+    pub(super) fn has_survivor(&self, now: Instant) -> bool {
+        match self.round.process {
+            ProcessPhase::Killed { .. } => self.resists_signals(),
+            _ => {
+                let is_due = self.voluntary_end().is_some_and(|(at, _)| at <= now);
+                self.is_open() && self.stays_open() && (is_due || self.shutdown_at.is_some())
+            }
+        }
+    }
+
+    /// Whether the caller must keep the lease from running out, although the instance has ended.
+    pub(super) fn must_extend_lease(&self) -> bool {
+        self.instance == InstancePhase::Ended && self.is_exclusive() && self.resists_signals()
+    }
+
+    /// When the watchdog must take over, because the connector would have acted unless it hangs.
+    pub(super) fn watchdog_deadline(&self) -> Option<Instant> {
+        match self.kill_at() {
+            Some(at) if self.must_extend_lease() => Some(at + URGENT_GRACE),
+            // It needs time to extend the lease.
+            None if self.round.is_unkillable => self.before_lease_end(URGENT_GRACE),
+            _ => self.before_lease_end(KILL_MARGIN / 2),
         }
     }
 
@@ -296,19 +333,61 @@ impl Supervisor {
         )
     }
 
+    /// The time `margin` before another copy may start.
+    fn before_lease_end(&self, margin: Duration) -> Option<Instant> {
+        match self.round.lease? {
+            CommandLease::Unlimited => None,
+            CommandLease::Until(end) => Some(end.checked_sub(margin).unwrap_or(end)),
+        }
+    }
+
+    const fn is_exclusive(&self) -> bool {
+        matches!(self.round.lease, Some(CommandLease::Until(_)))
+    }
+
+    /// Ending the instance would not stop the command, and would risk its role.
+    const fn stays_open(&self) -> bool {
+        self.round.is_unkillable && self.is_exclusive()
+    }
+
+    const fn resists_signals(&self) -> bool {
+        match self.round.process {
+            ProcessPhase::Killed { is_overdue, .. } => is_overdue || self.round.is_unkillable,
+            _ => self.round.is_unkillable,
+        }
+    }
+
+    const fn kill_at(&self) -> Option<Instant> {
+        match self.round.process {
+            ProcessPhase::Terminated { kill_at: at }
+            | ProcessPhase::Killed { retry_at: at, .. } => Some(at),
+            _ => None,
+        }
+    }
+
     fn may_start(&self, now: Instant) -> bool {
         self.round.lease.is_some() && self.before_lease_end(MIN_LEASE).is_none_or(|it| now < it)
     }
 
     /// When and why to end the instance, unless an event changes that.
     fn end(&self) -> Option<(Instant, StopReason)> {
-        let round = &self.round;
         if !self.is_open() {
             return None;
         }
-        if round.process == ProcessPhase::NotStarted {
+        if self.round.process == ProcessPhase::NotStarted {
             return Some((self.shutdown_at?, StopReason::Shutdown));
         }
+        let lease_ends = self.before_lease_end(KILL_MARGIN + URGENT_GRACE);
+        let all = [
+            lease_ends.map(|at| (at, StopReason::LeaseEnds)),
+            self.voluntary_end().filter(|_| !self.stays_open()),
+        ];
+        all.into_iter().flatten().min_by_key(|(at, _)| *at)
+    }
+
+    /// When and why to stop a command whose lease lasts.
+    fn voluntary_end(&self) -> Option<(Instant, StopReason)> {
+        let round = &self.round;
         let (exit_delay, shutdown) = match (round.unconnected_since, self.instance) {
             (Some(_), _) => (Duration::ZERO, self.shutdown_at),
             (None, InstancePhase::Draining { until }) => (LAST_INPUT, Some(until)),
@@ -316,10 +395,6 @@ impl Supervisor {
         };
         let connect_by = round.unconnected_since.map(|it| it + self.connect_timeout);
         let all = [
-            (
-                self.before_lease_end(KILL_MARGIN + URGENT_GRACE),
-                StopReason::LeaseEnds,
-            ),
             (
                 round.exited_at.map(|at| at + exit_delay),
                 StopReason::Exited,

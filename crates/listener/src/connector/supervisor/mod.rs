@@ -1,12 +1,14 @@
 //! Runs a command only while its instance takes traffic. `machine` owns the lease and decides,
-//! without I/O; `driver` carries the decisions out.
+//! without I/O; `driver` carries the decisions out, with `role` once the session has ended.
 
 mod driver;
 mod machine;
 #[cfg(test)]
 mod model;
+mod role;
 #[cfg(test)]
 mod tests;
 
-pub(super) use driver::{CommandConnection, SupervisorDriver, release};
+pub(super) use driver::{CommandConnection, SupervisorDriver};
 pub use driver::{Program, ProgramEvent};
+pub(super) use role::RoleClient;

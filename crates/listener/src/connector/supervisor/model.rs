@@ -27,6 +27,8 @@ struct Running {
     unconnected_since: Option<Instant>,
     has_exited: bool,
     terminated_at: Option<Instant>,
+    killed_at: Option<Instant>,
+    is_unkillable: bool,
 }
 
 struct World {
@@ -90,6 +92,10 @@ impl World {
     }
 
     fn check(&self) {
+        if let Some(command) = self.command.filter(|it| it.is_unkillable) {
+            return self.check_unkillable(command);
+        }
+        assert!(!self.supervisor.must_extend_lease() && !self.supervisor.has_survivor(self.now));
         if let Some(at) = self.shutdown_at {
             assert!(self.has_exited || self.now < at + 25 * SECOND, "no exit");
         }
@@ -106,6 +112,27 @@ impl World {
                 "it keeps the role without a connection"
             ),
         }
+    }
+
+    fn check_unkillable(&self, command: Running) {
+        match (self.lease, self.registration) {
+            (Some(CommandLease::Until(end)), Registration::Open) => {
+                assert!(self.now + SECOND < end, "no time to extend the lease");
+            }
+            (Some(CommandLease::Until(_)), Registration::Ended) => {
+                assert!(self.supervisor.must_extend_lease());
+                assert!(self.supervisor.watchdog_deadline() > Some(self.now));
+            }
+            _ => assert!(!self.supervisor.must_extend_lease()),
+        }
+        if let Some(at) = command.killed_at {
+            assert!(self.now <= at + SECOND, "no retry");
+            assert!(self.supervisor.has_survivor(self.now));
+        }
+    }
+
+    fn keeps_role(&self) -> bool {
+        self.is_standby_policy && self.command.is_some_and(|it| it.is_unkillable)
     }
 
     fn act(&mut self) {
@@ -144,15 +171,24 @@ impl World {
                     unconnected_since: Some(self.now),
                     has_exited: false,
                     terminated_at: None,
+                    killed_at: None,
+                    is_unkillable: false,
                 });
             }
             SupervisorAction::Drain => {
-                assert!(before == Registration::Open && self.shutdown_at.is_some())
+                assert!(before == Registration::Open && self.shutdown_at.is_some());
+                assert!(!self.keeps_role());
             }
             SupervisorAction::End(reason) => {
                 assert_eq!(before, Registration::Open);
                 self.registration = Registration::InstanceEnding;
                 assert!(self.is_justified(reason), "{reason:?}");
+                assert!(!self.keeps_role());
+            }
+            SupervisorAction::Abandon => {
+                assert!(before == Registration::Open && self.keeps_role());
+                assert!(self.is_justified(StopReason::LeaseEnds));
+                self.end_instance(InstanceEnding::Other);
             }
             SupervisorAction::Terminate => {
                 assert_ne!(before, Registration::Open, "users get its shutdown notices");
@@ -160,8 +196,12 @@ impl World {
                 assert!(command.terminated_at.replace(self.now).is_none());
             }
             SupervisorAction::Kill => {
-                assert!(self.command.unwrap().terminated_at.is_some());
-                self.command_gone();
+                let command = self.command.as_mut().unwrap();
+                assert!(command.terminated_at.is_some());
+                command.killed_at = Some(self.now);
+                if !command.is_unkillable {
+                    self.command_gone();
+                }
             }
             SupervisorAction::Release => {
                 assert!(before == Registration::Ended && self.command.is_none());
@@ -193,7 +233,11 @@ impl World {
     }
 
     fn command_gone(&mut self) {
-        if self.command.take().is_some() {
+        if let Some(command) = self.command.take() {
+            // The time to exit counts from here.
+            if command.is_unkillable {
+                self.shutdown_at = self.shutdown_at.map(|_| self.now);
+            }
             self.supervisor.command_gone(self.now);
         }
     }
@@ -246,6 +290,10 @@ impl World {
                 self.shutdown_at.get_or_insert(now);
                 self.supervisor.shut_down(now);
             }
+            (28, Some(command)) => {
+                command.is_unkillable = true;
+                self.supervisor.set_unkillable(true);
+            }
             (25..28, _) => {
                 let time = Duration::from_millis(self.random.u64(..15_000));
                 self.suspend(time);
@@ -275,6 +323,10 @@ fn contract_c7_a_command_runs_only_with_a_permit_and_is_gone_before_its_release(
         }
         // Without further faults, the command runs again.
         world.is_granting = true;
+        if world.command.is_some_and(|it| it.is_unkillable) {
+            world.command_gone();
+            world.act();
+        }
         for _ in 0..200 {
             world.pass(SECOND / 2);
             world.respond();
@@ -291,7 +343,7 @@ fn contract_c7_a_command_runs_only_with_a_permit_and_is_gone_before_its_release(
             }
         }
     }
-    assert_eq!(seen.len(), 11, "{seen:?}");
+    assert_eq!(seen.len(), 12, "{seen:?}");
 }
 
 #[test]

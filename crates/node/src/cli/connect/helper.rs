@@ -55,8 +55,8 @@ impl Helper {
     }
 }
 
-/// Replaces this process with `command`, which the kernel kills when the connector dies. Returns
-/// only the error.
+/// Replaces this process with `command`, which the kernel kills when the connector dies, unless
+/// it has changed its user. Returns only the error.
 pub(super) fn exec(command: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;

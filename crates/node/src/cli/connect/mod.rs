@@ -1,6 +1,7 @@
 //! `switchyard connect`: keeps components connected while nodes restart or fail.
 
 mod helper;
+mod members;
 mod process_group;
 mod watchdog;
 

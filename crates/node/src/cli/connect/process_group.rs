@@ -8,23 +8,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, wait};
 use switchyard_listener::internal::boot_time;
 use switchyard_listener::{Program, ProgramEvent};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::helper::Helper;
+use super::members;
 use super::watchdog::{KillOrder, Watchdog};
 
 /// The group is polled, because no signal reports the exit of a process that is not the connector's
 /// child.
 const POLL: Duration = Duration::from_millis(20);
-/// A process that remains this long after SIGKILL runs no code: it is a zombie of another parent,
-/// or blocked in a system call.
-const AFTER_KILL: Duration = Duration::from_secs(1);
 
 pub(super) struct ProcessGroup {
     command: Vec<OsString>,
@@ -42,7 +38,9 @@ struct RunningGroup {
     /// The first process, and the id of the group.
     leader: Pid,
     has_exited: bool,
-    killed_at: Option<Instant>,
+    /// Only zombies of another parent are left.
+    has_only_zombies: bool,
+    last_signal: Result<(), Errno>,
 }
 
 impl ProcessGroup {
@@ -65,9 +63,9 @@ impl ProcessGroup {
         })
     }
 
-    fn signal(&self, signal: Signal) {
-        if let Some(run) = &self.run {
-            let _already_gone = kill_process_group(run.leader, signal);
+    fn signal(&mut self, signal: Signal) {
+        if let Some(run) = &mut self.run {
+            run.last_signal = members::signal(run.leader, signal);
         }
     }
 
@@ -110,7 +108,8 @@ impl Program for ProcessGroup {
         self.run = Some(RunningGroup {
             leader,
             has_exited: false,
-            killed_at: None,
+            has_only_zombies: false,
+            last_signal: Ok(()),
         });
         self.set_group(Some(leader));
         Ok(child.id())
@@ -123,8 +122,15 @@ impl Program for ProcessGroup {
     fn kill(&mut self) {
         self.signal(Signal::KILL);
         if let Some(run) = &mut self.run {
-            run.killed_at = Some(Instant::now());
+            run.has_only_zombies = members::have_exited(run.leader);
         }
+    }
+
+    fn check_signals(&self) -> io::Result<()> {
+        self.run.as_ref().map_or(Ok(()), |run| {
+            run.last_signal?;
+            members::check_permission(run.leader)
+        })
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent> {
@@ -134,9 +140,7 @@ impl Program for ProcessGroup {
             }
         }
         while let Some(run) = self.run.as_ref().filter(|it| it.has_exited) {
-            if test_kill_process_group(run.leader) == Err(Errno::SRCH)
-                || run.killed_at.is_some_and(|at| at.elapsed() >= AFTER_KILL)
-            {
+            if run.has_only_zombies || members::is_empty(run.leader) {
                 self.run = None;
                 self.set_group(None);
                 return Poll::Ready(ProgramEvent::Gone);

@@ -1,15 +1,15 @@
 //! A process that kills the command if the connector dies or hangs, and then releases its instance.
+//! While the command survives, it keeps the role instead.
 //!
 //! The connector writes each new [`KillOrder`] to a pipe, as one line. End of file means that the
 //! connector is dead.
 
+use std::future::pending;
 use std::io::{self, PipeWriter, Write};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::process::{
-    Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, waitpid,
-};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use switchyard_listener::internal::{SUSPEND_CHECK_INTERVAL, boot_time};
 use switchyard_listener::{ConnectorConfig, Domain};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -17,11 +17,12 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::helper::Helper;
+use super::members;
 use crate::serve::Signals;
 
-/// Killed processes stay in their group until they are reaped, and their new parent may never do
-/// that.
-const REAP_TIMEOUT: Duration = Duration::from_millis(300);
+const EXIT_POLL: Duration = Duration::from_millis(20);
+/// How long a process may take to exit after SIGKILL, and the pause before the next attempt.
+const KILL_RETRY: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -87,7 +88,7 @@ impl Watchdog {
 }
 
 /// The main loop of the watchdog process, which exits after the connector. `configure` has to
-/// succeed only to release the instance.
+/// succeed only to release the instance or keep its role.
 pub(super) async fn run(
     domain: &Domain,
     configure: impl Fn() -> Option<ConnectorConfig>,
@@ -97,17 +98,24 @@ pub(super) async fn run(
     let input = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let (mut lines, mut order) = (BufReader::new(input).lines(), KillOrder::default());
     loop {
-        let kill_at = order.kill_at.filter(|_| order.group.is_some());
+        let overdue = async {
+            match order.kill_at.filter(|_| order.group.is_some()) {
+                Some(kill_at) => wait_until(kill_at, boot_time).await,
+                None => pending().await,
+            }
+            execute(&order, domain, &configure).await;
+        };
+        // A connector that writes again takes over.
         let line = tokio::select! {
             biased;
             line = lines.next_line() => line,
-            () = wait_until(kill_at.unwrap_or_default(), boot_time), if kill_at.is_some() => {
-                execute(std::mem::take(&mut order), domain, &configure).await;
+            () = overdue => {
+                order = KillOrder::default();
                 continue;
             }
         };
         let Ok(Some(line)) = line else {
-            execute(order, domain, &configure).await;
+            execute(&order, domain, &configure).await;
             return Ok(());
         };
         order = KillOrder::from_line(&line).unwrap_or(order);
@@ -122,33 +130,78 @@ async fn wait_until(deadline: Duration, clock: impl Fn() -> Duration) {
 }
 
 async fn execute(
-    order: KillOrder,
+    order: &KillOrder,
     domain: &Domain,
     configure: impl Fn() -> Option<ConnectorConfig>,
 ) {
     if let Some(group) = order.group {
-        let _already_gone = kill_process_group(group, Signal::KILL);
-        tracing::warn!(
-            event = "command_orphaned",
-            %domain,
-            "The connector has died or hangs: killed its command"
-        );
-        let deadline = Instant::now() + REAP_TIMEOUT;
-        while test_kill_process_group(group).is_ok() && Instant::now() < deadline {
-            sleep(REAP_TIMEOUT / 30).await;
+        match kill(group).await {
+            Ok(()) => tracing::warn!(
+                event = "command_orphaned",
+                %domain,
+                "The connector has died or hangs: killed its command"
+            ),
+            Err(error) => {
+                tracing::error!(
+                    event = "command_kill_failed",
+                    %domain, %error,
+                    "Cannot kill the command: keeping the role until it exits"
+                );
+                tokio::select! {
+                    () = kill_until_gone(group) => {}
+                    () = keep_role(order, domain, &configure) => {}
+                }
+                tracing::info!(event = "command_stopped", %domain, "Command stopped");
+            }
         }
     }
-    if let Some(token) = order.token
+    if let Some(token) = order.token.clone()
         && let Some(config) = configure()
     {
         let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;
     }
 }
 
+/// Succeeds once all processes of the group have exited.
+async fn kill(group: Pid) -> io::Result<()> {
+    let deadline = Instant::now() + KILL_RETRY;
+    let mut signalled = members::signal(group, Signal::KILL);
+    while !members::have_exited(group) {
+        signalled?;
+        if Instant::now() >= deadline {
+            return Err(io::Error::other("it has not exited after SIGKILL"));
+        }
+        sleep(EXIT_POLL).await;
+        signalled = members::signal(group, Signal::KILL);
+    }
+    Ok(())
+}
+
+async fn kill_until_gone(group: Pid) {
+    while kill(group).await.is_err() {
+        sleep(KILL_RETRY).await;
+    }
+}
+
+/// Never returns.
+async fn keep_role(
+    order: &KillOrder,
+    domain: &Domain,
+    configure: impl Fn() -> Option<ConnectorConfig>,
+) {
+    loop {
+        // Without a deadline there is no lease, and other copies run anyway.
+        if let Some(token) = order.token.clone().filter(|_| order.kill_at.is_some())
+            && let Some(config) = configure()
+        {
+            config.keep_role(domain, token).await;
+        }
+        sleep(KILL_RETRY).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,8 @@
 
 mod fencing;
 mod lifecycle;
+#[cfg(target_os = "linux")]
+mod survivors;
 
 use std::fs::File;
 
