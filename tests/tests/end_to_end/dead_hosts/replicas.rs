@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Component, Node, SECRET, TIMEOUT, eventually};
 
 use super::relay::{DeadHost, Relay};
-use super::{SENDER, SILENCE};
+use super::{RECEIVER, SENDER, SILENCE};
 
 const SAME_NODE: &str = "same-node.example";
 const TWO_NODES: &str = "two-nodes.example";
@@ -59,6 +59,12 @@ fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
             dead_instance(two, TWO_NODES)?,
             dead_instance(one, DRAINING)?,
         ];
+        // An instance is silent only once it is written to, so each must get its share at once. A
+        // pending successor (contract C2) gets none, and a link that is not open delays it.
+        wait_for_roles(one, TWO_NODES, &["active"; 2])?;
+        let mut receiver = two.connect(RECEIVER)?;
+        sender.send_message(RECEIVER, "linked")?;
+        receiver.receive_message("linked")?;
         // Its open request keeps it draining.
         let mut draining = Component::connect(two.config().spare, DRAINING)?;
         let id = wait_for_roles(one, DRAINING, &["active"; 2])?;
