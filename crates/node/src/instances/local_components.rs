@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
+use switchyard_listener::{Delivery, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, Placement, Policy, RegistrationId};
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ pub(crate) struct LocalComponent {
 /// registration. Other nodes may see the commit first and send at once; their stanzas wait in the
 /// outbox until `<handshake/>` has been written.
 ///
-/// Any thread may read it, but only one at a time may add or remove instances.
+/// Any thread may read it, but only one at a time may give out or take away names.
 #[derive(Debug)]
 pub(crate) struct LocalComponents {
     /// `general.hosts`.
@@ -157,7 +157,8 @@ impl LocalComponents {
         }
         for domain in instance.name.domains(&*self.hosts) {
             let mut instances = self.leaving.entry(domain).or_default();
-            instances.retain(|it| !it.outbox.is_settled() && it.connection != instance.connection);
+            instances
+                .retain(|it| !it.outbox.is_settled() && it.registration != instance.registration);
             instances.push(Arc::clone(instance));
         }
     }
@@ -320,7 +321,7 @@ mod tests {
     use std::collections::HashSet;
 
     use proptest::prelude::*;
-    use switchyard_listener::OutboxLimits;
+    use switchyard_listener::{ConnectionId, OutboxLimits};
 
     use super::*;
 

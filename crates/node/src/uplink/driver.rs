@@ -89,7 +89,7 @@ struct AnnouncedOutbox(UplinkContext, Arc<LocalInstance>);
 
 impl Drop for AnnouncedOutbox {
     fn drop(&mut self) {
-        self.0.cluster.locals.withdraw(&self.1);
+        self.0.cluster.locals.remove(&self.1);
     }
 }
 

@@ -12,16 +12,16 @@ use socket2::{SockFilter, SockRef};
 use switchyard_tests::TIMEOUT;
 
 /// Relays one connection.
-pub(super) struct Relay {
-    pub(super) address: SocketAddr,
+pub(crate) struct Relay {
+    pub(crate) address: SocketAddr,
     sockets: Receiver<[Arc<TcpStream>; 2]>,
 }
 
 /// A relay that drops every packet it receives.
-pub(super) struct DeadHost([Arc<TcpStream>; 2]);
+pub(crate) struct DeadHost([Arc<TcpStream>; 2]);
 
 impl Relay {
-    pub(super) fn to(target: SocketAddr) -> Result<Self> {
+    pub(crate) fn to(target: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let address = listener.local_addr()?;
         let (connected, sockets) = channel();
@@ -37,7 +37,7 @@ impl Relay {
     }
 
     /// Acknowledges what has arrived, and nothing after that.
-    pub(super) fn power_off(self) -> Result<DeadHost> {
+    pub(crate) fn power_off(self) -> Result<DeadHost> {
         let sockets = self.sockets.recv_timeout(TIMEOUT)?;
         sockets.iter().try_for_each(|it| drop_packets(it))?;
         Ok(DeadHost(sockets))
@@ -46,7 +46,7 @@ impl Relay {
 
 impl DeadHost {
     /// Resets the connection, as a rebooted host does.
-    pub(super) fn reset(self) -> Result<()> {
+    pub(crate) fn reset(self) -> Result<()> {
         for socket in self.0 {
             SockRef::from(&*socket).set_linger(Some(Duration::ZERO))?;
             socket.shutdown(Shutdown::Read)?;
@@ -56,7 +56,7 @@ impl DeadHost {
 }
 
 /// Sends any delayed acknowledgement, then drops all incoming packets.
-pub(super) fn drop_packets(socket: &TcpStream) -> Result<()> {
+pub(crate) fn drop_packets(socket: &TcpStream) -> Result<()> {
     const BPF_RET: u16 = 6;
     let socket = SockRef::from(socket);
     socket.set_tcp_quickack(true)?;

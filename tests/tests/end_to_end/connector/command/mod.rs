@@ -2,6 +2,7 @@
 //!
 //! The command is a shell script that only holds a lock. The tests connect in its name.
 
+mod endings;
 mod fencing;
 mod lifecycle;
 #[cfg(target_os = "linux")]
