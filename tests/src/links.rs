@@ -23,7 +23,7 @@ use crate::socket_owner::owner_of;
 /// Nodes are identified by their indexes in the cluster.
 #[derive(Debug)]
 pub struct Links {
-    relays: Vec<SocketAddr>,
+    relays: Vec<(SocketAddr, Arc<TcpListener>)>,
     network: Arc<Network>,
 }
 
@@ -78,11 +78,11 @@ impl Links {
     pub(crate) fn to(targets: impl IntoIterator<Item = SocketAddr>) -> Result<Self> {
         let network = Arc::new(Network::default());
         let relay = |(to, target)| {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            let address = listener.local_addr()?;
+            let listener = Arc::new(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?);
+            let relay = (listener.local_addr()?, Arc::clone(&listener));
             let network = Arc::clone(&network);
             thread::spawn(move || network.relay(&listener, to, target));
-            Ok(address)
+            Ok(relay)
         };
         let relays = targets.into_iter().enumerate().map(relay);
         Ok(Self {
@@ -100,7 +100,13 @@ impl Links {
     /// What the node should advertise.
     #[must_use]
     pub fn address(&self, node: usize) -> SocketAddr {
-        self.relays[node]
+        self.relays[node].0
+    }
+
+    /// The socket that listens on [`Self::address`].
+    #[must_use]
+    pub fn listener(&self, node: usize) -> &TcpListener {
+        &self.relays[node].1
     }
 
     /// Cuts the direction from one node to another.
@@ -141,7 +147,7 @@ impl Drop for Links {
         drop(state);
         self.network.changed.notify_all();
         // Wake the accepting threads. One may have exited already.
-        for relay in &self.relays {
+        for (relay, _) in &self.relays {
             let _ = TcpStream::connect(relay);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::io::copy;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -39,7 +40,7 @@ impl Relay {
     /// Acknowledges what has arrived, and nothing after that.
     pub(crate) fn power_off(self) -> Result<DeadHost> {
         let sockets = self.sockets.recv_timeout(TIMEOUT)?;
-        sockets.iter().try_for_each(|it| drop_packets(it))?;
+        sockets.iter().try_for_each(drop_packets)?;
         Ok(DeadHost(sockets))
     }
 }
@@ -56,7 +57,7 @@ impl DeadHost {
 }
 
 /// Sends any delayed acknowledgement, then drops all incoming packets.
-pub(crate) fn drop_packets(socket: &TcpStream) -> Result<()> {
+pub(crate) fn drop_packets(socket: &impl AsFd) -> Result<()> {
     const BPF_RET: u16 = 6;
     let socket = SockRef::from(socket);
     socket.set_tcp_quickack(true)?;

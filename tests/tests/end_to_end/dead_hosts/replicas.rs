@@ -1,11 +1,13 @@
 //! A silent instance is disconnected early only if another one can take its traffic (contract B3).
 
 use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Node, SECRET, TIMEOUT, eventually};
+use socket2::SockRef;
+use switchyard_tests::{Cluster, Component, Cut, Node, SECRET, TIMEOUT, eventually};
 
-use super::relay::{DeadHost, Relay};
+use super::relay::{DeadHost, Relay, drop_packets};
 use super::{RECEIVER, SENDER, SILENCE};
 
 const SAME_NODE: &str = "same-node.example";
@@ -14,8 +16,7 @@ const DRAINING: &str = "draining.example";
 /// Enough that both instances of a domain get some.
 const USERS: usize = 40;
 
-fn start() -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(2)?;
+fn start(mut cluster: Cluster) -> Result<Cluster> {
     for node in &mut cluster[..] {
         node.configure(|config| {
             config.more = format!(
@@ -49,7 +50,7 @@ fn wait_for_roles(node: &Node, domain: &str, roles: &[&str]) -> Result<String> {
 
 #[test]
 fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
-    start()?.run(|cluster| {
+    start(Cluster::prepare(2)?)?.run(|cluster| {
         let (one, two) = (&cluster[0], &cluster[1]);
         let mut sender = one.connect(SENDER)?;
         let _dead = [
@@ -91,5 +92,40 @@ fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
             wait_for_roles(node, domain, &["active"])?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn contract_c2_a_node_whose_link_opens_during_a_handshake_is_not_silent() -> Result<()> {
+    /// How long a node may take to respond, and a link to reconnect.
+    const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+    const LINK_GRACE: Duration = Duration::from_secs(3);
+    start(Cluster::prepare_linked(3, "")?)?.run(|cluster| {
+        let (links, new) = (cluster.links(), cluster.leader()?);
+        let old = (new + 1) % 3;
+        let _first = Component::connect(cluster[old].config().spare, TWO_NODES)?;
+        let second = Component::open(cluster[new].config().spare, TWO_NODES, "")?;
+        // The link dials again, and its hello waits in the network.
+        let broken = Instant::now();
+        links.cut(new, old, Cut::Broken);
+        links.cut(new, old, Cut::Silent);
+        thread::sleep(PROBE_TIMEOUT / 2);
+        // It opens while the probe of the peer port hangs.
+        drop_packets(links.listener(old))?;
+        let sent = Instant::now();
+        let second = second.send_digest(SECRET);
+        thread::sleep(PROBE_TIMEOUT / 5);
+        links.heal(new, old);
+        SockRef::from(links.listener(old)).detach_filter()?;
+
+        let mut second = second?;
+        ensure!(second.receive()?.name == "handshake");
+        // On a busy machine, the other node can really be silent for that long.
+        let was_silent = sent.elapsed() >= PROBE_TIMEOUT || broken.elapsed() >= LINK_GRACE;
+        let listed = cluster[new].query(&["components", "--domain", TWO_NODES])?;
+        let rows = listed["components"].as_array().context("no rows")?;
+        let is_active = rows.iter().map(|it| &it["role"]).eq(&["active"; 2]);
+        ensure!(is_active || was_silent, "{rows:?}");
+        wait_for_roles(&cluster[new], TWO_NODES, &["active"; 2]).map(drop)
     })
 }
