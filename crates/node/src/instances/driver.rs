@@ -386,8 +386,10 @@ impl Driver {
 
 impl Driver {
     async fn probe(&self, row: &Registration) -> NodeHealth {
+        // Read once, because the link can open during the probes.
+        let was_connected = self.cluster.is_connected(row);
         // A restarted node responds, but has no link to its old incarnation.
-        if self.cluster.is_connected(row) && self.registry.responds(row.node, PROBE_TIMEOUT).await {
+        if was_connected && self.registry.responds(row.node, PROBE_TIMEOUT).await {
             return NodeHealth::Alive;
         }
         if let Some(node) = self.registry.routes().node(row.node)
@@ -399,7 +401,7 @@ impl Driver {
         }
         // If a link that is still connecting opens in time, its node has just joined.
         let topology = &self.cluster.topology;
-        let Some(link) = (topology.link(row)).filter(|it| !it.is_down() && !it.is_open()) else {
+        let Some(link) = (topology.link(row)).filter(|it| !it.is_down() && !was_connected) else {
             return NodeHealth::Silent;
         };
         let phases = &topology.link_events().phases;
