@@ -88,6 +88,8 @@ pub(in crate::connector) struct SupervisorDriver<'a, P> {
     /// The latest result of [`Program::check_signals`].
     signal_error: Option<io::Error>,
     has_logged_survivor: bool,
+    /// The status of the first process, to be logged when the others are gone too.
+    exit_status: Option<ExitStatus>,
     /// The instance has ended, so an exit of the command is expected.
     is_stopping: bool,
     is_shutting_down: bool,
@@ -121,6 +123,7 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
             keeping_role: None,
             signal_error: None,
             has_logged_survivor: false,
+            exit_status: None,
             is_stopping: false,
             is_shutting_down: false,
             refusal_log: LogLimit::default(),
@@ -135,6 +138,10 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
         let running = poll_fn(|cx| self.poll(cx, own.as_mut(), relay.as_mut()));
         stop.run_until_cancelled(running).await;
         self.is_shutting_down = true;
+        // The command may have changed its user since the last tick.
+        if self.supervisor.is_running() {
+            self.check_signals();
+        }
         self.supervisor.shut_down(Instant::now());
         poll_fn(|cx| self.poll(cx, own.as_mut(), relay.as_mut())).await;
     }
@@ -302,16 +309,20 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
     }
 
     fn program_event(&mut self, event: ProgramEvent) {
-        let (domain, now) = (&self.domain, Instant::now());
+        let now = Instant::now();
         let ProgramEvent::Exited(status) = event else {
+            if let Some(status) = self.exit_status.take() {
+                tracing::info!(event = "command_stopped", domain = %self.domain, %status, "Command stopped");
+            }
             return self.supervisor.command_gone(now);
         };
         self.supervisor.command_exited(now);
-        match self.is_stopping {
-            true => tracing::info!(event = "command_stopped", %domain, %status, "Command stopped"),
+        self.check_signals();
+        match self.is_stopping || self.signal_error.is_some() {
+            true => self.exit_status = Some(status),
             false => tracing::warn!(
                 event = "command_exited",
-                %domain, %status,
+                domain = %self.domain, %status,
                 "The command has exited: giving up the role"
             ),
         }

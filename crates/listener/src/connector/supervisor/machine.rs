@@ -393,7 +393,10 @@ impl Supervisor {
             (None, InstancePhase::Draining { until }) => (LAST_INPUT, Some(until)),
             (None, _) => (LAST_INPUT, None),
         };
-        let connect_by = round.unconnected_since.map(|it| it + self.connect_timeout);
+        let unconnected_since = round
+            .unconnected_since
+            .filter(|_| round.exited_at.is_none());
+        let connect_by = unconnected_since.map(|it| it + self.connect_timeout);
         let all = [
             (
                 round.exited_at.map(|at| at + exit_delay),

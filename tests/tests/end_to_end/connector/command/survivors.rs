@@ -86,7 +86,7 @@ fn keeps_the_role(
         ensure!(File::open(cluster.dir().join("lock"))?.try_lock().is_err());
         let log = old.connector.log();
         ensure!(log.contains("Operation not permitted"));
-        ensure!(!log.contains("killed its command") && !log.contains("Registering again"));
+        ensure!(!log.contains("killed its command") && !log.contains("Command stopped"));
 
         drop(survivor);
         let mut bot = new.activated()?;
