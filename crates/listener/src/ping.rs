@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::outbox::{Delivery, DeliverySink, Ledger, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Unconfirmed};
 use crate::wire::Prober;
 
 /// The time between pings for a peer that ignores them.
@@ -138,7 +138,7 @@ impl<const TRIES: usize, const MAX_PENDING: usize> PingScheduler<TRIES, MAX_PEND
 pub(crate) trait PingSource: Send + Sync + Sized + 'static {
     fn unconfirmed(&self) -> Arc<Unconfirmed>;
 
-    fn is_paused(&self, waker: &Waker) -> bool;
+    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool;
 
     fn queue(&self, delivery: Delivery, ledger: &mut Ledger) {
         ledger.push(delivery);
@@ -161,8 +161,8 @@ impl<S: PingSource> Prober for PingWriter<S> {
         self.0.unconfirmed()
     }
 
-    fn is_paused(&self, waker: &Waker) -> bool {
-        self.0.is_paused(waker)
+    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
+        self.0.is_paused(outbox, waker)
     }
 
     fn queue(&mut self, delivery: Delivery, ledger: &mut Ledger) {

@@ -78,6 +78,11 @@ impl<F> FairShare<F> {
         }
     }
 
+    /// Whether the task waits for its turn.
+    pub(crate) const fn is_queued(&self) -> bool {
+        self.waiting.is_some() || self.turn.is_some()
+    }
+
     /// Returns `None` at once unless the task is busy. A busy task gets its turn before it
     /// re-enters the run queue, so the number of turns bounds the busy tasks ahead of any other
     /// task.

@@ -192,6 +192,13 @@ impl Meter {
         self.faults.lock().as_ref()?.block_reason.clone()
     }
 
+    /// Whether the reader is waiting for the connection's error replies to be written.
+    pub(crate) fn is_blocked_by_replies(&self) -> bool {
+        self.faults.lock().as_ref().is_some_and(|it| {
+            it.blocked.started.is_some() && it.block_reason == Some(BlockReason::Replies)
+        })
+    }
+
     /// The remote end, or `None` while disconnected.
     #[must_use]
     pub fn endpoint(&self) -> Option<Endpoint> {

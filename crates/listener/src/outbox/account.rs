@@ -145,6 +145,12 @@ impl OutboxAccount {
         self.held() >= self.max_bytes
     }
 
+    /// Whether a writer may exceed its [window](Self::window) because the node is not reading its
+    /// acknowledgements.
+    pub(crate) fn may_overdraw(&self) -> bool {
+        self.excess() < self.max_bytes / 2
+    }
+
     /// Whether a delivery of this size is large and exceeds the free space.
     #[must_use]
     pub fn needs_loan(&self, bytes: usize) -> bool {
@@ -171,7 +177,12 @@ impl OutboxAccount {
 
     /// A loan for reading a stanza of up to `bytes`, unless a limit is reached.
     pub(crate) fn lend_for_input(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
-        (self.may_lend() && self.is_below_limit(LoanKind::Input))
+        self.may_lend().then(|| self.lend_for_acks(bytes))?
+    }
+
+    /// Like [`Self::lend_for_input`], for a stanza in front of acknowledgements that free memory.
+    pub(super) fn lend_for_acks(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
+        self.is_below_limit(LoanKind::Input)
             .then(|| self.loan(LoanKind::Input, bytes))
     }
 

@@ -25,7 +25,7 @@ mod queue;
 mod receipt;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
@@ -79,6 +79,10 @@ pub struct Outbox {
     connection: OnceLock<u64>,
     /// See [`Self::resumable_stream`].
     resumable_stream: OnceLock<(u64, u64)>,
+    /// See [`Self::note_awaited`].
+    awaited: AtomicUsize,
+    /// See [`Self::is_reader_busy`].
+    reader_busy: AtomicBool,
     is_strict: bool,
     meter: Arc<Meter>,
 }
@@ -183,6 +187,8 @@ impl Outbox {
             fence: Fence::default(),
             connection: OnceLock::new(),
             resumable_stream: OnceLock::new(),
+            awaited: AtomicUsize::new(0),
+            reader_busy: AtomicBool::new(false),
             is_strict: false,
             meter: Arc::default(),
             account,
@@ -290,6 +296,16 @@ impl Outbox {
 
     pub(crate) fn set_silent(&self, is_silent: bool) {
         self.silent.store(is_silent, Ordering::Relaxed);
+    }
+
+    /// Whether the connection's reader does anything but wait for input. Replies may be unread
+    /// then, so that time does not count as the peer's silence (contract B6, U7).
+    pub(crate) fn is_reader_busy(&self) -> bool {
+        self.reader_busy.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_reader_busy(&self, is_busy: bool) {
+        self.reader_busy.store(is_busy, Ordering::Relaxed);
     }
 }
 

@@ -19,7 +19,6 @@ use super::handshake::HostHandshake;
 use super::probes::{ProbeId, Probes};
 use super::server_type::ServerType;
 use crate::component::{RouteSession, Router, bounce_unacknowledged, return_undelivered};
-use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
@@ -221,11 +220,11 @@ impl HostStream {
         );
         reader.buffer = buffer;
         let stop_reading = CancellationToken::new();
-        let mut reading = FairShare::new(Box::pin(reader.run(stop_reading.clone())));
+        let mut reading = reader.run_fairly(stop_reading.clone());
         let mut is_silent = false;
         let ended = tokio::select! {
             ended = &mut reading => Some(ended),
-            Some(()) = async { probes?.silence(outbox.meter()).await; Some(()) } => {
+            Some(()) = async { probes?.silence(&outbox).await; Some(()) } => {
                 is_silent = true;
                 abandon.cancel();
                 None

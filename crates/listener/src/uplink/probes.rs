@@ -13,8 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::probe_policy::{INTERVAL, ProbePolicy, ProbeReport};
 use super::server_type::ServerType;
-use crate::meter::Meter;
-use crate::outbox::{Delivery, DeliverySink, Ledger, OutboxAccount, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::xmpp::Stanza;
 
@@ -138,13 +137,17 @@ impl Probes {
         })
     }
 
-    /// Returns when the server is dead. `meter` counts the stanzas that it sends.
-    pub(super) async fn silence(&self, meter: &Meter) {
+    /// Returns when the server is dead. Must run in the reader's task, so that it sees the reader
+    /// only while that waits.
+    pub(super) async fn silence(&self, outbox: &Outbox) {
         let (mut ticks, mut seen) = (interval(INTERVAL), 0);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let before = std::mem::replace(&mut seen, meter.stanzas_in());
+            if outbox.is_reader_busy() {
+                continue;
+            }
+            let before = std::mem::replace(&mut seen, outbox.meter().stanzas_in());
             if self.state.lock().policy.tick(seen != before) {
                 return;
             }
@@ -194,9 +197,9 @@ impl PingSource for Probes {
         Arc::clone(&self.unconfirmed)
     }
 
-    /// A server that keeps up is not slowed down: the oldest stanzas lose their protection instead.
-    fn is_paused(&self, waker: &Waker) -> bool {
-        if !self.unconfirmed.is_full() {
+    /// A server that keeps up is not slowed down, because probes are too rare for a small window.
+    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
+        if !self.unconfirmed.is_full() || outbox.is_reader_behind_replies() {
             return false;
         }
         let mut state = self.state.lock();

@@ -31,7 +31,7 @@ pub(crate) trait StreamHandler: Send {
         false
     }
 
-    /// All input has been handled.
+    /// All input has been handled, and the socket has no more.
     fn note_idle(&mut self) {}
 
     /// Whether stanzas go to [`RouteSession::bounce_uncertain`]. With `Some(0)`, the last such

@@ -216,7 +216,10 @@ impl Writer {
         let is_paused = acks
             .prober
             .as_ref()
-            .is_some_and(|it| it.is_paused(cx.waker()));
+            .is_some_and(|it| it.is_paused(outbox, cx.waker()));
+        if acks.needs_input() {
+            outbox.note_awaited(ledger.awaited_size());
+        }
         let taken = match &self.size_limit {
             _ if is_paused || acks.is_window_full() => {
                 outbox.note_stalled(ledger.backlog());
@@ -274,7 +277,7 @@ impl Writer {
         let taken = socket_bytes_written(&self.socket);
         let write_timeout = self.write_timeout;
         // The timer starts lazily, because most writes complete at once.
-        let mut timer = pin!(async { sleep(write_timeout).await });
+        let mut timer = pin!(sleep_while_running(write_timeout));
         let writing = poll_fn(|cx| match self.poll_write_valid(cx, ledger, limit) {
             Poll::Pending => match self.poll_stalled(cx, ledger) {
                 Poll::Pending => timer.as_mut().poll(cx).map(|()| Err(WriterError::TimedOut)),
@@ -340,7 +343,12 @@ impl Writer {
                     flushed => flushed.map_err(WriterError::from),
                 }
             });
-            if let Ok(flushed) = timeout(write_timeout, flushing).await {
+            let flushed = tokio::select! {
+                biased;
+                flushed = flushing => Some(flushed),
+                () = sleep_while_running(write_timeout) => None,
+            };
+            if let Some(flushed) = flushed {
                 flushed?;
                 self.acks.flushed(&self.socket, ledger);
                 return Ok(());
@@ -392,6 +400,14 @@ impl DeliverySink for SizeFilter<'_> {
         if !delivery.bytes.is_empty() {
             self.ledger.push(delivery);
         }
+    }
+}
+
+/// Sleeps in steps, so that a suspension of this process counts as one step at most.
+async fn sleep_while_running(time: Duration) {
+    const STEPS: u32 = 16;
+    for _ in 0..STEPS {
+        sleep(time / STEPS).await;
     }
 }
 

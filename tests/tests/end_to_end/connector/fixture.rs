@@ -144,6 +144,12 @@ pub(super) fn start(count: usize, keys: &str) -> Result<Cluster> {
 }
 
 pub(super) fn start_prepared(cluster: &mut Cluster, keys: &str) -> Result<()> {
+    add_listener(cluster, keys)?;
+    cluster.start_all()
+}
+
+/// Gives each node a listener on its spare port that has these `keys`.
+pub(super) fn add_listener(cluster: &mut Cluster, keys: &str) -> Result<()> {
     for node in &mut cluster[..] {
         node.configure(|config| {
             let (ip, port) = (config.spare.ip(), config.spare.port());
@@ -152,7 +158,7 @@ pub(super) fn start_prepared(cluster: &mut Cluster, keys: &str) -> Result<()> {
             );
         })?;
     }
-    cluster.start_all()
+    Ok(())
 }
 
 /// The keys of a listener for several instances. The long `hold` keeps a slow machine from ending an instance.

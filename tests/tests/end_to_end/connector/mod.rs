@@ -1,5 +1,6 @@
 //! `switchyard connect` between unmodified components and a real cluster.
 
+mod budget;
 mod command;
 mod corpus;
 mod endings;

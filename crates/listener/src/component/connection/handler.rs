@@ -38,18 +38,12 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
     }
 
     fn note_input(&mut self) -> bool {
-        if let Some(pings) = &self.pings {
-            pings.set_reader_idle(false);
-        }
         self.resumable
             .as_ref()
             .is_some_and(|it| it.acks.note_input())
     }
 
     fn note_idle(&mut self) {
-        if let Some(pings) = &self.pings {
-            pings.set_reader_idle(true);
-        }
         if let Some(resumable) = &self.resumable {
             resumable.acks.note_idle();
         }

@@ -17,7 +17,6 @@ use crate::component::registrar::Registrar;
 use crate::component::resumption::Admission;
 use crate::component::router::Router;
 use crate::component::stream::Authenticated;
-use crate::guard::FairShare;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;
 use crate::port::{Gauge, PeerEventKind};
@@ -57,7 +56,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             reader.handler.resumable = acks
                 .clone()
                 .map(|it| ResumableInput::new(it, supervision, stop.clone()));
-            (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
+            (writer, reader.run_fairly(stop.clone()))
         };
         let mut is_hung = false;
         let ended = {

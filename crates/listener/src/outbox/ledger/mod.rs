@@ -398,6 +398,11 @@ impl Ledger {
         self.retained.as_ref().map_or(0, |it| it.size())
     }
 
+    /// The retained bytes, and those that wait for a probe.
+    pub(crate) fn awaited_size(&self) -> usize {
+        self.retained_size() + self.unconfirmed.as_ref().map_or(0, |it| it.size())
+    }
+
     /// The size of the largest retained delivery. Takes linear time.
     pub(crate) fn largest_retained(&self) -> usize {
         self.retained.as_ref().map_or(0, |it| it.largest())

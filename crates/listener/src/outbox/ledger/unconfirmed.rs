@@ -13,7 +13,7 @@ use crate::outbox::account::{OutboxAccount, Share};
 use crate::outbox::compactor::Compactor;
 use crate::outbox::{Delivery, Sender};
 
-/// Above this size, the oldest stanzas count as delivered.
+/// Above this size, the oldest stanzas count as delivered. A short budget pauses the writer instead.
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Stanzas that the peer's TCP has acknowledged, and its application has not.
@@ -25,6 +25,8 @@ struct State {
     size: usize,
     confirmed: u64,
     is_enabled: bool,
+    /// See [`Unconfirmed::set_lossy`].
+    is_lossy: bool,
     compactor: Compactor,
     share: Share,
     account: Arc<OutboxAccount>,
@@ -37,6 +39,7 @@ impl Unconfirmed {
             size: 0,
             confirmed: 0,
             is_enabled: true,
+            is_lossy: false,
             compactor: Compactor::default(),
             share: Share::new(Arc::clone(&account)),
             account,
@@ -73,7 +76,10 @@ impl Unconfirmed {
         delivery.bytes = state.compactor.compact(delivery.bytes);
         state.size += size_of_entry(&delivery);
         state.entries.push_back((delivery, end));
-        let limit = state.limit();
+        let limit = match state.is_lossy {
+            true => state.window(),
+            false => MAX_BYTES,
+        };
         state.drop_while(|size, _| size > limit);
     }
 
@@ -91,15 +97,24 @@ impl Unconfirmed {
         state.drop_while(|_, _| !is_enabled);
     }
 
-    /// Whether the stanzas that TCP has yet to acknowledge could evict older ones.
+    /// While the writer cannot pause, the oldest stanzas beyond the budget count as delivered.
+    pub(crate) fn set_lossy(&self, is_lossy: bool) {
+        self.0.lock().is_lossy = is_lossy;
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.0.lock().size
+    }
+
+    /// Whether the stanzas that TCP has yet to acknowledge could exceed the limit or the budget.
     pub(crate) fn is_full(&self) -> bool {
         let state = self.0.lock();
-        state.size > state.limit() / 4 * 3
+        state.size > state.window() / 4 * 3
     }
 
     /// Whether there is room for `stanzas` with a total of `bytes`, and for another batch.
     pub(crate) fn has_room(&self, stanzas: u64, bytes: u64) -> bool {
-        bytes + stanzas * size_of::<(Delivery, u64)>() as u64 <= self.0.lock().limit() as u64 / 2
+        bytes + stanzas * size_of::<(Delivery, u64)>() as u64 <= self.0.lock().window() as u64 / 2
     }
 
     pub(crate) fn take(&self) -> Vec<Delivery> {
@@ -111,7 +126,7 @@ impl Unconfirmed {
 }
 
 impl State {
-    fn limit(&self) -> usize {
+    fn window(&self) -> usize {
         MAX_BYTES.min(self.account.window())
     }
 

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::compactor::{COPIED_BELOW, unshare};
-use super::{CloseReason, Delivery, Outbox, OutboxState};
-use crate::meter::Backlog;
+use super::{CloseReason, Delivery, LARGE_BYTES, Loan, Outbox, OutboxState};
+use crate::meter::{Backlog, BlockReason};
 
 /// Small deliveries are copied once this much is queued, so that memory stays proportional to the
 /// bytes that the limits count.
@@ -142,6 +142,22 @@ impl Outbox {
         self.account.is_under_pressure()
     }
 
+    /// Whether the reader is busy, and was last blocked by its own replies. A writer that waited
+    /// for input then would deadlock.
+    pub(crate) fn is_reader_behind_replies(&self) -> bool {
+        self.is_reader_busy() && self.meter.block_reason() == Some(BlockReason::Replies)
+    }
+
+    /// A loan with which the connection's reader completes a stanza of up to `bytes`.
+    pub(crate) fn lend_for_input(&self, bytes: usize) -> Option<Loan> {
+        let awaited = self.awaited.load(Ordering::Relaxed);
+        // The loans for output may be this connection's, and only its input can end them.
+        match awaited > 0 && awaited + self.queued_bytes() > LARGE_BYTES {
+            true => self.account.lend_for_acks(bytes),
+            false => self.account.lend_for_input(bytes),
+        }
+    }
+
     fn push_from(&self, source: PushSource, mut delivery: Delivery) -> Result<(), PushError> {
         let writer = {
             let mut state = self.state.lock();
@@ -260,6 +276,11 @@ impl Outbox {
     /// stop the reader.
     pub(crate) fn note_needs_input(&self) {
         self.needs_input.store(true, Ordering::Relaxed);
+    }
+
+    /// Records how many written bytes wait for an acknowledgement in the stream.
+    pub(crate) fn note_awaited(&self, bytes: usize) {
+        self.awaited.store(bytes, Ordering::Relaxed);
     }
 
     /// Waits until the outbox is not empty and nothing was written for `time`.

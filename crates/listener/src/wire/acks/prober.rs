@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use crate::outbox::{Delivery, DeliverySink, Ledger, Unconfirmed};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Unconfirmed};
 
 /// Adds probes to a writer's output.
 pub(crate) trait Prober: Send + Sync {
     /// Where stanzas wait for a probe once TCP has acknowledged them.
     fn unconfirmed(&self) -> Arc<Unconfirmed>;
 
-    /// Whether the writer must take nothing from its outbox until `waker` is woken.
-    fn is_paused(&self, waker: &Waker) -> bool;
+    /// Whether the writer must take nothing from `outbox` until `waker` is woken.
+    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool;
 
     /// Queues `delivery`, and may put probes between its stanzas.
     fn queue(&mut self, delivery: Delivery, ledger: &mut Ledger) {

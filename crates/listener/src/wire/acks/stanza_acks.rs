@@ -16,7 +16,7 @@ use crate::outbox::{Ledger, Outbox, Sender};
 pub(crate) const SM: &str = "urn:xmpp:sm:3";
 /// Clients are promised a heartbeat every 500 ms.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(450);
-/// A longer gap between heartbeats means that this process was not running.
+/// A longer gap between heartbeats, or checks of the timeout, means that this process was not running.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A reader that has not caught up with its input for this long is behind, so acknowledgements
 /// reach it late.
@@ -50,6 +50,8 @@ struct State {
     is_stuck: bool,
     /// Since when the reader has had input to work on.
     busy_since: Option<Instant>,
+    /// When the writer last checked the timeout.
+    checked_at: Instant,
     client: Option<MutualAcks>,
     writer: Option<Waker>,
 }
@@ -91,6 +93,7 @@ impl StanzaAcks {
             is_overdue: false,
             is_stuck: false,
             busy_since: None,
+            checked_at: Instant::now(),
             client: None,
             writer: None,
         })))
@@ -261,10 +264,15 @@ impl StanzaAcks {
     ) -> AckActions {
         let state = &mut *self.0.lock();
         let mut actions = AckActions::default();
+        if now - std::mem::replace(&mut state.checked_at, now) > STALL_THRESHOLD {
+            state.requests.restart_timeout(now);
+        }
+        // A reader that waits for its turn cannot report that itself.
+        if outbox.is_reader_busy() {
+            state.busy_since.get_or_insert(now);
+        }
         if let Some(client) = &mut state.client {
-            if client.tick(now) {
-                state.requests.restart_timeout(now);
-            }
+            client.tick(now);
             actions.wake_at(Some(client.last_heartbeat + HEARTBEAT_INTERVAL));
             if ledger.is_written() {
                 client.write(ledger, outbox, now, &mut actions);
@@ -285,7 +293,10 @@ impl StanzaAcks {
         let (retained, budget) = (ledger.retained_size(), outbox.account().window());
         let mut window = state.policy.window.min(budget);
         if state.is_reader_behind(now) {
-            window = (state.policy.window * WINDOW_WHEN_BEHIND).min(budget);
+            window = state.policy.window * WINDOW_WHEN_BEHIND;
+            if !(outbox.is_reader_behind_replies() && outbox.account().may_overdraw()) {
+                window = window.min(budget);
+            }
             // Acknowledgements wait behind whole stanzas, so the window must hold several, whatever
             // their size.
             let largest = (retained >= window).then(|| ledger.largest_retained());
@@ -294,7 +305,7 @@ impl StanzaAcks {
             }
             // The timeout keeps running for a client that blocks the reader by ignoring its
             // bounces.
-            if !outbox.is_overfull() {
+            if !outbox.meter().is_blocked_by_replies() {
                 state.requests.restart_timeout(now);
             }
         } else if retained >= state.policy.window && state.client.is_some() {
@@ -304,7 +315,7 @@ impl StanzaAcks {
         let deadline = state.requests.deadline(&state.policy);
         state.is_overdue |= deadline.is_some_and(|deadline| deadline <= now);
         actions.is_overdue = state.is_overdue;
-        actions.wake_at(deadline);
+        actions.wake_at(deadline.map(|it| it.min(now + HEARTBEAT_INTERVAL)));
         actions
     }
 }
@@ -317,14 +328,13 @@ impl State {
 }
 
 impl MutualAcks {
-    /// Runs the heartbeat clock, also while the socket is full. True if this process has stalled.
-    fn tick(&mut self, now: Instant) -> bool {
+    /// Runs the heartbeat clock, also while the socket is full.
+    fn tick(&mut self, now: Instant) {
         let gap = now - self.last_heartbeat;
         if gap >= HEARTBEAT_INTERVAL {
             (self.last_heartbeat, self.is_heartbeat_due) = (now, true);
         }
         self.has_stalled |= gap > STALL_THRESHOLD;
-        gap > STALL_THRESHOLD
     }
 
     fn write(&mut self, ledger: &Ledger, outbox: &Outbox, now: Instant, actions: &mut AckActions) {

@@ -3,11 +3,11 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::outbox::{Delivery, Outbox};
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox};
 use crate::settings::OutboxLimits;
 use crate::wire::{Flush, Transport, Writer, WriterTask};
 
@@ -61,4 +61,40 @@ async fn contract_f8_after_a_refusal_to_count_tcp_acknowledges_earlier_and_later
     timeout(WAIT, sender.until_answered()).await.unwrap();
     let finished = writer.finish(Flush::All).await.unwrap();
     assert!(!finished.is_stuck && finished.outstanding.finish().is_empty());
+}
+
+/// Runs a stream's acknowledgement timeout, and calls `delay` before each check. True if the peer
+/// is overdue within twice the timeout.
+fn is_overdue(mut delay: impl FnMut(&Outbox) -> Duration) -> bool {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let acks = StanzaAcks::new(AckPolicy {
+        request: Box::new(|_| "?".into()),
+        window: usize::MAX / 4,
+        interval: Duration::ZERO,
+        retry: None,
+        timeout: Some(TIMEOUT),
+    });
+    let outbox = Outbox::new(OutboxLimits::default());
+    let mut ledger = Ledger::default();
+    ledger.push(Delivery::reply("<message/>".into(), 1));
+    ledger.wrote(ledger.unwritten_bytes());
+    let began = Instant::now();
+    let mut now = began;
+    loop {
+        let actions = acks.next_actions(&ledger, &outbox, now);
+        if actions.is_overdue || now > began + TIMEOUT * 2 {
+            return actions.is_overdue;
+        }
+        now = actions.deadline.unwrap() + delay(&outbox);
+    }
+}
+
+#[test]
+fn contract_f8_time_for_which_the_node_is_suspended_or_does_not_read_is_no_silence() {
+    assert!(is_overdue(|_| Duration::ZERO));
+    assert!(!is_overdue(|_| Duration::from_secs(100)));
+    assert!(!is_overdue(|outbox| {
+        outbox.set_reader_busy(true);
+        Duration::ZERO
+    }));
 }

@@ -122,7 +122,7 @@ impl AckTracker {
         if self.prober.is_some() && self.counted.is_some() {
             ledger.count_pings();
         }
-        if self.prober.is_some() || self.counted.is_some() {
+        if self.needs_input() {
             outbox.note_needs_input();
         }
         ledger
@@ -146,6 +146,11 @@ impl AckTracker {
     /// [`Self::poll_counted`].
     pub(crate) fn is_window_full(&self) -> bool {
         self.counted.as_ref().is_some_and(|it| it.is_window_full)
+    }
+
+    /// Whether the writer waits for acknowledgements or replies in the stream.
+    pub(crate) const fn needs_input(&self) -> bool {
+        self.prober.is_some() || self.counted.is_some()
     }
 
     /// Must precede each write. Returns how many bytes it may have.

@@ -1,28 +1,29 @@
 //! The read loop of a stream, with its backpressure, rate limit and memory limits.
-//!
-//! Bounds the memory and time that an incomplete large stanza may take.
 
+mod partial;
 mod routing;
 
-use std::future::pending;
+use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::partial::PartialStanza;
 use super::handler::{ReadEnd, RouteSession, StreamHandler};
 use super::read_buffer::ReadBuffer;
 use super::shaper::Shaper;
 use super::transport::{ReadHalf, has_input, is_reset};
-use crate::guard::is_turn_over;
+use crate::guard::{FairShare, is_turn_over};
 use crate::meter::BlockReason;
-use crate::outbox::{LARGE_BYTES, Loan, Outbox, OutboxAccount, Share};
+use crate::outbox::{Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
 use crate::xmpp::{Stanza, StreamCondition, StreamError};
@@ -126,6 +127,22 @@ impl<H: StreamHandler> Reader<H> {
         (self, end)
     }
 
+    /// Like [`Self::run`], within the connection's share of the CPU.
+    pub(crate) fn run_fairly(
+        self: Box<Self>,
+        stop: CancellationToken,
+    ) -> impl Future<Output = (Box<Self>, ReadEnd)> + Unpin {
+        let outbox = Arc::clone(&self.outbox);
+        let mut running = FairShare::new(Box::pin(self.run(stop)));
+        poll_fn(move |cx| {
+            let polled = Pin::new(&mut running).poll(cx);
+            if running.is_queued() {
+                outbox.set_reader_busy(true);
+            }
+            polled
+        })
+    }
+
     /// Like [`Self::run`], by reference.
     pub(crate) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
         let end = self.read_all(stop).await;
@@ -201,6 +218,7 @@ impl<H: StreamHandler> Reader<H> {
     async fn read_all(&mut self, stop: &CancellationToken) -> ReadEnd {
         let mut stopped = pin!(stop.cancelled());
         loop {
+            self.outbox.set_reader_busy(true);
             if self.handler.note_input() && is_reset(&self.socket) {
                 return ReadEnd::Lost(io::ErrorKind::ConnectionReset.into());
             }
@@ -275,35 +293,45 @@ impl<H: StreamHandler> Reader<H> {
                     () = Box::pin(self.shaper.pause(&self.metrics)) => {}
                 }
             }
-            let deadline = self.partial.deadline();
-            tokio::select! {
+            let next = tokio::select! {
                 biased;
                 () = &mut stopped => return ReadEnd::Stopped,
-                () = expired(deadline, self.outbox.account()) => {
-                    if self.partial.restart_timeout(|| has_input(&self.socket)) {
-                        continue;
-                    }
-                    if !H::SKIPS_OVERSIZED {
-                        return ReadEnd::Xml(too_slow());
-                    }
-                    if let ControlFlow::Break(end) = self.start_skip(too_slow()) {
-                        return end;
-                    }
-                    continue;
-                }
-                read = async {
-                    let max_size = self.framer.limits.max_stanza_size as usize;
-                    self.partial.wait_for_room(self.outbox.account(), max_size).await;
-                    self.buffer.read_counted(&mut self.socket, max_read, &mut self.share).await
-                } => if let ControlFlow::Break(end) = self.count_read(read) {
-                    return end;
-                },
-                () = async {
-                    self.handler.note_idle();
-                    pending().await
-                } => {}
+                next = self.read_more(max_read) => next,
+            };
+            if let ControlFlow::Break(end) = next {
+                return end;
             }
         }
+    }
+
+    /// Waits for memory and for input, and reads up to `max_read` bytes. The wait for input is the
+    /// only one that counts as the peer's silence. Cancel safe.
+    async fn read_more(&mut self, max_read: usize) -> ControlFlow<ReadEnd> {
+        let max_size = self.framer.limits.max_stanza_size as usize;
+        let has_input = || has_input(&self.socket);
+        let waiting = self
+            .partial
+            .wait_for_room(&self.outbox, max_size, has_input);
+        if !waiting.await {
+            return match H::SKIPS_OVERSIZED {
+                true => self.start_skip(too_slow()),
+                false => ControlFlow::Break(ReadEnd::Xml(too_slow())),
+            };
+        }
+        let reading = self
+            .buffer
+            .read_counted(&mut self.socket, max_read, &mut self.share);
+        let idle = poll_fn(|_| {
+            self.outbox.set_reader_busy(false);
+            self.handler.note_idle();
+            Poll::Pending
+        });
+        let read = tokio::select! {
+            biased;
+            read = self.partial.time(reading) => read,
+            never = idle => never,
+        };
+        read.map_or(ControlFlow::Continue(()), |it| self.count_read(it))
     }
 
     /// The memory for received bytes.
@@ -356,109 +384,4 @@ fn too_many_bytes() -> StreamError {
         StreamCondition::PolicyViolation,
         "Too many bytes before authentication",
     )
-}
-
-/// How long a large stanza may take to arrive while memory is short.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the budget is checked while waiting on it.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Tracks a large stanza that has not arrived completely. Thousands of connections could each send
-/// half of one and then stop (contract G3). The state and the timers are boxed to keep idle
-/// connections small.
-#[derive(Debug, Default)]
-pub(super) struct PartialStanza(Option<Box<LargeStanza>>);
-
-#[derive(Debug)]
-struct LargeStanza {
-    since: Instant,
-    loan: Option<Loan>,
-    /// Reading has stopped until there is memory.
-    is_waiting: bool,
-}
-
-impl PartialStanza {
-    /// Notes that `bytes` wait for the rest of their stanza.
-    #[inline]
-    pub(super) fn note(&mut self, bytes: usize) {
-        if bytes <= LARGE_BYTES {
-            self.0 = None;
-        } else if self.0.is_none() {
-            let since = Instant::now();
-            self.0 = Some(Box::new(LargeStanza {
-                since,
-                loan: None,
-                is_waiting: false,
-            }));
-        }
-    }
-
-    /// Ready when more may be read: the budget has room, or lends enough for a stanza of `max_size`
-    /// bytes.
-    pub(super) async fn wait_for_room(&mut self, account: &Arc<OutboxAccount>, max_size: usize) {
-        while let Some(large) = &mut self.0
-            && large.loan.is_none()
-            && account.is_full()
-        {
-            large.loan = account.lend_for_input(max_size);
-            if large.loan.is_none() {
-                large.is_waiting = true;
-                Box::pin(sleep(POLL_INTERVAL)).await;
-            }
-        }
-        if let Some(large) = self.0.as_mut().filter(|it| it.is_waiting) {
-            (large.is_waiting, large.since) = (false, Instant::now());
-        }
-    }
-
-    /// Restarts the timeout if the node causes the delay: it waits for memory, and more input
-    /// `has_arrived`. False if the sender is too slow.
-    pub(super) fn restart_timeout(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
-        let waiting = self.0.as_mut().filter(|it| it.is_waiting && has_arrived());
-        waiting.map(|it| it.since = Instant::now()).is_some()
-    }
-
-    /// When the stanza must be complete if memory is short.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.0.as_ref().map(|it| it.since + ARRIVAL_TIMEOUT)
-    }
-}
-
-/// Ready when `deadline` has passed and memory is short.
-pub(super) async fn expired(deadline: Option<Instant>, account: &OutboxAccount) {
-    let Some(deadline) = deadline else {
-        return pending().await;
-    };
-    Box::pin(sleep_until(deadline)).await;
-    while !account.is_under_pressure() {
-        Box::pin(sleep(POLL_INTERVAL)).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn contract_d4_g3_only_the_senders_own_delay_counts() {
-        let account = Arc::new(OutboxAccount::new(8 * LARGE_BYTES));
-        let mut full = Share::new(Arc::clone(&account));
-        full.set(8 * LARGE_BYTES);
-        let others = account.lend_for_input(2 * LARGE_BYTES);
-        let mut partial = PartialStanza::default();
-        partial.note(LARGE_BYTES + 1);
-        assert!(!partial.restart_timeout(|| true));
-
-        let waiting = partial.wait_for_room(&account, LARGE_BYTES);
-        assert!(timeout(ARRIVAL_TIMEOUT, waiting).await.is_err());
-        assert!(!partial.restart_timeout(|| false));
-        assert!(partial.restart_timeout(|| true));
-        assert_eq!(partial.deadline(), Some(Instant::now() + ARRIVAL_TIMEOUT));
-
-        sleep(ARRIVAL_TIMEOUT / 2).await;
-        drop(others);
-        partial.wait_for_room(&account, LARGE_BYTES).await;
-        assert_eq!(partial.deadline(), Some(Instant::now() + ARRIVAL_TIMEOUT));
-        assert!(!partial.restart_timeout(|| true));
-    }
 }

@@ -1,6 +1,7 @@
 //! The node's side of `docs/reference/resumption.md`.
 
 mod acks;
+mod budget;
 mod ending;
 mod start;
 

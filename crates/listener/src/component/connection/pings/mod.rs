@@ -10,7 +10,6 @@ mod policy;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -47,8 +46,6 @@ pub(super) struct Pings {
     tail: String,
     state: Mutex<State>,
     unconfirmed: Arc<Unconfirmed>,
-    /// The reader waits for input.
-    is_reader_idle: AtomicBool,
 }
 
 struct State {
@@ -98,7 +95,6 @@ impl Pings {
                 writer: None,
             }),
             unconfirmed: Arc::new(Unconfirmed::new(account)),
-            is_reader_idle: AtomicBool::new(false),
         })
     }
 
@@ -119,10 +115,6 @@ impl Pings {
                     .confirm(state.policy.scheduler.confirmed.stanzas);
             }
         });
-    }
-
-    pub(super) fn set_reader_idle(&self, is_idle: bool) {
-        self.is_reader_idle.store(is_idle, Ordering::Relaxed);
     }
 
     /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may,
@@ -169,15 +161,21 @@ impl PingSource for Pings {
         Arc::clone(&self.unconfirmed)
     }
 
-    /// Waiting for replies that the node does not read could deadlock. The oldest stanzas count as
-    /// handled instead.
-    fn is_paused(&self, waker: &Waker) -> bool {
+    /// Waiting for replies that the node does not read could deadlock, so the writer overdraws the
+    /// budget first.
+    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
         let mut state = self.state.lock();
         state.writer = Some(waker.clone());
-        let open = state.position.since(state.policy.scheduler.confirmed);
+        let (policy, needs_writer) = (&state.policy, outbox.meter().is_blocked_by_replies());
+        let may_continue = policy.scheduler.replied_at.is_some()
+            && (state.is_blocked || needs_writer)
+            && outbox.account().may_overdraw();
+        let can_wait = !needs_writer && policy.expects_reply(Instant::now());
+        self.unconfirmed.set_lossy(!may_continue && !can_wait);
+        let open = state.position.since(policy.scheduler.confirmed);
         !state.is_off
-            && !state.is_blocked
-            && state.policy.scheduler.replied_at.is_some()
+            && !may_continue
+            && can_wait
             && !self.unconfirmed.has_room(open.stanzas, open.bytes)
     }
 
@@ -238,7 +236,7 @@ impl Pings {
             let tick = (self.state.lock().policy.timeout / 10).clamp(TICK.0, TICK.1);
             sleep(tick).await;
             let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
-            let is_blocked = !self.is_reader_idle.load(Ordering::Relaxed)
+            let is_blocked = outbox.is_reader_busy()
                 || acks.is_some_and(|it| input.note(it.input_counts(), bytes_in) >= CLIENT_WINDOW);
             let timeout = outbox.instance_options().ping_timeout;
             let is_hung = self.change(|state| {

@@ -131,6 +131,12 @@ impl PingPolicy {
         self.scheduler.silence += time.min(self.waited(now).unwrap_or_default());
     }
 
+    /// Whether the instance replies to pings, or may be about to reply to its first.
+    pub(super) fn expects_reply(&self, now: Instant) -> bool {
+        let first = self.scheduler.pending.front();
+        self.scheduler.replied_at.is_some() || first.is_none_or(|it| now - it.at < GRACE)
+    }
+
     /// Whether the instance must be disconnected.
     pub(super) fn is_hung(&self) -> bool {
         self.is_silent_for(self.timeout)

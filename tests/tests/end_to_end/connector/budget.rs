@@ -1,0 +1,212 @@
+//! Pings, acknowledgements and probes while stalled pairs fill the memory budget (contract B6, U7).
+
+use std::collections::BTreeSet;
+use std::io::{ErrorKind, Write};
+use std::net::TcpStream;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use socket2::SockRef;
+use switchyard_tests::{Cluster, Component, Host, HostFailure, Node, TIMEOUT, eventually, http};
+
+use super::fixture::{Connector, add_listener};
+
+const BUDGET: u64 = 4 << 20;
+const BOT: &str = "bot.host.test";
+const USER: &str = "romeo@host.test";
+/// Both `ping_timeout` and `write_timeout` of the listener on the spare port.
+const SILENCE: Duration = Duration::from_secs(3);
+
+fn start(uplink: &str) -> Result<Cluster> {
+    let silence = SILENCE.as_millis();
+    let keys = format!("ping_timeout = {silence}\nwrite_timeout = {silence}\n{uplink}");
+    let mut cluster = Cluster::prepare(1)?;
+    add_listener(&mut cluster, &keys)?;
+    cluster[0].edit(|text| {
+        text.replace("hold = ", "write_timeout = 86400000\nhold = ")
+            .replace("[node]", &format!("[node]\nmax_outbox_bytes = {BUDGET}"))
+    })?;
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+fn message(from: &str, to: &str, id: usize, size: usize) -> String {
+    let body = "x".repeat(size);
+    format!("<message from='{from}' to='{to}' id='{id}'><body>{body}</body></message>")
+}
+
+/// Stalls pairs that take the budget and then its loans, until their sockets are dropped.
+fn fill_budget(node: &Node) -> Result<Vec<TcpStream>> {
+    let mut sockets = stall(node, 0..80, 60_000)?;
+    sockets.extend(stall(node, 80..82, 900_000)?);
+    Ok(sockets)
+}
+
+fn stall(node: &Node, pairs: Range<usize>, size: usize) -> Result<Vec<TcpStream>> {
+    let (mut sockets, mut floods) = (Vec::new(), Vec::new());
+    for pair in pairs {
+        let [from, to] = ["from", "to"].map(|end| format!("{end}{pair}.test"));
+        let receiver = node.connect(&to)?.into_socket();
+        SockRef::from(&receiver).set_recv_buffer_size(64 * 1024)?;
+        sockets.push(receiver);
+        let sender = node.connect(&from)?.into_socket();
+        SockRef::from(&sender).set_send_buffer_size(64 * 1024)?;
+        sender.set_nonblocking(true)?;
+        floods.push((sender, message(&from, &to, 0, size).into_bytes(), 0));
+    }
+    let mut last_write = Instant::now();
+    eventually("the budget to be full", TIMEOUT * 2, || {
+        for (socket, stanza, sent) in &mut floods {
+            loop {
+                match socket.write(&stanza[*sent % stanza.len()..]) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    written => (*sent, last_write) = (*sent + written?, Instant::now()),
+                }
+            }
+        }
+        let held = http::metric(node.config().http, "switchyard_outbox_bytes")?;
+        let is_blocked = last_write.elapsed() > Duration::from_secs(1);
+        ensure!(held >= BUDGET && is_blocked, "{held} bytes are held");
+        Ok(())
+    })?;
+    sockets.extend(floods.into_iter().map(|it| it.0));
+    Ok(sockets)
+}
+
+/// Replies to pings for `time`, and returns the number of other stanzas.
+fn reply_for(bot: &mut Component, time: Duration) -> Result<usize> {
+    let (end, mut others) = (Instant::now() + time, 0);
+    while Instant::now() < end {
+        match bot.receive_within(Duration::from_millis(50))? {
+            Some(ping) if ping.name == "iq" => {
+                bot.send(&format!(
+                    "<iq type='result' id='{}'/>",
+                    ping.attribute("id")
+                ))?;
+            }
+            Some(other) => {
+                ensure!(other.name == "message", "{other:?}");
+                others += 1;
+            }
+            None => {}
+        }
+    }
+    Ok(others)
+}
+
+/// Runs `work` while `bot` replies to pings.
+fn while_replying<T: Send>(
+    bot: &mut Component,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> Result<T> {
+    std::thread::scope(|scope| {
+        let working = scope.spawn(work);
+        while !working.is_finished() {
+            reply_for(bot, Duration::from_millis(100))?;
+        }
+        working.join().ok().context("the thread panicked")?
+    })
+}
+
+fn wait_for_memory(has_connector: bool) -> Result<()> {
+    start("")?.run(|cluster| {
+        let (node, connector) = (&cluster[0], Connector::to(cluster, &[0])?);
+        let mut users = node.connect("users.test")?;
+        let mut bot = match has_connector {
+            true => connector.connect(BOT)?,
+            false => Component::connect(node.config().spare, BOT)?,
+        };
+        reply_for(&mut bot, SILENCE / 2)?;
+        let stalled = while_replying(&mut bot, || fill_budget(node))?;
+        bot.send(&message(BOT, "users.test", 1, 100_000))?;
+        // Its acknowledgement waits behind the large stanza too.
+        users.send_message(BOT, "meanwhile")?;
+        ensure!(reply_for(&mut bot, SILENCE * 3)? == 1);
+        let early = users.receive_within(Duration::from_millis(1))?;
+        ensure!(early.is_none(), "the stanza did not wait");
+        drop(stalled);
+        let stanza = while_replying(&mut bot, || users.receive())?;
+        ensure!(
+            stanza.body().len() == 100_000,
+            "{:?}",
+            stanza.stanza_error()
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_b6_replies_behind_a_stanza_that_waits_for_memory_are_not_missing() -> Result<()> {
+    wait_for_memory(false)
+}
+
+#[test]
+fn contract_b6_a_connector_whose_stanza_waits_for_memory_keeps_its_connection() -> Result<()> {
+    wait_for_memory(true)
+}
+
+/// Expects one bounce for each id below `count`, in any order.
+fn expect_bounces(sender: &mut Component, count: usize) -> Result<()> {
+    let mut open: BTreeSet<_> = (0..count).map(|it| it.to_string()).collect();
+    while !open.is_empty() {
+        let bounce = sender.receive();
+        let bounce = bounce.with_context(|| format!("{} stanzas have vanished", open.len()))?;
+        ensure!(bounce.stanza_error() == Some(("remote-server-timeout", "wait")));
+        ensure!(open.remove(bounce.attribute("id")), "{bounce:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_b6_the_stanzas_of_a_hung_instance_bounce_while_the_budget_is_full() -> Result<()> {
+    start("")?.run(|cluster| {
+        let node = &cluster[0];
+        let mut users = node.connect("users.test")?;
+        let mut bot = Component::connect(node.config().spare, BOT)?;
+        reply_for(&mut bot, SILENCE / 2)?;
+        let _stalled = while_replying(&mut bot, || fill_budget(node))?;
+        users.send(&message("users.test", BOT, 0, 40_000))?;
+        expect_bounces(&mut users, 1)
+    })
+}
+
+#[test]
+fn contract_u7_unconfirmed_stanzas_bounce_while_the_budget_is_full() -> Result<()> {
+    const COUNT: usize = 100;
+    let host = Host::start("")?;
+    start(&host.uplink(BOT))?.run(|cluster| {
+        let mut bot = cluster[0].connect(BOT)?;
+        host.wait_for(BOT, 1)?;
+        host.wait_for_probes()?;
+        let _stalled = fill_budget(&cluster[0])?;
+        host.fail(HostFailure::Discarding);
+        for id in 0..COUNT {
+            bot.send(&message(BOT, USER, id, 2000))?;
+        }
+        // The writer has taken them all or has paused, and TCP has acknowledged what it wrote.
+        ensure!(bot.receive_within(SILENCE)?.is_none());
+        host.fail(HostFailure::Down);
+        host.hang_up()?;
+        expect_bounces(&mut bot, COUNT)
+    })
+}
+
+#[test]
+fn contract_u7_probes_behind_a_stanza_that_waits_for_memory_are_not_missing() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host.uplink(BOT))?.run(|cluster| {
+        let mut bot = cluster[0].connect(BOT)?;
+        host.wait_for(BOT, 1)?;
+        host.wait_for_probes()?;
+        let stalled = fill_budget(&cluster[0])?;
+        host.send(BOT, &message(USER, BOT, 0, 100_000))?;
+        // Longer than a silent server gets.
+        let early = bot.receive_within(Duration::from_secs(32))?;
+        ensure!(early.is_none(), "the stanza did not wait");
+        ensure!(!cluster[0].log().contains("stopped responding"));
+        drop(stalled);
+        ensure!(bot.receive()?.body().len() == 100_000);
+        host.wait_for(BOT, 1)
+    })
+}
