@@ -11,9 +11,12 @@ use switchyard_tests::{Cluster, Node, TIMEOUT, eventually, http};
 
 use super::usage::{metric, resident};
 
-const PAIRS: usize = 300;
-const OUTBOXES: u64 = 8 << 20;
-const WAITING: u64 = 24 << 20;
+/// Parts shrink before the budget is full, so only the excess of each stalled pair can fill it.
+const PAIRS: usize = 400;
+const OUTBOXES: u64 = 4 << 20;
+const WAITING: u64 = 28 << 20;
+/// The bound in `docs/reference/limits.md`.
+const MAX_GROWTH: u64 = (OUTBOXES + WAITING) / 5 * 6;
 /// What one stalled sender writes at most. It bounds the kernel's socket memory.
 const FLOOD: usize = 1 << 20;
 
@@ -53,10 +56,8 @@ fn stall_pairs(nodes: usize) -> Result<()> {
             let growth = resident(node)?.saturating_sub(before) * 1024;
             let counted = metric(node, "switchyard_outbox_bytes")?;
             println!("{}: grew by {growth}; {counted} in outboxes", node.name());
-            // The open connections reserve up to half of the budget, and steps get small at three quarters of the rest.
-            ensure!(counted > OUTBOXES / 8 * 3, "the budget is not full");
-            // With budgets this small, the allocator's caches and the transport weigh more than in production.
-            ensure!(growth < 2 * (OUTBOXES + WAITING), "grew by {growth}");
+            ensure!(counted >= OUTBOXES, "the budget is not full");
+            ensure!(growth < MAX_GROWTH, "grew by {growth}");
         }
         healthy_pair(first, last, "-late")
     })
