@@ -1,9 +1,7 @@
 //! Pings, acknowledgements and probes while stalled pairs fill the memory budget (contract B6, U7).
 
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -38,40 +36,29 @@ fn message(from: &str, to: &str, id: usize, size: usize) -> String {
 
 /// Stalls pairs that take the budget and then its loans, until their sockets are dropped.
 fn fill_budget(node: &Node) -> Result<Vec<TcpStream>> {
-    let mut sockets = stall(node, 0..80, 60_000)?;
-    sockets.extend(stall(node, 80..82, 900_000)?);
+    let mut sockets = Vec::new();
+    for pair in 0..80 {
+        sockets.extend(stall(node, pair, 60_000, 5)?);
+    }
+    eventually("the budget to be full", TIMEOUT, || {
+        let held = http::metric(node.config().http, "switchyard_outbox_bytes")?;
+        ensure!(held >= BUDGET, "{held} bytes are held");
+        Ok(())
+    })?;
+    sockets.extend(stall(node, 80, 900_000, 1)?);
     Ok(sockets)
 }
 
-fn stall(node: &Node, pairs: Range<usize>, size: usize) -> Result<Vec<TcpStream>> {
-    let (mut sockets, mut floods) = (Vec::new(), Vec::new());
-    for pair in pairs {
-        let [from, to] = ["from", "to"].map(|end| format!("{end}{pair}.test"));
-        let receiver = node.connect(&to)?.into_socket();
-        SockRef::from(&receiver).set_recv_buffer_size(64 * 1024)?;
-        sockets.push(receiver);
-        let sender = node.connect(&from)?.into_socket();
-        SockRef::from(&sender).set_send_buffer_size(64 * 1024)?;
-        sender.set_nonblocking(true)?;
-        floods.push((sender, message(&from, &to, 0, size).into_bytes(), 0));
-    }
-    let mut last_write = Instant::now();
-    eventually("the budget to be full", TIMEOUT * 2, || {
-        for (socket, stanza, sent) in &mut floods {
-            loop {
-                match socket.write(&stanza[*sent % stanza.len()..]) {
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    written => (*sent, last_write) = (*sent + written?, Instant::now()),
-                }
-            }
-        }
-        let held = http::metric(node.config().http, "switchyard_outbox_bytes")?;
-        let is_blocked = last_write.elapsed() > Duration::from_secs(1);
-        ensure!(held >= BUDGET && is_blocked, "{held} bytes are held");
-        Ok(())
-    })?;
-    sockets.extend(floods.into_iter().map(|it| it.0));
-    Ok(sockets)
+/// Sends `count` stanzas to a receiver that does not read, and waits until the first is routed.
+fn stall(node: &Node, pair: usize, size: usize, count: usize) -> Result<[TcpStream; 2]> {
+    let [from, to] = ["from", "to"].map(|end| format!("{end}{pair}.test"));
+    let receiver = node.connect(&to)?.into_socket();
+    SockRef::from(&receiver).set_recv_buffer_size(64 * 1024)?;
+    let mut sender = node.connect(&from)?;
+    sender.send(&message(&from, &to, 0, size).repeat(count))?;
+    receiver.set_read_timeout(Some(TIMEOUT))?;
+    receiver.peek(&mut [0])?;
+    Ok([receiver, sender.into_socket()])
 }
 
 /// Replies to pings for `time`, and returns the number of other stanzas.
