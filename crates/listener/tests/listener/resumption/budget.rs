@@ -10,36 +10,41 @@ use crate::client::{message, number};
 
 const BUDGET: usize = 4 << 20;
 
-/// A listener whose budget is full, and its client, which has read a stanza of `size` bytes and
-/// has not acknowledged it.
-async fn with_unacknowledged(size: usize) -> (Fixture, Client, OutboxShare) {
-    let account = Arc::new(OutboxAccount::new(BUDGET));
-    let fixture = Fixture::accounted(&account);
-    let mut client = fixture.enable("a.example").await;
-    let mut full = OutboxShare::new(account);
-    full.set(BUDGET);
+fn queue(fixture: &Fixture, size: usize) {
     let stanza = message("far.example", "a.example", 7).replace("Hello", &"x".repeat(size));
     let mut delivery = Delivery::reply(stanza.into(), 1);
     let sender = Sender::server(Arc::default(), false);
     delivery.origin = Some(Origin { sender, number: 0 });
     let outbox = fixture.switch.outbox("a.example").unwrap();
-    outbox.push(delivery).unwrap();
+    outbox.push_from_peer(delivery).unwrap();
+}
+
+/// A listener whose budget is full, and its client, whose window one stanza has filled.
+async fn with_full_window() -> (Fixture, Client, OutboxShare) {
+    let account = Arc::new(OutboxAccount::new(BUDGET));
+    let fixture = Fixture::accounted(&account);
+    let mut client = fixture.enable("a.example").await;
+    let mut full = OutboxShare::new(account);
+    full.set(BUDGET);
+    queue(&fixture, 40_000);
     assert_eq!(number(&client.significant().await), 7);
     (fixture, client, full)
 }
 
 #[tokio::test]
 async fn contract_d4_a_large_stanza_does_not_wait_for_a_loan_that_its_own_connection_holds() {
-    let (fixture, mut client, _full) = with_unacknowledged(BUDGET / 6).await;
+    let (fixture, mut client, _full) = with_full_window().await;
+    queue(&fixture, BUDGET / 6);
     let large = message("a.example", "held.example", 0).replace("Hello", &"x".repeat(100_000));
     client.send(large + &ack(1)).await;
     until("it is routed", || fixture.switch.held.lock().len() == 1).await;
+    assert!(fixture.switch.releases.lock().is_empty());
 }
 
 #[tokio::test]
 async fn contract_d4_bounces_pass_a_window_whose_acknowledgement_waits_behind_their_cause() {
     const COUNT: usize = 1000;
-    let (_fixture, client, _full) = with_unacknowledged(40_000).await;
+    let (_fixture, client, _full) = with_full_window().await;
     let (mut client, mut writing) = client.split();
     let flood: String = (0..COUNT)
         .map(|n| message("a.example", "nowhere.example", n))
