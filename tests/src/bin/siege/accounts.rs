@@ -284,20 +284,6 @@ impl Accounts {
         faults.iter().any(|it| it.affects(node))
     }
 
-    /// Whether `node` was paused or partitioned at that moment, or had not yet joined again afterwards.
-    pub(crate) fn was_cut_off(&self, node: usize, at: Moment) -> bool {
-        let faults = self
-            .log
-            .during(at.saturating_sub(RECOVERY)..=at + REPORT_DELAY);
-        faults.iter().any(|it| {
-            it.affects(node)
-                && matches!(
-                    it,
-                    NodeFault::Pause(_) | NodeFault::Isolate(..) | NodeFault::Cut(..)
-                )
-        })
-    }
-
     /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
     fn has_failed(&self, period: RangeInclusive<Moment>) -> bool {
         self.failures(period) > 0

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::people::Listeners;
 use super::policy::Policy;
-use super::wire::drop_packets;
+use super::wire::{dial, drop_packets, new_source};
 
 /// One connector for each policy. Each prefers another node.
 pub(crate) struct Connectors {
@@ -46,13 +46,19 @@ impl Connectors {
             let ports = PortBlock::reserve()?;
             let address = ports.address(0);
             let log = dir.join(format!("connector{number}-{}.log", policy.name()));
+            let source = new_source();
             let mut command = Command::new(switchyard()?);
             command.args(["connect", "--listen", &address.to_string()]);
             command.arg("--password-file").arg(&secret);
             for node in (0..listeners.len()).map(|it| (number + it) % listeners.len()) {
                 let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
                 command.args(["--node", &listener.local_addr()?.to_string()]);
-                runtime.spawn(accept(listener, node, listeners[node], severed.subscribe()));
+                runtime.spawn(accept(
+                    listener,
+                    node,
+                    (source, listeners[node]),
+                    severed.subscribe(),
+                ));
             }
             let file = File::create(&log)?;
             let process = command.stdout(file.try_clone()?).stderr(file).spawn()?;
@@ -83,11 +89,11 @@ impl Drop for Connector {
 async fn accept(
     listener: TcpListener,
     node: usize,
-    target: SocketAddr,
+    route: (Ipv4Addr, SocketAddr),
     severed: watch::Receiver<Option<usize>>,
 ) {
     while let Ok((near, _)) = listener.accept().await {
-        tokio::spawn(relay(near, node, target, severed.clone()));
+        tokio::spawn(relay(near, node, route, severed.clone()));
     }
 }
 
@@ -95,12 +101,11 @@ async fn accept(
 async fn relay(
     mut near: TcpStream,
     node: usize,
-    target: SocketAddr,
+    route: (Ipv4Addr, SocketAddr),
     mut severed: watch::Receiver<Option<usize>>,
 ) -> Result<()> {
-    let mut far = TcpStream::connect(target).await?;
+    let mut far = dial(route.0, route.1).await?;
     near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
     let copied = tokio::select! {
         biased;
         _ = severed.wait_for(|it| *it == Some(node)) => None,

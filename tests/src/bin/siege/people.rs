@@ -1,7 +1,7 @@
 //! The simulated components: receivers with different behaviours, senders and an iq responder.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -70,6 +70,7 @@ struct Profile {
 #[derive(Clone)]
 struct Actor {
     domain: String,
+    source: Ipv4Addr,
     listeners: Listeners,
     accounts: Arc<Accounts>,
     signals: watch::Receiver<Signals>,
@@ -161,6 +162,7 @@ impl Population {
         let domains: Arc<[String]> = (0..siege.crowd).map(|n| format!("c{n}.example")).collect();
         let mut actor = |domain: &str, listeners: &Listeners| Actor {
             domain: domain.to_owned(),
+            source: wire::new_source(),
             listeners: Arc::clone(listeners),
             accounts: Arc::clone(accounts),
             signals: signals.subscribe(),
@@ -237,7 +239,7 @@ impl Actor {
     async fn connect(&mut self) -> (StanzaReader, OwnedWriteHalf, Inbox) {
         loop {
             let node = self.rng.usize(..self.listeners.len());
-            let connecting = wire::connect(self.listeners[node], &self.domain);
+            let connecting = wire::connect(self.source, self.listeners[node], &self.domain);
             if let Ok(Ok((reader, writer))) = timeout(TIMEOUT, connecting).await {
                 let now = self.accounts.now();
                 let inbox = format!("{} on node{} since {now}", self.domain, node + 1);
@@ -277,7 +279,7 @@ impl Actor {
         let mut is_leaving = false;
         let mut is_dropping = false;
         let crashes = self.signals.borrow_and_update().crashes;
-        let mut requests = Requests::new(inbox.receiver);
+        let mut requests = Requests::new(self.source, inbox.receiver.connection);
         if profile.is_continued
             && (self.accounts.is_disturbed() || self.signals.borrow().has_blacked_out)
         {
@@ -321,7 +323,7 @@ impl Actor {
                 return Ok(());
             };
             for iq in &batch.iqs {
-                match requests.check(iq, |node, at| self.accounts.was_cut_off(node, at)) {
+                match requests.check(iq) {
                     Ok(Some(sent)) => self.accounts.note_result(&self.domain, inbox, sent),
                     Ok(None) => {}
                     Err(error) => self

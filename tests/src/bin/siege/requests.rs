@@ -3,10 +3,11 @@
 //! The id of a request is the current period, so all instances use the same ids at the same time.
 
 use std::collections::HashSet;
+use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
 
-use super::accounts::{Moment, Receiver};
+use super::accounts::Moment;
 use super::wire::attribute;
 
 /// The domain that responds to every request.
@@ -17,7 +18,9 @@ pub(crate) const PERIOD: Moment = 500;
 /// The requests of one connection.
 #[derive(Debug)]
 pub(crate) struct Requests {
-    own: Receiver,
+    /// The source address, which all connections of one copy share.
+    copy: Ipv4Addr,
+    connection: usize,
     last: Moment,
     open: HashSet<Moment>,
     /// When it connected, if it may continue an instance.
@@ -25,40 +28,36 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn new(own: Receiver) -> Self {
+    pub(crate) fn new(copy: Ipv4Addr, connection: usize) -> Self {
         Self {
-            own,
+            copy,
+            connection,
             last: 0,
             open: HashSet::new(),
             inherited: None,
         }
     }
 
-    /// The connection may continue an instance, and then gets the responses to its earlier requests.
+    /// The connection may continue its copy's instance, and then gets the responses to its earlier requests.
     pub(crate) fn inherit_until(&mut self, connected: Moment) {
         self.inherited = Some(connected);
     }
 
     /// The request of this period, unless it has been sent.
     pub(crate) fn due(&mut self, domain: &str, now: Moment) -> Option<String> {
-        let (id, asker, node) = (now - now % PERIOD, self.own.connection, self.own.node);
+        let (id, copy, connection) = (now - now % PERIOD, self.copy, self.connection);
         (id > self.last).then(|| {
             self.last = id;
             self.open.insert(id);
             format!(
                 "<iq type='get' id='{id}' from='{domain}' to='{RESPONDER}'>\
-                 <query xmlns='urn:example:siege' asker='{node}/{asker}' original='{id}'/></iq>"
+                 <query xmlns='urn:example:siege' asker='{copy}/{connection}' original='{id}'/></iq>"
             )
         })
     }
 
     /// Checks a result or bounce. For a result of this connection's request, returns when that was sent.
-    /// `was_cut_off` says whether a node was unreachable at a moment.
-    pub(crate) fn check(
-        &mut self,
-        iq: &str,
-        was_cut_off: impl Fn(usize, Moment) -> bool,
-    ) -> Result<Option<Moment>> {
+    pub(crate) fn check(&mut self, iq: &str) -> Result<Option<Moment>> {
         let id = attribute(iq, "id").unwrap_or_default();
         let original = attribute(iq, "original").unwrap_or(id);
         ensure!(
@@ -71,14 +70,10 @@ impl Requests {
         };
         let sent = id.parse()?;
         let asker = attribute(iq, "asker").and_then(|it| it.split_once('/'));
-        let (node, asker) = asker.context("the result names no asker")?;
-        let (node, asker): (usize, usize) = (node.parse()?, asker.parse()?);
-        if asker != self.own.connection {
-            // Contract C2: all copies have one address, so a new one continues an instance on an unreachable node. The
-            // old connection there goes on asking in that instance's name until its node is back.
-            let is_inherited = self.inherited.is_some_and(|connected| {
-                sent <= connected || asker < self.own.connection && was_cut_off(node, sent)
-            });
+        let (copy, connection) = asker.context("the result names no asker")?;
+        if connection.parse::<usize>()? != self.connection {
+            let is_inherited = copy.parse::<Ipv4Addr>()? == self.copy
+                && self.inherited.is_some_and(|connected| sent <= connected);
             // A sole instance sends unchanged ids, and their responses may reach its successor.
             ensure!(seen == original || is_inherited, "another instance asked");
             return Ok(None);
@@ -109,23 +104,20 @@ mod tests {
 
     #[test]
     fn a_result_must_reach_its_asker_once_with_the_original_id() {
-        let [mut asker, mut other] = [1, 2].map(|connection| {
-            Requests::new(Receiver {
-                node: 0,
-                connection,
-            })
-        });
+        let [mut asker, mut next, mut other] = [(1, 1), (1, 2), (2, 3)]
+            .map(|(copy, connection)| Requests::new(Ipv4Addr::new(127, 1, 0, copy), connection));
         let [request, _] = [&mut asker, &mut other].map(|it| it.due("a.example", PERIOD).unwrap());
         let tagged = result_for(&request.replace(" id='", " id='tag-")).unwrap();
         let restored = tagged.replace(" id='tag-", " id='");
-        assert!(asker.check(&tagged, |_, _| false).is_err());
-        assert!(other.check(&restored, |_, _| false).is_err());
-        other.inherit_until(PERIOD - 1);
-        assert!(other.check(&restored, |_, _| false).is_err());
-        assert_eq!(other.check(&restored, |_, _| true).unwrap(), None);
+        assert!(asker.check(&tagged).is_err());
         other.inherit_until(PERIOD);
-        assert_eq!(other.check(&restored, |_, _| false).unwrap(), None);
-        assert_eq!(asker.check(&restored, |_, _| false).unwrap(), Some(PERIOD));
-        assert!(asker.check(&restored, |_, _| false).is_err());
+        assert!(other.check(&restored).is_err());
+        assert!(next.check(&restored).is_err());
+        next.inherit_until(PERIOD - 1);
+        assert!(next.check(&restored).is_err());
+        next.inherit_until(PERIOD);
+        assert_eq!(next.check(&restored).unwrap(), None);
+        assert_eq!(asker.check(&restored).unwrap(), Some(PERIOD));
+        assert!(asker.check(&restored).is_err());
     }
 }

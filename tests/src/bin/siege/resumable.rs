@@ -1,6 +1,6 @@
 //! Components behind a connector. They write to each other, and their one connection must last the whole round.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ impl Resumables {
     ) {
         let domain = &self.domains[number];
         let (reader, writer) = loop {
-            match wire::connect(connector, domain).await {
+            match wire::connect(Ipv4Addr::LOCALHOST, connector, domain).await {
                 Ok(connection) => break connection,
                 Err(_) => sleep(RETRY).await,
             }

@@ -1,6 +1,7 @@
 //! A minimal component client that parses only the siege's own stanzas.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -8,8 +9,8 @@ use memchr::memmem;
 use socket2::{SockFilter, SockRef};
 use switchyard_tests::authenticate;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::bounces::Class;
 
@@ -40,13 +41,28 @@ pub(crate) struct Message {
     pub(crate) error: Option<Class>,
 }
 
+/// A loopback address that no other copy has. Nodes tell copies apart by it (contract B1, C2).
+pub(crate) fn new_source() -> Ipv4Addr {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let [_, x, y, z] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    Ipv4Addr::new(127, 1 + x % 254, y, z)
+}
+
+pub(crate) async fn dial(source: Ipv4Addr, address: SocketAddr) -> Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((source, 0).into())?;
+    let stream = socket.connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
 /// Connects, and returns once the component is registered.
 pub(crate) async fn connect(
+    source: Ipv4Addr,
     address: SocketAddr,
     domain: &str,
 ) -> Result<(StanzaReader, OwnedWriteHalf)> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
+    let mut stream = dial(source, address).await?;
     let bytes = authenticate(&mut stream, domain).await?.rest;
     let (reader, writer) = stream.into_split();
     let reader = StanzaReader {
