@@ -24,7 +24,7 @@ pub enum NodeFault {
     Isolate(usize, Cut),
     /// Cuts the direction from the first node to the second.
     Cut(usize, usize, Cut),
-    /// A failure that the caller injects itself.
+    /// A partition that the caller injects itself.
     Other(usize),
 }
 
@@ -47,6 +47,12 @@ impl NodeFault {
             | Self::Isolate(it, _)
             | Self::Other(it) => node == it,
         }
+    }
+
+    /// Whether the node keeps its memory, and can act on it late (contract C5).
+    #[must_use]
+    pub const fn is_freeze_or_partition(self) -> bool {
+        !matches!(self, Self::Kill(_) | Self::Terminate(_))
     }
 
     /// False for a graceful stop.

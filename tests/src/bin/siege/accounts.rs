@@ -189,7 +189,11 @@ impl Accounts {
         }
         let last = inbox.last.entry(flow).or_insert(number);
         // Contract C5: a node that was frozen or partitioned can deliver such a stanza late.
-        if number < *last && !is_uncertain {
+        let may_be_late = |at: Moment| {
+            let faults = self.log.during(at.saturating_sub(RECOVERY)..=at);
+            is_uncertain && faults.iter().any(|it| it.is_freeze_or_partition())
+        };
+        if number < *last && !answered.is_some_and(may_be_late) {
             let newer = records.flows[flow].stanzas[*last];
             let what = format!("came at {now} behind {last} {newer:?} to {}", inbox.name);
             records.note(flow, number, &what);
@@ -529,15 +533,17 @@ mod tests {
 
     #[test]
     fn contract_c5_only_an_uncertain_stanza_may_bounce_again_or_arrive_late() {
-        let late = |bounces: &[Class]| {
+        let after = |fault, bounces: &[Class]| {
             faults(|accounts, inbox, flow| {
                 inbox.receiver.node = ANY_NODE;
-                accounts.log.record(NodeFault::Kill(0));
+                accounts.log.record(fault);
                 bounces.iter().for_each(|it| accounts.bounce(flow, 0, *it));
                 accounts.deliver(inbox, flow, 1);
                 accounts.deliver(inbox, flow, 0);
             })
         };
+        assert!(after(NodeFault::Kill(0), &[Class::Uncertain])[0].contains("behind 1"));
+        let late = |bounces: &[Class]| after(NodeFault::Pause(0), bounces);
         assert!(late(&[Class::NoQuorum, Class::Uncertain]).is_empty());
         assert!(late(&[Class::Uncertain, Class::NoQuorum]).is_empty());
         assert!(late(&[Class::Uncertain, Class::Uncertain])[0].contains("twice"));
