@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 pub(crate) use switchyard_tests::Moment;
 use switchyard_tests::{FaultLog, NodeFault};
 
-use super::NODES;
 use super::bounces::{Circumstances, Class};
 
 /// A node reports its writes to its peers within this many milliseconds.
@@ -218,7 +217,7 @@ impl Accounts {
                 &format!("bounced at {now} although nothing failed"),
             );
         }
-        // Contract C5: each node failure can add one uncertain bounce, in any order.
+        // Contract C5: each failure can add one uncertain bounce, in any order.
         let bounces = records.bounces.iter();
         let own = bounces.filter(|it| (it.0, it.1) == (flow, number));
         if let Some(before) = before
@@ -285,7 +284,10 @@ impl Accounts {
         let faults = self
             .log
             .during(at.saturating_sub(REPORT_DELAY)..=at + REPORT_DELAY);
-        faults.iter().any(|it| it.affects(node))
+        // What the others write for an isolated node's senders goes unreported too.
+        faults
+            .iter()
+            .any(|it| it.affects(node) || matches!(it, NodeFault::Isolate(..)))
     }
 
     /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
@@ -293,13 +295,12 @@ impl Accounts {
         self.failures(period) > 0
     }
 
-    /// How many nodes those failures affect. A cut affects two.
+    /// How many such failures there are.
     fn failures(&self, period: RangeInclusive<Moment>) -> usize {
         let faults = self
             .log
             .during(period.start().saturating_sub(RECOVERY)..=*period.end());
-        let nodes = |it: &NodeFault| (0..NODES).filter(|node| it.affects(*node)).count();
-        faults.iter().filter(|it| it.is_failure()).map(nodes).sum()
+        faults.iter().filter(|it| it.is_failure()).count()
     }
 
     /// Whether an earlier failure would excuse the bounce of a stanza that is sent now.
@@ -547,6 +548,8 @@ mod tests {
         assert!(late(&[Class::NoQuorum, Class::Uncertain]).is_empty());
         assert!(late(&[Class::Uncertain, Class::NoQuorum]).is_empty());
         assert!(late(&[Class::Uncertain, Class::Uncertain])[0].contains("twice"));
+        let cut = NodeFault::Cut(0, 1, switchyard_tests::Cut::Silent);
+        assert!(after(cut, &[Class::Uncertain; 2])[0].contains("twice"));
         assert!(late(&[Class::NoQuorum, Class::Away])[0].contains("twice"));
         assert!(late(&[])[0].contains("behind 1"));
     }

@@ -65,13 +65,7 @@ impl Fault {
             Self::Pause => (vec![NodeFault::Pause(node)], 6000..8000),
             Self::Blink => (vec![NodeFault::Pause(node)], 50..1500),
             Self::Cut => (vec![NodeFault::Cut(node, other, Cut::Silent)], 500..15000),
-            Self::Isolate => {
-                // What the others write for that node's senders goes unreported too.
-                let mut faults = vec![NodeFault::Isolate(node, Cut::Silent)];
-                let others = (0..cluster.len()).filter(|it| *it != node);
-                faults.extend(others.map(NodeFault::Other));
-                (faults, 500..15000)
-            }
+            Self::Isolate => (vec![NodeFault::Isolate(node, Cut::Silent)], 500..15000),
             Self::Sever => (vec![NodeFault::Other(node)], 1000..8000),
             Self::Crash => {
                 population.crash(instance);
