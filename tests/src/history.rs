@@ -90,10 +90,14 @@ impl History {
         *self.bounces.entry(condition.to_owned()).or_default() += 1;
     }
 
-    /// Allows what a failed node may still do with an uncertain stanza: deliver it late, or bounce it too (contract C5).
+    /// Allows a second bounce, because a failed node may not have acknowledged the first (contract C5).
     pub fn allow_for_crash(&mut self) {
         let mut seen = BTreeSet::new();
         self.bounced_again.retain(|number| !seen.insert(*number));
+    }
+
+    /// Allows a bounced stanza to arrive out of order, from a node that was frozen or partitioned (contract C5).
+    pub fn allow_late_delivery(&mut self) {
         let has_bounced = |number| self.outcomes.get(&number).is_some_and(|it| it.bounced);
         self.overtaken.retain(|(number, _)| !has_bounced(*number));
     }
@@ -242,6 +246,18 @@ mod tests {
         history.bounced(0, "remote-server-timeout");
         history.verify(ReceiverStatus::Killed).unwrap();
         history.verify(ReceiverStatus::Hung).unwrap();
+    }
+
+    #[test]
+    fn contract_c5_a_crash_does_not_excuse_a_late_stanza() {
+        let mut history = history(2);
+        history.bounced(0, "remote-server-timeout");
+        history.delivered(1);
+        history.delivered(0);
+        history.allow_for_crash();
+        history.verify(ReceiverStatus::Killed).unwrap_err();
+        history.allow_late_delivery();
+        history.verify(ReceiverStatus::Killed).unwrap();
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub struct Traffic {
     threads: Vec<JoinHandle<()>>,
     /// A node crashed under components that stayed connected.
     had_crash: bool,
+    /// That node was frozen or partitioned, and came back.
+    had_freeze: bool,
 }
 
 #[derive(Debug)]
@@ -85,6 +87,7 @@ impl Traffic {
             shared,
             threads,
             had_crash: false,
+            had_freeze: false,
         }
     }
 
@@ -151,7 +154,7 @@ impl Traffic {
     }
 
     /// As [`Self::finish`], where all streams have lasted through the crash of a node. A delivered message may have
-    /// bounced too, and only then may it be out of order.
+    /// bounced too.
     ///
     /// # Errors
     ///
@@ -159,6 +162,17 @@ impl Traffic {
     pub fn finish_after_crash(mut self) -> Result<()> {
         self.had_crash = true;
         self.finish(&[]).map(drop)
+    }
+
+    /// As [`Self::finish_after_crash`], for a node that was frozen or partitioned. A message that has bounced may
+    /// arrive out of order (contract C5).
+    ///
+    /// # Errors
+    ///
+    /// When a stanza is not accounted for.
+    pub fn finish_after_freeze(mut self) -> Result<()> {
+        self.had_freeze = true;
+        self.finish_after_crash()
     }
 
     fn flow(&self, from: &str, to: &str) -> Result<&Mutex<History>> {
@@ -221,6 +235,9 @@ impl Traffic {
             eprintln!("{from} to {to}: {}", history.lock());
             if self.had_crash {
                 history.lock().allow_for_crash();
+            }
+            if self.had_freeze {
+                history.lock().allow_late_delivery();
             }
             let status = if self.had_crash || killed.contains(&to.as_str()) {
                 ReceiverStatus::Killed

@@ -81,7 +81,7 @@ fn a_frozen_node_loses_nothing_silently_and_repeats_nothing_when_it_thaws() -> R
         cluster[0].resume()?;
         cluster[0].wait_ready()?;
         wait_until_flowing(&traffic)?;
-        traffic.finish_after_crash()
+        traffic.finish_after_freeze()
     })
 }
 
@@ -97,7 +97,7 @@ fn components_leave_a_node_in_a_minority_partition() -> Result<()> {
         cluster.links().heal_all();
         cluster[0].wait_ready()?;
         wait_until_flowing(&traffic)?;
-        traffic.finish_after_crash()
+        traffic.finish_after_freeze()
     })
 }
 
