@@ -20,7 +20,7 @@ use crate::{Element, SECRET, StreamReader, TIMEOUT, eventually};
 pub struct Host {
     address: SocketAddr,
     state: Arc<State>,
-    received: Receiver<Element>,
+    received: Mutex<Receiver<Element>>,
 }
 
 /// How a [`Host`] treats a second connection for a domain.
@@ -116,7 +116,7 @@ impl Host {
         Ok(Self {
             address,
             state,
-            received,
+            received: Mutex::new(received),
         })
     }
 
@@ -178,14 +178,14 @@ impl Host {
     ///
     /// When none comes in time.
     pub fn receive(&self) -> Result<Element> {
-        let received = self.received.recv_timeout(TIMEOUT);
+        let received = self.received.lock().recv_timeout(TIMEOUT);
         received.context("nothing for the server")
     }
 
     /// The next stanza, if it arrives within `timeout`.
     #[must_use]
     pub fn receive_within(&self, timeout: Duration) -> Option<Element> {
-        self.received.recv_timeout(timeout).ok()
+        self.received.lock().recv_timeout(timeout).ok()
     }
 
     /// Ends all connections, as a restart does.

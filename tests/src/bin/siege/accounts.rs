@@ -1,6 +1,6 @@
 //! Records the outcome of every stanza in a round, and checks it against the contract.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,13 +9,14 @@ pub(crate) use switchyard_tests::Moment;
 use switchyard_tests::{FaultLog, NodeFault};
 
 use super::bounces::{Circumstances, Class};
+use super::wire::{HUNG, StanzaReader};
 
 /// A node reports its writes to its peers within this many milliseconds.
-const REPORT_DELAY: Moment = 1000;
+pub(crate) const REPORT_DELAY: Moment = 1000;
 
 /// For this many milliseconds after a failure, stanzas between components behind connectors may
 /// still bounce.
-const RECOVERY: Moment = 8000;
+pub(crate) const RECOVERY: Moment = 8000;
 /// The node of a connection that a connector moves.
 pub(crate) const ANY_NODE: usize = usize::MAX;
 
@@ -35,6 +36,8 @@ struct Records {
     /// By domain, when a connection last ended abruptly. Stanzas written to it count as delivered
     /// although they were never read.
     broken: HashMap<String, Moment>,
+    /// Connections that ended their stream, or began to drop packets, with `ping_timeout` set.
+    pinged_in_vain: HashSet<usize>,
     /// By domain, when it first connected, and the periods since in which one of its connections
     /// was down.
     presence: HashMap<String, (Moment, Vec<RangeInclusive<Moment>>)>,
@@ -229,7 +232,9 @@ impl Accounts {
             records.note(flow, number, &what);
         }
         let broken = records.broken.get(&records.flows[flow].to).copied();
-        if let Some((at, Receiver { node, .. })) = delivered
+        if let Some((at, Receiver { node, connection })) = delivered
+            // Contract B6: a component that ends behind with its replies may have read what bounces.
+            && !(matches!(class, Class::ComponentLost | Class::Unacknowledged) && records.pinged_in_vain.contains(&connection))
             && broken.is_none_or(|broken| broken < at)
             && !match node {
                 ANY_NODE => self.has_failed(at..=now),
@@ -272,6 +277,24 @@ impl Accounts {
 
     pub(crate) fn note_fault(&self, fault: String) {
         self.records.lock().faults.push(fault);
+    }
+
+    /// A connection that has replied to pings will reply to no more.
+    pub(crate) fn note_last_reply(&self, inbox: &Inbox) {
+        self.records
+            .lock()
+            .pinged_in_vain
+            .insert(inbox.receiver.connection);
+    }
+
+    /// The stream of a component that replies to every ping has ended.
+    pub(crate) fn note_end(&self, name: &str, reader: &StanzaReader) {
+        if reader.rest().contains(HUNG) {
+            self.note_fault(format!(
+                "{name} is healthy, but was disconnected as hung at {}",
+                self.now()
+            ));
+        }
     }
 
     /// Whether a node or link has failed in this round.

@@ -1,18 +1,22 @@
 use clap::Parser;
 
+use super::command::Command;
 use super::faults::Fault;
+use super::features::Feature;
 use super::policy::Policy;
 
 /// Besieges a cluster of three nodes, and accounts for every stanza.
 #[derive(Debug, Clone, Parser)]
 pub(crate) struct Siege {
-    /// What is done to the nodes in each round, one after the other.
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "blackout,kill,crash,pause,blink,cut,cut,isolate,sever,term,stampede,kill,stampede"
-    )]
+    /// The faults of each round, in order. By default, the seed shuffles all that its features allow.
+    #[arg(long, value_delimiter = ',')]
     pub(crate) faults: Vec<Fault>,
+    /// Features that every seed has.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) with: Vec<Feature>,
+    /// Features that no seed has.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) without: Vec<Feature>,
     /// The policies of the domains that have several instances.
     #[arg(
         long,
@@ -20,12 +24,15 @@ pub(crate) struct Siege {
         default_value = "local,sender,recipient,standby"
     )]
     pub(crate) balance: Vec<Policy>,
-    /// How often.
+    /// Rounds of each seed.
     #[arg(long, default_value_t = 5)]
     pub(crate) rounds: u64,
-    /// Fixes who does what, not when it happens.
+    /// Fixes the features and who does what, not when it happens.
     #[arg(long, env = "SEED", default_value_t = 1)]
     pub(crate) seed: u64,
+    /// Starts the following seeds until this time has passed, also after a failure.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) minutes: u64,
     /// Components that are written to.
     #[arg(long, default_value_t = 800)]
     pub(crate) crowd: usize,
@@ -38,4 +45,6 @@ pub(crate) struct Siege {
     /// Stanzas that each sender writes in a second.
     #[arg(long, default_value_t = 1000)]
     pub(crate) rate: usize,
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
 }

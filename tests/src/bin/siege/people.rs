@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use fastrand::Rng;
+use switchyard_tests::Listener;
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::watch;
@@ -17,10 +18,12 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::accounts::{Accounts, Inbox};
 use super::args::Siege;
-use super::connectors::Connectors;
+use super::features::Feature;
 use super::policy::Policy;
 use super::requests::{self, PERIOD, RESPONDER, Requests};
 use super::resumable::Resumables;
+use super::stage::Stage;
+use super::stalls;
 use super::wire::{self, StanzaReader};
 
 /// The listener addresses, by node.
@@ -72,6 +75,7 @@ struct Actor {
     domain: String,
     source: Ipv4Addr,
     listeners: Listeners,
+    has_pings: bool,
     accounts: Arc<Accounts>,
     signals: watch::Receiver<Signals>,
     rng: Rng,
@@ -151,12 +155,13 @@ impl Population {
     /// Connects all components. The senders start at once.
     pub(crate) fn start(
         siege: &Siege,
-        listeners: &Listeners,
-        shared: &[(Policy, Listeners)],
-        connectors: &Connectors,
+        stage: &Stage,
         accounts: &Arc<Accounts>,
         rng: &mut Rng,
     ) -> Self {
+        let nodes = stage.cluster.iter();
+        let listeners: &Listeners = &nodes.map(|it| it.listener(Listener::Disconnect)).collect();
+        let shared = &stage.shared;
         let (signals, _) = watch::channel(Signals::default());
         let mut tasks = JoinSet::new();
         let domains: Arc<[String]> = (0..siege.crowd).map(|n| format!("c{n}.example")).collect();
@@ -165,6 +170,7 @@ impl Population {
             source: wire::new_source(),
             listeners: Arc::clone(listeners),
             accounts: Arc::clone(accounts),
+            has_pings: stage.has(Feature::Pings),
             signals: signals.subscribe(),
             rng: rng.fork(),
         };
@@ -189,7 +195,7 @@ impl Population {
         // With only one, most responses enter at another node than the asker's.
         tasks.spawn(actor(RESPONDER, listeners).respond());
         let resumables = Resumables::new(siege.resumable, siege.rate / 10, accounts);
-        for (number, connector) in (0..siege.resumable).zip(connectors.all.iter().cycle()) {
+        for (number, connector) in (0..siege.resumable).zip(stage.connectors.iter().cycle()) {
             let signals = signals.subscribe();
             let is_silent = move || signals.borrow().is_silent;
             tasks.spawn(Arc::clone(&resumables).run(number, connector.address, is_silent));
@@ -198,6 +204,26 @@ impl Population {
         for number in 0..siege.senders {
             let writer = actor(&format!("w{number}.example"), listeners);
             tasks.spawn(writer.write(Arc::clone(&domains), siege.rate));
+        }
+        if stage.has(Feature::Budgets) {
+            for number in 0..listeners.len() {
+                tasks.spawn(actor(&format!("bot{number}.example"), listeners).write_large());
+            }
+            for (listener, size) in listeners
+                .iter()
+                .flat_map(|it| stalls::sizes().map(|size| (*it, size)))
+            {
+                let (stalling, mut signals) = (
+                    stalls::stall(listener, size, rng.fork()),
+                    signals.subscribe(),
+                );
+                tasks.spawn(async move {
+                    tokio::select! {
+                        () = stalling => {}
+                        _ = signals.wait_for(|it| it.is_silent) => {}
+                    }
+                });
+            }
         }
         Self {
             tasks,
@@ -253,15 +279,16 @@ impl Actor {
     async fn listen(mut self, profile: Profile) {
         let mut left = None;
         loop {
-            let (reader, writer, mut inbox) = self.connect().await;
+            let (mut reader, writer, mut inbox) = self.connect().await;
             self.accounts.note_connected(&self.domain, left);
             if self
-                .run_connection(reader, writer, &mut inbox, &profile)
+                .run_connection(&mut reader, writer, &mut inbox, &profile)
                 .await
                 .is_err()
             {
                 self.accounts.note_broken(&self.domain);
             }
+            self.accounts.note_end(&inbox.name, &reader);
             left = inbox.left.or_else(|| Some(self.accounts.now()));
         }
     }
@@ -269,7 +296,7 @@ impl Actor {
     /// Runs one connection. An error means that stanzas written to it may not have been read.
     async fn run_connection(
         &mut self,
-        mut reader: StanzaReader,
+        reader: &mut StanzaReader,
         mut writer: OwnedWriteHalf,
         inbox: &mut Inbox,
         profile: &Profile,
@@ -293,7 +320,7 @@ impl Actor {
                     ensure!(!profile.is_abrupt, "it leaves without a word");
                     writer.write_all(b"</stream:stream>").await?;
                     is_leaving = true;
-                    inbox.left.get_or_insert_with(|| self.accounts.now());
+                    self.leave(inbox);
                     continue;
                 }
                 _ = ticks.tick(), if profile.is_shared && !is_leaving && !is_dropping => {
@@ -309,7 +336,7 @@ impl Actor {
                     if signals.blackout == profile.instance {
                         wire::drop_packets(writer.as_ref())?;
                         is_dropping = true;
-                        inbox.left.get_or_insert_with(|| self.accounts.now());
+                        self.leave(inbox);
                     } else if is_dropping {
                         // A dead host sends no FIN. Whatever it did not read must bounce (contract B3).
                         writer.forget();
@@ -322,6 +349,10 @@ impl Actor {
             let Some(batch) = batch else {
                 return Ok(());
             };
+            if !is_leaving && !is_dropping {
+                // The next read tells whether the stream ended cleanly.
+                let _ = writer.write_all(reader.replies.take().as_bytes()).await;
+            }
             for iq in &batch.iqs {
                 match requests.check(iq) {
                     Ok(Some(sent)) => self.accounts.note_result(&self.domain, inbox, sent),
@@ -344,20 +375,53 @@ impl Actor {
         }
     }
 
+    /// The connection has written for the last time.
+    fn leave(&self, inbox: &mut Inbox) {
+        inbox.left.get_or_insert_with(|| self.accounts.now());
+        if self.has_pings {
+            self.accounts.note_last_reply(inbox);
+        }
+    }
+
+    /// Sends itself a stanza now and then that has to wait while the budget is full. Its replies to pings wait behind that.
+    async fn write_large(mut self) {
+        let (own, body) = (self.domain.clone(), "x".repeat(100_000));
+        let large =
+            format!("<message from='{own}' to='{own}' id='0.0.0'><body>{body}</body></message>");
+        loop {
+            let (reader, mut writer, inbox) = self.connect().await;
+            let replies = reader.replies.clone();
+            let writing = async {
+                for tick in 1.. {
+                    let output = replies.take() + if tick % 150 == 0 { &large } else { "" };
+                    // The reader tells how the stream ended.
+                    let _ = writer.write_all(output.as_bytes()).await;
+                    sleep(MOMENT).await;
+                }
+            };
+            tokio::select! {
+                () = writing => {}
+                () = record_bounces(reader, inbox.name, Arc::clone(&self.accounts)) => {}
+            }
+        }
+    }
+
     /// Responds to every iq request.
     async fn respond(mut self) {
         loop {
-            let (mut reader, mut writer, _) = self.connect().await;
+            let (mut reader, mut writer, inbox) = self.connect().await;
             while let Ok(Some(batch)) = reader.read_batch().await {
                 let results: String = batch
                     .iqs
                     .iter()
                     .filter_map(|iq| requests::result_for(iq))
+                    .chain([reader.replies.take()])
                     .collect();
                 if writer.write_all(results.as_bytes()).await.is_err() {
                     break;
                 }
             }
+            self.accounts.note_end(&inbox.name, &reader);
         }
     }
 
@@ -368,7 +432,8 @@ impl Actor {
             let (reader, mut writer, inbox) = self.connect().await;
             let mut flows: HashMap<usize, usize> = HashMap::new();
             let accounts = Arc::clone(&self.accounts);
-            let reading = tokio::spawn(record_bounces(reader, accounts));
+            let replies = reader.replies.clone();
+            let reading = tokio::spawn(record_bounces(reader, inbox.name.clone(), accounts));
             let _ended_with_this = AbortOnDrop(reading.abort_handle());
             let stampedes = self.signals.borrow().stampedes;
             // Keep the same destinations for a while, because reordering affects stanzas that are
@@ -382,6 +447,9 @@ impl Actor {
                     break;
                 }
                 sleep(BURST).await;
+                if writer.write_all(replies.take().as_bytes()).await.is_err() {
+                    break;
+                }
                 if signals.is_silent {
                     continue;
                 }
@@ -419,7 +487,7 @@ async fn has_to_leave(mut signals: watch::Receiver<Signals>, stays: Duration) {
     let _ = timeout(stays, stampede).await;
 }
 
-async fn record_bounces(mut reader: StanzaReader, accounts: Arc<Accounts>) {
+async fn record_bounces(mut reader: StanzaReader, name: String, accounts: Arc<Accounts>) {
     while let Ok(Some(batch)) = reader.read_batch().await {
         for it in batch.messages {
             if let Some(class) = it.error.filter(|_| it.round == accounts.round) {
@@ -427,6 +495,7 @@ async fn record_bounces(mut reader: StanzaReader, accounts: Arc<Accounts>) {
             }
         }
     }
+    accounts.note_end(&name, &reader);
 }
 
 struct AbortOnDrop(AbortHandle);

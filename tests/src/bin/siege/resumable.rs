@@ -11,7 +11,7 @@ use tokio::sync::Barrier;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::accounts::{ANY_NODE, Accounts, Inbox};
-use super::wire::{self, StanzaReader};
+use super::wire::{self, Replies, StanzaReader};
 
 const BURST: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(100);
@@ -53,10 +53,10 @@ impl Resumables {
         };
         self.accounts.note_connected(domain, None);
         self.accounts.note_resumable();
-        self.all_connected.wait().await;
+        let replies = reader.replies.clone();
         let ended = tokio::select! {
             ended = self.read(domain, reader) => ended,
-            ended = self.write(domain, writer, is_silent) => ended,
+            ended = self.write(domain, writer, &replies, is_silent) => ended,
         };
         if let Err(error) = ended {
             let now = self.accounts.now();
@@ -82,8 +82,10 @@ impl Resumables {
         &self,
         domain: &str,
         mut writer: OwnedWriteHalf,
+        replies: &Replies,
         is_silent: impl Fn() -> bool,
     ) -> Result<()> {
+        self.all_connected.wait().await;
         let others = self.domains.iter().filter(|it| *it != domain);
         let flows: Vec<_> = others
             .map(|to| (to, self.accounts.begin_resumable(domain, to)))
@@ -93,6 +95,7 @@ impl Resumables {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            writer.write_all(replies.take().as_bytes()).await?;
             if is_silent() {
                 continue;
             }

@@ -1,20 +1,25 @@
 //! A minimal component client that parses only the siege's own stanzas.
 
+use std::mem;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use memchr::memmem;
+use parking_lot::Mutex;
 use socket2::{SockFilter, SockRef};
 use switchyard_tests::authenticate;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::bounces::Class;
 
 const CHUNK: usize = 64 * 1024;
+/// In the text of the stream error for a hung component.
+pub(crate) const HUNG: &str = "did not reply to pings";
 
 /// The read half of a component. Parses as little XML as possible, to leave the CPU to the nodes.
 #[derive(Debug)]
@@ -23,13 +28,19 @@ pub(crate) struct StanzaReader {
     bytes: Vec<u8>,
     /// How many of `bytes` have been returned.
     consumed: usize,
+    pub(crate) replies: Replies,
 }
+
+/// Replies to the node's pings, which the component has yet to write.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Replies(Arc<Mutex<String>>);
 
 /// The complete stanzas of one read.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) messages: Vec<Message>,
     pub(crate) iqs: Vec<String>,
+    pub(crate) presences: Vec<String>,
 }
 
 /// A numbered message, or its bounce.
@@ -48,6 +59,13 @@ pub(crate) fn new_source() -> Ipv4Addr {
     Ipv4Addr::new(127, 1 + x % 254, y, z)
 }
 
+/// Listens on a free loopback port.
+pub(crate) fn listen() -> Result<TcpListener> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    Ok(socket.listen(1024)?)
+}
+
 pub(crate) async fn dial(source: Ipv4Addr, address: SocketAddr) -> Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((source, 0).into())?;
@@ -62,13 +80,20 @@ pub(crate) async fn connect(
     address: SocketAddr,
     domain: &str,
 ) -> Result<(StanzaReader, OwnedWriteHalf)> {
-    let mut stream = dial(source, address).await?;
+    open(dial(source, address).await?, domain).await
+}
+
+pub(crate) async fn open(
+    mut stream: TcpStream,
+    domain: &str,
+) -> Result<(StanzaReader, OwnedWriteHalf)> {
     let bytes = authenticate(&mut stream, domain).await?.rest;
     let (reader, writer) = stream.into_split();
     let reader = StanzaReader {
         reader,
         bytes,
         consumed: 0,
+        replies: Replies::default(),
     };
     Ok((reader, writer))
 }
@@ -85,8 +110,9 @@ impl StanzaReader {
     /// The next stanzas, or `None` if the stream has closed cleanly.
     pub(crate) async fn read_batch(&mut self) -> Result<Option<Batch>> {
         loop {
+            let before = self.consumed;
             let batch = self.whole_stanzas()?;
-            if !batch.messages.is_empty() || !batch.iqs.is_empty() {
+            if self.consumed > before {
                 return Ok(Some(batch));
             }
             if memmem::find(&self.bytes[self.consumed..], b"</stream:stream>").is_some() {
@@ -103,30 +129,44 @@ impl StanzaReader {
 
     fn whole_stanzas(&mut self) -> Result<Batch> {
         let mut batch = Batch::default();
-        loop {
-            let rest = &self.bytes[self.consumed..];
-            let is_iq = rest.trim_ascii_start().starts_with(b"<iq");
-            let end = if is_iq { "</iq>" } else { "</message>" };
-            let Some(length) = memmem::find(rest, end.as_bytes()) else {
-                return Ok(batch);
-            };
-            let stanza = std::str::from_utf8(&rest[..length])?;
-            self.consumed += length + end.len();
-            if is_iq {
-                batch.iqs.push(stanza.to_owned());
-            } else {
-                batch
-                    .messages
-                    .push(Message::read(stanza).with_context(|| format!("what is {stanza}"))?);
+        while let rest = &self.bytes[self.consumed..]
+            && let Some(length) = stanza_length(rest)
+        {
+            let stanza = str::from_utf8(&rest[..length])?.trim_start();
+            self.consumed += length;
+            match reply_to_ping(stanza) {
+                Some(reply) => self.replies.0.lock().push_str(&reply),
+                None => batch.push(stanza)?,
             }
         }
+        Ok(batch)
     }
 
     async fn read(&mut self) -> Result<()> {
-        self.bytes.drain(..std::mem::take(&mut self.consumed));
+        self.bytes.drain(..mem::take(&mut self.consumed));
         self.bytes.reserve(CHUNK);
         if self.reader.read_buf(&mut self.bytes).await? == 0 {
             bail!("the connection ended before the stream did");
+        }
+        Ok(())
+    }
+}
+
+impl Replies {
+    pub(crate) fn take(&self) -> String {
+        mem::take(&mut self.0.lock())
+    }
+}
+
+impl Batch {
+    pub(crate) fn push(&mut self, stanza: &str) -> Result<()> {
+        if stanza.starts_with("<iq") {
+            self.iqs.push(stanza.to_owned());
+        } else if stanza.starts_with("<presence") {
+            self.presences.push(stanza.to_owned());
+        } else {
+            let message = Message::read(stanza).with_context(|| format!("what is {stanza}"))?;
+            self.messages.push(message);
         }
         Ok(())
     }
@@ -143,6 +183,32 @@ impl Message {
             error: (attribute(tag, "type") == Some("error")).then(|| Class::of(message)),
         })
     }
+}
+
+/// The length of the stanza at the start of `bytes`, if it is complete.
+fn stanza_length(bytes: &[u8]) -> Option<usize> {
+    let end = match bytes.trim_ascii_start().get(..2)? {
+        b"<m" => "</message>",
+        b"<i" => "</iq>",
+        b"<p" => "</presence>",
+        _ => return None,
+    };
+    let tag = memchr::memchr(b'>', bytes)?;
+    match bytes[tag - 1] {
+        b'/' => Some(tag + 1),
+        _ => Some(memmem::find(bytes, end.as_bytes())? + end.len()),
+    }
+}
+
+pub(crate) fn reply_to_ping(stanza: &str) -> Option<String> {
+    if !stanza.starts_with("<iq") || !stanza.contains("urn:xmpp:ping") {
+        return None;
+    }
+    let [id, from, to] = ["id", "to", "from"].map(|it| attribute(stanza, it));
+    Some(format!(
+        "<iq type='result' id='{}' from='{}' to='{}'/>",
+        id?, from?, to?
+    ))
 }
 
 pub(crate) fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {

@@ -1,0 +1,147 @@
+//! Configures and starts the processes and servers that last for all rounds of a seed.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use fastrand::Rng;
+use switchyard_tests::{Cluster, Host, Node, PortBlock, SECRET};
+use tokio::runtime::Runtime;
+
+use super::connectors::Connector;
+use super::features::Feature;
+use super::people::{Listeners, SPAMMER};
+use super::policy::Policy;
+use super::rooms::SERVICE;
+use super::service::Service;
+use super::uplink::UPLINKED;
+
+const NODES: usize = 3;
+const KEYS: &str = "lease = 5000";
+const PING_TIMEOUT: u64 = 6000;
+/// The smallest that a node accepts.
+const SMALL_BUDGET: u64 = 4 << 20;
+
+pub(crate) struct Stage {
+    pub(crate) runtime: Runtime,
+    pub(crate) features: Vec<Feature>,
+    pub(crate) shared: Vec<(Policy, Listeners)>,
+    /// One for each policy. Each prefers another node.
+    pub(crate) connectors: Vec<Connector>,
+    pub(crate) service: Service,
+    /// The server of [`UPLINKED`].
+    pub(crate) server: Option<Host>,
+    pub(crate) cluster: Cluster,
+    _ports: Vec<PortBlock>,
+}
+
+impl Stage {
+    pub(crate) fn start(
+        policies: &[Policy],
+        features: Vec<Feature>,
+        rng: &mut Rng,
+    ) -> Result<Self> {
+        let has = |feature| features.contains(&feature);
+        let mut cluster = Cluster::prepare_linked(NODES, KEYS)?;
+        let mut ports = Vec::new();
+        let mut shared = Vec::new();
+        for policy in policies {
+            let listeners = add_listeners(&cluster, *policy, "hold = 5000", &mut ports)?;
+            shared.push((*policy, listeners));
+        }
+        // A small crowd uses only the first policies.
+        rng.shuffle(&mut shared);
+        let keys = format!("hold = 15000\nrejoin = {}", has(Feature::Rejoin));
+        let for_service = add_listeners(&cluster, Policy::Standby, &keys, &mut ports)?;
+        let host = || has(Feature::Uplink).then(|| Host::start("")).transpose();
+        let (server, users_server) = (host()?, host()?);
+        for node in cluster.iter() {
+            if has(Feature::Pings) {
+                let keys = format!("\nping_timeout = {PING_TIMEOUT}\nhold = ");
+                node.edit(|text| text.replace("\nhold = ", &keys))?;
+            }
+            if has(Feature::Budgets) {
+                let keys = format!("[node]\nmax_outbox_bytes = {SMALL_BUDGET}");
+                node.edit(|text| text.replace("[node]", &keys))?;
+            }
+            deny_spam(node)?;
+            if let (Some(server), Some(users)) = (&server, &users_server) {
+                node.edit(|text| text + &server.uplink(UPLINKED) + &users.uplink(SERVICE))?;
+            }
+        }
+        cluster.start_all()?;
+        let (runtime, dir) = (Runtime::new()?, cluster.dir());
+        let _context = runtime.enter();
+        let mut connectors = Vec::new();
+        for (number, (policy, listeners)) in shared.iter().enumerate() {
+            let log = dir.join(format!("connector{number}-{}.log", policy.name()));
+            connectors.push(Connector::start(log, listeners, number, |_| Vec::new())?);
+        }
+        let service = Service::start(dir, &for_service, &features, rng)?;
+        service.start_users(users_server, connectors[0].address);
+        Ok(Self {
+            runtime,
+            features,
+            shared,
+            connectors,
+            service,
+            server,
+            cluster,
+            _ports: ports,
+        })
+    }
+
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    pub(crate) fn all_connectors(&self) -> impl Iterator<Item = &Connector> {
+        self.connectors.iter().chain(&self.service.connectors)
+    }
+
+    /// Copies the logs, because the cluster's directory is deleted on drop.
+    pub(crate) fn keep_logs(&self) -> Result<PathBuf> {
+        let dir = tempfile::Builder::new().prefix("siege-").tempdir()?.keep();
+        for node in self.cluster.iter() {
+            fs::write(dir.join(format!("{}.log", node.name())), node.log())?;
+        }
+        for Connector { log, .. } in self.all_connectors() {
+            fs::copy(log, dir.join(log.file_name().unwrap_or_default()))?;
+        }
+        Ok(dir)
+    }
+}
+
+/// Gives every node a shared listener with this policy.
+fn add_listeners(
+    cluster: &Cluster,
+    policy: Policy,
+    keys: &str,
+    reserved: &mut Vec<PortBlock>,
+) -> Result<Listeners> {
+    let ports = PortBlock::reserve()?;
+    let add = |(node, index): (&Node, u16)| {
+        let address = ports.address(index);
+        let listener = format!(
+            "\n[[listen.component]]\nport = {}\nip_address = \"{}\"\npassword = \"{SECRET}\"\n\
+             {keys}\nconflict_behaviour = \"share\"\nbalance = \"{}\"\n",
+            address.port(),
+            address.ip(),
+            policy.name()
+        );
+        node.edit(|text| text + &listener)?;
+        Ok(address)
+    };
+    let listeners = cluster.iter().zip(0..).map(add).collect();
+    reserved.push(ports);
+    listeners
+}
+
+/// Adds an access rule, which splits queued and in-flight batches (contract L2).
+fn deny_spam(node: &Node) -> Result<()> {
+    let rules = format!(
+        "[acl]\nspammers = [{{user = \"{SPAMMER}\"}}]\n[access]\n\
+         people = [{{acl = \"spammers\", value = \"deny\"}}, {{acl = \"all\", value = \"allow\"}}]\n"
+    );
+    node.edit(|text| text.replace("\nhold = ", "\naccess = \"people\"\nhold = ") + &rules)
+}

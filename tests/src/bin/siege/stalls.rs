@@ -1,0 +1,50 @@
+//! Pairs whose receiver never reads, which fill a node's outbox budget (contract D4).
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use fastrand::Rng;
+use socket2::SockRef;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpSocket;
+use tokio::time::{sleep, timeout};
+
+use super::wire;
+
+/// What each sender writes. More would only cost CPU.
+const FLOOD: usize = 600_000;
+
+/// The stanza size of each pair on a node. Those above 64 KiB have their own part of the budget.
+pub(crate) fn sizes() -> impl Iterator<Item = usize> {
+    [300_000; 4].into_iter().chain([30_000; 10])
+}
+
+/// Runs one pair after another, each for less than `write_timeout`.
+pub(crate) async fn stall(listener: SocketAddr, size: usize, mut rng: Rng) {
+    loop {
+        // All at once would be a stampede.
+        sleep(Duration::from_millis(rng.u64(..4000))).await;
+        let lasts = Duration::from_secs(rng.u64(10..28));
+        // It fails if its node is down.
+        let _ = timeout(lasts, flood(listener, size, rng.u32(..))).await;
+    }
+}
+
+async fn flood(listener: SocketAddr, size: usize, pair: u32) -> Result<()> {
+    let [from, to] = ["flooding", "stalled"].map(|it| format!("{it}{pair}.example"));
+    // The kernel must not absorb the flood. It sizes the node's send buffer by the segment size.
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(4096)?;
+    SockRef::from(&socket).set_tcp_mss(1000)?;
+    let _receiver = wire::open(socket.connect(listener).await?, &to).await?;
+    let (_reader, mut writer) = wire::connect(wire::new_source(), listener, &from).await?;
+    SockRef::from(writer.as_ref()).set_linger(Some(Duration::ZERO))?;
+    let body = "x".repeat(size);
+    let stanza = format!("<message from='{from}' to='{to}'><body>{body}</body></message>");
+    writer
+        .write_all(stanza.repeat(FLOOD / size).as_bytes())
+        .await?;
+    pending().await
+}
