@@ -209,9 +209,9 @@ impl Population {
             for number in 0..listeners.len() {
                 tasks.spawn(actor(&format!("bot{number}.example"), listeners).write_large());
             }
-            for (listener, size) in listeners
-                .iter()
-                .flat_map(|it| stalls::sizes().map(|size| (*it, size)))
+            let hidden = stage.cluster.iter().map(|it| it.listener(Listener::Hidden));
+            for (listener, size) in
+                hidden.flat_map(|it| stalls::sizes().map(move |size| (it, size)))
             {
                 let (stalling, mut signals) = (
                     stalls::stall(listener, size, rng.fork()),

@@ -63,6 +63,10 @@ impl Stage {
             if has(Feature::Budgets) {
                 let keys = format!("[node]\nmax_outbox_bytes = {SMALL_BUDGET}");
                 node.edit(|text| text.replace("[node]", &keys))?;
+                // Only the stalled pairs use this listener.
+                node.edit(|text| {
+                    text.replace("\nhidden_comp", "\nwrite_timeout = 86400000\nhidden_comp")
+                })?;
             }
             deny_spam(node)?;
             if let (Some(server), Some(users)) = (&server, &users_server) {

@@ -1,6 +1,5 @@
 //! Pairs whose receiver never reads, which fill a node's outbox budget (contract D4).
 
-use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,26 +8,24 @@ use fastrand::Rng;
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpSocket;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::wire;
 
 /// What each sender writes. More would only cost CPU.
-const FLOOD: usize = 600_000;
+const FLOOD: usize = 1_800_000;
 
 /// The stanza size of each pair on a node. Those above 64 KiB have their own part of the budget.
 pub(crate) fn sizes() -> impl Iterator<Item = usize> {
-    [300_000; 4].into_iter().chain([30_000; 10])
+    [900_000; 6].into_iter().chain([60_000; 8])
 }
 
-/// Runs one pair after another, each for less than `write_timeout`.
+/// Runs one pair, and another when the node has ended it.
 pub(crate) async fn stall(listener: SocketAddr, size: usize, mut rng: Rng) {
     loop {
         // All at once would be a stampede.
         sleep(Duration::from_millis(rng.u64(..4000))).await;
-        let lasts = Duration::from_secs(rng.u64(10..28));
-        // It fails if its node is down.
-        let _ = timeout(lasts, flood(listener, size, rng.u32(..))).await;
+        let _ended = flood(listener, size, rng.u32(..)).await;
     }
 }
 
@@ -39,12 +36,13 @@ async fn flood(listener: SocketAddr, size: usize, pair: u32) -> Result<()> {
     socket.set_recv_buffer_size(4096)?;
     SockRef::from(&socket).set_tcp_mss(1000)?;
     let _receiver = wire::open(socket.connect(listener).await?, &to).await?;
-    let (_reader, mut writer) = wire::connect(wire::new_source(), listener, &from).await?;
+    let (mut reader, mut writer) = wire::connect(wire::new_source(), listener, &from).await?;
     SockRef::from(writer.as_ref()).set_linger(Some(Duration::ZERO))?;
     let body = "x".repeat(size);
     let stanza = format!("<message from='{from}' to='{to}'><body>{body}</body></message>");
     writer
         .write_all(stanza.repeat(FLOOD / size).as_bytes())
         .await?;
-    pending().await
+    while reader.read_batch().await?.is_some() {}
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! The uplinks' server dies with unread stanzas. Each must bounce, or arrive after its restart (contract U7).
 
 use std::collections::BTreeSet;
+use std::iter;
 use std::thread;
 use std::time::Duration;
 
@@ -20,8 +21,16 @@ pub(crate) fn kill_server(stage: &Stage, rng: &mut Rng) -> Result<String> {
     let server = stage.server.as_ref().context("no server")?;
     let node = &stage.cluster[rng.usize(..stage.cluster.len())];
     let mut sender = eventually("the sender to connect", TIMEOUT, || node.connect(UPLINKED))?;
-    sender.send_message(USER, "first")?;
-    while server.receive()?.body() != "first" {}
+    let first = format!("first{}", rng.u32(..));
+    eventually("the uplink", 2 * TIMEOUT, || {
+        sender.send_message(USER, &first)?;
+        let next = || server.receive_within(Duration::from_secs(1));
+        ensure!(
+            iter::from_fn(next).any(|it| it.body() == first),
+            "nothing arrives"
+        );
+        Ok(())
+    })?;
     server.wait_for_probes()?;
     let (count, body) = (rng.usize(50..300), "x".repeat(1000));
     let mut open: BTreeSet<_> = (0..count).map(|it| it.to_string()).collect();
