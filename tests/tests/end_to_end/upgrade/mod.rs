@@ -2,5 +2,5 @@
 
 mod never_joined;
 mod protocols;
-mod release;
+pub(crate) mod release;
 mod two_versions;

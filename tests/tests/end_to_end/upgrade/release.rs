@@ -21,13 +21,13 @@ blocked = [{user = "bob"}]
 friends = [{acl = "blocked", value = "deny"}, {acl = "all", value = "allow"}]
 "#;
 
-pub(super) struct Release {
-    pub(super) binary: PathBuf,
-    pub(super) cluster_version: u32,
+pub(crate) struct Release {
+    pub(crate) binary: PathBuf,
+    pub(crate) cluster_version: u32,
 }
 
 impl Release {
-    pub(super) fn from_environment() -> Result<Self> {
+    pub(crate) fn from_environment() -> Result<Self> {
         let binary =
             env::var_os("SWITCHYARD_PREVIOUS_BIN").context("no SWITCHYARD_PREVIOUS_BIN")?;
         // Each release is recognised by a command that the one before it lacks.

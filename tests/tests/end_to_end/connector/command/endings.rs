@@ -23,7 +23,7 @@ fn end_cut_off_instance(end: impl FnOnce(&mut Cluster, DeadHost) -> Result<()>) 
     })
 }
 
-fn behind_relay(cluster: &Cluster, node: SocketAddr) -> Result<(Copy, Relay)> {
+pub(super) fn behind_relay(cluster: &Cluster, node: SocketAddr) -> Result<(Copy, Relay)> {
     let relay = Relay::to(node)?;
     Ok((Copy::start_with(cluster, [relay.address], "600")?, relay))
 }

@@ -7,6 +7,7 @@ mod fencing;
 mod lifecycle;
 #[cfg(target_os = "linux")]
 mod survivors;
+mod upgrade;
 
 use std::fs::File;
 

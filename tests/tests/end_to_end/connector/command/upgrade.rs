@@ -1,0 +1,52 @@
+//! Commands in a cluster that has released and current nodes.
+
+use anyhow::{Result, ensure};
+use switchyard_tests::Cluster;
+
+use super::endings::behind_relay;
+use super::{BOT, Copy};
+use crate::connector::fixture::{replicas, start_prepared, talk, wait_for};
+use crate::upgrade::release::Release;
+
+/// Runs `test` with the first node released and the second current, and the other way round.
+fn in_mixed_clusters(test: impl Fn(&mut Cluster) -> Result<()>) -> Result<()> {
+    let release = Release::from_environment()?;
+    // Earlier releases run no commands.
+    for released in [0, 1].into_iter().filter(|_| release.cluster_version >= 4) {
+        let mut cluster = Cluster::prepare(3)?;
+        cluster[released].install(&release.binary);
+        start_prepared(&mut cluster, &replicas("standby"))?;
+        cluster.run(&test)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs a release: tests/upgrade/run"]
+fn contract_c7_a_standby_waits_for_a_lease_that_another_version_has_granted() -> Result<()> {
+    in_mixed_clusters(|cluster| {
+        let (mut old, relay) = behind_relay(cluster, cluster[0].config().spare)?;
+        let mut new = Copy::start(cluster, &[1])?;
+        let _bot = old.activated()?;
+        let _host = relay.power_off()?;
+        cluster[0].query(&["components", "disconnect", BOT, "--node", "node1"])?;
+        new.next_run(true)?;
+        ensure!(old.connector.log().contains("got SIGTERM\n"));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs a release: tests/upgrade/run"]
+fn contract_c7_a_command_moves_to_a_node_of_another_version_and_passes_its_role_on() -> Result<()> {
+    in_mixed_clusters(|cluster| {
+        let (mut copy, mut standby) = (Copy::start(cluster, &[0, 1])?, Copy::start(cluster, &[2])?);
+        let (mut bot, mut user) = (copy.activated()?, cluster[2].connect("user.test")?);
+        ensure!(cluster[0].terminate()?.success());
+        wait_for(&cluster[2], BOT, "node", &["node2", "node3"])?;
+        talk(&mut user, &mut bot, "moved")?;
+        ensure!(!copy.connector.log().contains("got SIGTERM\n"));
+        copy.connector.signal(rustix::process::Signal::TERM)?;
+        talk(&mut user, &mut standby.activated()?, "promoted")
+    })
+}
