@@ -52,6 +52,7 @@ mod registry_test;
 mod service;
 #[cfg(test)]
 mod simulation;
+mod stepped;
 mod table;
 mod tasks;
 

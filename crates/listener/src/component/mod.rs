@@ -11,6 +11,7 @@ mod resumption;
 mod router;
 mod stream;
 
+pub use connection::SteppedStream;
 pub(crate) use connection::{PingKey, PingReply};
 pub use registrar::{ConnectionId, Permit, RegisterError, RegisterRequest, Registrar, Supervision};
 pub(crate) use resumption::RS;

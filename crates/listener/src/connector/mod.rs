@@ -25,5 +25,5 @@ pub use dial::NodeAddress;
 pub use fuzzing::ConnectorDriver;
 pub use login::SecretSource;
 pub use server::{Connector, ConnectorConfig};
-pub use supervisor::{Program, ProgramEvent};
+pub use supervisor::{ConnectorStep, Program, ProgramEvent, SteppedConnector};
 pub use suspend::{SUSPEND_CHECK_INTERVAL, boot_time};

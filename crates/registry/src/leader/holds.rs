@@ -53,7 +53,7 @@ pub(crate) async fn expire_holds(core: Core) {
 
 /// Times each hold from the loss of the connection, during one term of this node as leader. No I/O.
 #[derive(Debug)]
-struct HoldClock {
+pub(crate) struct HoldClock {
     /// A node that does not respond for this long may be dead.
     silence: Duration,
     /// The earliest time at which a node can have been lost, as far as this leader knows.
@@ -64,7 +64,7 @@ struct HoldClock {
 }
 
 impl HoldClock {
-    fn new(election_max: Duration, now: Instant) -> Self {
+    pub(crate) fn new(election_max: Duration, now: Instant) -> Self {
         Self {
             silence: election_max,
             // The election began this long after the previous leader fell silent.
@@ -75,7 +75,7 @@ impl HoldClock {
     }
 
     /// The holds that have ended by `now`.
-    fn tick(
+    pub(crate) fn tick(
         &mut self,
         table: &RegistryTable,
         last_heard: impl Fn(NodeId) -> Option<Instant>,

@@ -5,7 +5,7 @@ use std::iter;
 
 use tokio::sync::oneshot;
 
-use crate::table::{ComponentRow, Delta, FullRow, RegistryTable, RowChange, TableChange};
+use crate::table::{ComponentRow, Delta, FullRow, Loss, RegistryTable, RowChange, TableChange};
 use crate::{
     DomainKey, Hold, InstanceRequest, Name, NewRegistration, NodeId, Placement, Policy,
     RegistrationId, Succession,
@@ -319,6 +319,16 @@ impl DesiredRows {
             }
         }
         released
+    }
+
+    /// Takes in the changes of one log entry. Returns its takeovers, on any node.
+    pub(crate) fn follow(&mut self, delta: &Delta) -> Vec<Loss> {
+        let (losses, node) = (delta.takeovers(), self.node);
+        for loss in losses.iter().filter(|it| it.node == node) {
+            self.lose(&loss.name, loss.registration);
+        }
+        self.observe(delta);
+        losses
     }
 
     /// Removes `id`, because another node has taken its name.

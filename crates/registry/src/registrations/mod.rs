@@ -11,6 +11,7 @@ mod desired_rows_test;
 mod expected;
 mod reconciler;
 
+pub(crate) use self::desired_rows::{DesiredRows, Proposal};
 pub(crate) use self::expected::ExpectedDomains;
 pub(crate) use self::reconciler::Reconciler;
 pub use desired_rows::RegistrationError;

@@ -159,13 +159,8 @@ impl Reconciler {
     }
 
     fn observe(&self, delta: &Delta) {
-        for loss in delta.takeovers() {
-            if loss.node == self.core.id() {
-                self.desired.lock().lose(&loss.name, loss.registration);
-            }
-            self.publish(&loss);
-        }
-        self.desired.lock().observe(delta);
+        let losses = self.desired.lock().follow(delta);
+        losses.iter().for_each(|it| self.publish(it));
     }
 
     /// Proposes the missing changes in each incarnation of the node.

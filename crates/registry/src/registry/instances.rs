@@ -9,7 +9,7 @@ use super::Registry;
 use crate::pb::registry::Component;
 use crate::raft::ReplicaState;
 use crate::service::convert;
-use crate::table::{HoldExpiry, NodeView, TableCommand};
+use crate::table::{NodeView, TableCommand};
 use crate::{
     ClusterVersion, ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum,
     NodeId, Registration, RegistrationError, RegistrationId, TokenDigest,
@@ -183,13 +183,8 @@ impl Registry {
     /// could still resume.
     #[must_use]
     pub fn absent_instances(&self, name: &Name) -> Vec<ConnectionKey> {
-        self.core.replica.read(|state| {
-            let absent = &state.table.absent;
-            let expired = absent.expired(name).iter().map(|it| it.row);
-            let resumable = expired.filter(|row| row.record.is_some_and(|it| it.token.is_some()));
-            let awaited = absent.awaited(name).iter().map(|it| it.row);
-            awaited.chain(resumable).map(|row| row.key()).collect()
-        })
+        let read = |state: &ReplicaState| state.table.absent.returning(name);
+        self.core.replica.read(read)
     }
 
     /// Ends the [absent instances](Self::absent_instances) whose last connections were `keys`.
@@ -202,12 +197,7 @@ impl Registry {
         if keys.is_empty() {
             return Ok(());
         }
-        let expiries = keys.iter().map(|key| HoldExpiry {
-            name: name.clone(),
-            key: *key,
-            is_final: true,
-        });
-        let batch = TableCommand::ExpireHolds(expiries.collect()).into();
+        let batch = TableCommand::dismissal(name, keys).into();
         let deadline = Instant::now() + self.core.config.timings.propose;
         let committed = self.core.submit(&batch, deadline).await;
         committed.map(drop).map_err(|_| NoQuorum)

@@ -50,6 +50,14 @@ impl AbsentInstances {
         self.expired.get(name).map_or(&[], Vec::as_slice)
     }
 
+    /// The last connections of the instances of `name` that are awaited or could still resume.
+    pub(crate) fn returning(&self, name: &Name) -> Vec<ConnectionKey> {
+        let expired = self.expired(name).iter().map(|it| it.row);
+        let resumable = expired.filter(|row| row.record.is_some_and(|it| it.token.is_some()));
+        let awaited = self.awaited(name).iter().map(|it| it.row);
+        awaited.chain(resumable).map(|row| row.key()).collect()
+    }
+
     pub(crate) fn all_awaited(&self) -> impl Iterator<Item = (&Name, &AwaitedInstance)> {
         flatten(&self.awaited)
     }

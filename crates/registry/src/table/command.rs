@@ -59,6 +59,16 @@ pub(crate) struct HoldExpiry {
 }
 
 impl TableCommand {
+    /// Ends the absent instances whose last connections were `keys`, for good.
+    pub(crate) fn dismissal(name: &Name, keys: &[ConnectionKey]) -> Self {
+        let expiries = keys.iter().map(|key| HoldExpiry {
+            name: name.clone(),
+            key: *key,
+            is_final: true,
+        });
+        Self::ExpireHolds(expiries.collect())
+    }
+
     /// The lowest cluster version whose nodes can read this command.
     pub(crate) fn required_version(&self) -> ClusterVersion {
         match self {

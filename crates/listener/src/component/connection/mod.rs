@@ -8,6 +8,7 @@ mod negotiation;
 mod open_stream;
 mod pings;
 mod resumable;
+mod stepped;
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,6 +40,7 @@ use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::Pings;
 
 pub(crate) use pings::{PingKey, PingReply};
+pub use stepped::SteppedStream;
 
 impl Listener {
     /// Serves components until `shutdown` is cancelled.

@@ -42,20 +42,26 @@ pub(super) fn stanza_acks(
     };
     let opened = Instant::now();
     StanzaAcks::mutual(policy, move |is_moving| {
-        let at = opened.elapsed().as_millis();
-        let mut status = match supervision.as_ref().map(|it| it.permit(is_moving)) {
-            None | Some(Permit::Denied) => String::new(),
-            Some(Permit::Unlimited) => format!("<run xmlns='{RS}'/>"),
-            Some(Permit::Lease(lease)) => {
-                let lease = lease.as_millis();
-                format!("<run xmlns='{RS}' at='{at}' lease='{lease}'/>")
-            }
-        };
-        if registrar.is_isolated() {
-            status.push_str(ISOLATED);
-        }
-        status
+        let at = opened.elapsed();
+        let permit = supervision.as_ref().map(|it| it.permit(is_moving));
+        status(permit, at, registrar.is_isolated())
     })
+}
+
+/// What follows a heartbeat, `at` this time after the stream has opened.
+pub(super) fn status(permit: Option<Permit>, at: Duration, is_isolated: bool) -> String {
+    let mut status = match permit {
+        None | Some(Permit::Denied) => String::new(),
+        Some(Permit::Unlimited) => format!("<run xmlns='{RS}'/>"),
+        Some(Permit::Lease(lease)) => {
+            let (at, lease) = (at.as_millis(), lease.as_millis());
+            format!("<run xmlns='{RS}' at='{at}' lease='{lease}'/>")
+        }
+    };
+    if is_isolated {
+        status.push_str(ISOLATED);
+    }
+    status
 }
 
 pub(super) struct ResumableInput {

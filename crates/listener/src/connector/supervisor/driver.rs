@@ -214,11 +214,7 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
     fn close_relay(&mut self, now: Instant) {
         if let Some(relay) = self.relay.take() {
             let failure = relay.session.failure();
-            let ending = match failure {
-                Some(failure) if failure.is_planned() => InstanceEnding::Planned,
-                Some(failure) if failure.is_conflict() => InstanceEnding::Conflict,
-                _ => InstanceEnding::Other,
-            };
+            let ending = InstanceEnding::of(failure);
             let is_expected = self.is_stopping || self.is_shutting_down;
             self.log_end(
                 failure.filter(|_| !is_expected),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::connector::failure::StreamFailure;
 use crate::connector::session::CommandLease;
 
 /// The time between SIGTERM and SIGKILL for a planned stop, and otherwise.
@@ -68,6 +69,16 @@ pub(super) enum InstanceEnding {
     Planned,
     Conflict,
     Other,
+}
+
+impl InstanceEnding {
+    pub(super) fn of(failure: Option<&StreamFailure>) -> Self {
+        match failure {
+            Some(failure) if failure.is_planned() => Self::Planned,
+            Some(failure) if failure.is_conflict() => Self::Conflict,
+            _ => Self::Other,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,9 +6,11 @@ mod machine;
 #[cfg(test)]
 mod model;
 mod role;
+mod stepped;
 #[cfg(test)]
 mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver};
 pub use driver::{Program, ProgramEvent};
 pub(super) use role::RoleClient;
+pub use stepped::{ConnectorStep, SteppedConnector};

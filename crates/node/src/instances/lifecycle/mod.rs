@@ -12,7 +12,11 @@
 mod admission;
 mod kick_damper;
 mod lease;
+#[cfg(test)]
+mod model_test;
 mod silence;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -25,7 +25,7 @@ use crate::ping::{PingSource, Position};
 use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
-use policy::PingPolicy;
+pub(super) use policy::PingPolicy;
 
 /// The range of the time between two samples.
 const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));

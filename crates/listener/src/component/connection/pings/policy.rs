@@ -31,7 +31,7 @@ const TRIES: usize = 1024;
 const MAX_PENDING: usize = 64 * 1024;
 
 #[derive(Debug)]
-pub(super) struct PingPolicy {
+pub(in crate::component) struct PingPolicy {
     pub(super) scheduler: PingScheduler<TRIES, MAX_PENDING>,
     pub(super) timeout: Duration,
     /// The next ping is due at once.
@@ -49,7 +49,7 @@ pub(super) struct PingPolicy {
 }
 
 impl PingPolicy {
-    pub(super) fn new(timeout: Duration, now: Instant) -> Self {
+    pub(in crate::component) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
             scheduler: PingScheduler::default(),
             timeout,
@@ -66,12 +66,12 @@ impl PingPolicy {
     }
 
     /// The instance has sent nothing for a moment.
-    pub(super) fn note_pause(&mut self, now: Instant) {
+    pub(in crate::component) fn note_pause(&mut self, now: Instant) {
         self.deferred_until.take_if(|until| *until <= now);
     }
 
     /// When a ping is due at `position`. `None`: not before more stanzas or a reply.
-    pub(super) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
+    pub(in crate::component) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
         let scheduler = &self.scheduler;
         if scheduler.pending.len() >= MAX_PENDING || self.deferred_until.is_some() {
             return None;
@@ -98,7 +98,7 @@ impl PingPolicy {
     }
 
     /// Records a ping at `position`, and returns its number.
-    pub(super) fn send(&mut self, position: Position, now: Instant) -> u64 {
+    pub(in crate::component) fn send(&mut self, position: Position, now: Instant) -> u64 {
         let gap = position.since(self.scheduler.last.map_or(position, |it| it.position));
         if gap.stanzas > 0 && !self.is_long(gap) {
             let earliest = now.checked_sub(DENSE_INTERVAL * (DENSE_BURST - 1));
@@ -109,7 +109,7 @@ impl PingPolicy {
     }
 
     /// Records a reply. `number` is `None` for a ping of an earlier connection.
-    pub(super) fn receive(&mut self, number: Option<u64>, now: Instant) {
+    pub(in crate::component) fn receive(&mut self, number: Option<u64>, now: Instant) {
         self.start();
         // The first reply also waited for the component to start, so it does not count.
         let waited = self.waited(now);
@@ -127,7 +127,7 @@ impl PingPolicy {
 
     /// The node has listened for `time` without a reply. Counting these calls leaves out the time
     /// for which it did not read, or was suspended.
-    pub(super) fn add_silence(&mut self, time: Duration, now: Instant) {
+    pub(in crate::component) fn add_silence(&mut self, time: Duration, now: Instant) {
         self.scheduler.silence += time.min(self.waited(now).unwrap_or_default());
     }
 
@@ -138,7 +138,7 @@ impl PingPolicy {
     }
 
     /// Whether the instance must be disconnected.
-    pub(super) fn is_hung(&self) -> bool {
+    pub(in crate::component) fn is_hung(&self) -> bool {
         self.is_silent_for(self.timeout)
     }
 
