@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::{RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::config::Timings;
 use crate::raft::wire::Reachability;
@@ -23,6 +25,7 @@ pub(crate) struct Quorum {
     lost: Arc<watch::Sender<bool>>,
     /// The leader has been silent for so long that an election should have finished.
     is_silent: Arc<AtomicBool>,
+    leader_contact: Arc<Mutex<Option<Instant>>>,
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,6 +38,7 @@ impl Quorum {
             peers,
             lost: Arc::new(watch::Sender::new(false)),
             is_silent: Arc::default(),
+            leader_contact: Arc::default(),
         }
     }
 
@@ -66,6 +70,14 @@ impl Quorum {
     pub(super) fn note_silence(&self, silence: Duration) {
         let is_silent = silence >= self.election_timeout * 2;
         self.is_silent.store(is_silent, Ordering::Relaxed);
+        if let Some(heard) = Instant::now().checked_sub(silence) {
+            *self.leader_contact.lock() = Some(heard);
+        }
+    }
+
+    /// When this node last heard from its leader, or led with a quorum.
+    pub(crate) fn leader_contact(&self) -> Option<Instant> {
+        *self.leader_contact.lock()
     }
 
     /// How long there may be no leader before the quorum counts as lost.

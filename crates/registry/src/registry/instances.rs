@@ -52,11 +52,13 @@ impl Registry {
     #[doc(hidden)]
     pub fn view<T>(&self, read: impl FnOnce(NodeView<'_>) -> T) -> T {
         let (lease_end, has_quorum) = (self.lease.end_time(), !self.core.quorum.is_lost());
+        let leader_contact = self.core.quorum.leader_contact();
         self.core.replica.read(|state| {
             read(NodeView {
                 table: &state.table,
                 node: self.node_id(),
                 lease_end,
+                leader_contact,
                 timings: self.core.config.timings,
                 has_quorum,
                 version: self.cluster_version(),

@@ -20,6 +20,8 @@ pub struct NodeView<'a> {
     pub node: NodeId,
     /// When its lease expires or expired. `None` between two incarnations.
     pub lease_end: Option<Instant>,
+    /// When it last heard from a leader. Renewals can succeed while the log does not reach it.
+    pub leader_contact: Option<Instant>,
     /// The cluster's timings.
     pub timings: Timings,
     /// Whether it can reach a majority.
@@ -63,9 +65,11 @@ impl NodeView<'_> {
     /// node is cut off from now on.
     #[must_use]
     pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
-        // The hold starts no earlier than the last renewal, but a new leader can only estimate that
-        // time.
-        Some(self.lease_end? + hold.saturating_sub(self.timings.lease + self.timings.election_max))
+        // The hold starts no earlier than the node's last response to the leader, but a new leader
+        // can only estimate that time.
+        let lease = self.timings.lease;
+        let lease_end = self.lease_end?.min(self.leader_contact? + lease);
+        Some(lease_end + hold.saturating_sub(lease + self.timings.election_max))
     }
 
     /// The connected and the awaited instances that have a domain of `name`.

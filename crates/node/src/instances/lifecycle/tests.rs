@@ -45,6 +45,7 @@ impl Node {
             table: &self.replica.table,
             node: self.id,
             lease_end: None,
+            leader_contact: None,
             timings: Timings::default(),
             has_quorum: true,
             version: ClusterVersion::CURRENT,

@@ -30,6 +30,7 @@ pub(super) struct Member {
     /// The silence after which it notices that the quorum is lost.
     patience: Time,
     lease_end: Option<Instant>,
+    leader_contact: Option<Instant>,
     calls: Vec<Call>,
     sequence: u64,
     /// A proposal has failed, and may still be committed.
@@ -94,6 +95,7 @@ impl Member {
             accepts_locally,
             patience: env.rng.u64(1250 * MS..3500 * MS),
             lease_end: None,
+            leader_contact: None,
             calls: Vec::new(),
             sequence: 0,
             is_in_doubt: false,
@@ -107,6 +109,7 @@ impl Member {
             table: &self.replica.table,
             node: NodeId(self.node as u64),
             lease_end: self.lease_end,
+            leader_contact: self.leader_contact,
             timings: Timings::default(),
             has_quorum: self.has_quorum,
             version: ClusterVersion::CURRENT,
@@ -137,6 +140,7 @@ impl Member {
 
     pub(super) fn step(&mut self, raft: &mut Raft, env: &mut Env) -> Vec<MemberEvent> {
         let (mut events, follower) = (Vec::new(), &raft.followers[self.node]);
+        self.leader_contact = follower.contact.1;
         let heard = follower.contact.0.max(self.awake_since);
         let has_quorum = !env.is_due(self.node, heard + self.patience);
         if std::mem::replace(&mut self.has_quorum, has_quorum) != has_quorum {

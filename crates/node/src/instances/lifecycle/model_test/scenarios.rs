@@ -55,3 +55,13 @@ fn contract_c7_one_command_continues_when_the_policy_becomes_standby() {
         &[reload, restart(0), restart(1), restart(2)],
     );
 }
+
+#[test]
+fn contract_c7_a_node_that_renews_without_hearing_the_leader_grants_no_lease() {
+    let faults = [
+        (0, 50, FaultKind::Cut(vec![(3, 1), (3, 2), (4, 0)])),
+        (3, 50, FaultKind::Cut(vec![(1, 0), (2, 0)])),
+        (20, 50, FaultKind::Cut(vec![(0, 1), (0, 2)])),
+    ];
+    run(Balance::Standby, &faults);
+}
