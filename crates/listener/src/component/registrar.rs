@@ -73,7 +73,7 @@ pub trait Registrar: Send + Sync + 'static {
         None
     }
 
-    /// Whether this node has lost its quorum, so that resumable clients should try other nodes.
+    /// Whether this node is cut off from its cluster, so that resumable clients should try others.
     fn is_isolated(&self) -> bool {
         false
     }

@@ -230,7 +230,7 @@ impl Registrar for Instances {
     }
 
     fn is_isolated(&self) -> bool {
-        *self.0.registry.quorum_lost().borrow()
+        self.0.registry.view(|it| it.is_isolated(Instant::now()))
     }
 
     fn has_other_instance(&self, component: &Component) -> bool {

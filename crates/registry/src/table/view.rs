@@ -72,6 +72,14 @@ impl NodeView<'_> {
         Some(lease_end + hold.saturating_sub(lease + self.timings.election_max))
     }
 
+    /// Whether its clients should try the other nodes: it has no quorum, or its lease is about to
+    /// expire because its renewals do not reach the leader.
+    #[must_use]
+    pub fn is_isolated(&self, now: Instant) -> bool {
+        let margin = self.timings.lease / 5;
+        !self.has_quorum || self.lease_end.is_none_or(|end| end < now + margin)
+    }
+
     /// The connected and the awaited instances that have a domain of `name`.
     #[must_use]
     pub fn rows(&self, name: &Name) -> Vec<InstanceRow> {

@@ -65,3 +65,9 @@ fn contract_c7_a_node_that_renews_without_hearing_the_leader_grants_no_lease() {
     ];
     run(Balance::Standby, &faults);
 }
+
+#[test]
+fn contract_c7_a_command_leaves_a_node_that_hears_the_leader_but_cannot_renew() {
+    let cut = FaultKind::Cut(vec![(0, 1), (0, 2)]);
+    run(Balance::Standby, &[(3, 30, cut)]);
+}

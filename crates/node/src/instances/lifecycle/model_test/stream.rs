@@ -358,7 +358,8 @@ impl Stream {
         if std::mem::replace(&mut self.is_permitted, is_permitted) != is_permitted {
             note!(env, self.node, "#{} {permit:?}", self.socket);
         }
-        let (is_isolated, now) = (!driver.member.has_quorum, env.clock(self.node));
+        let now = env.clock(self.node);
+        let is_isolated = driver.member.view().is_isolated(now);
         let writer = self.writer.as_ref().unwrap();
         let xml = writer.heartbeat(self.received, permit, is_isolated, now);
         env.send(self.node, self.socket, Packet::Xml(xml));
