@@ -149,8 +149,7 @@ impl Instances {
 
     /// The number of delayed kicks, and of components whose name another node has taken.
     pub(crate) fn conflicts(&self) -> (u64, u64) {
-        let lifecycle = self.0.lifecycle.lock();
-        (lifecycle.damped_kicks, lifecycle.names_lost)
+        self.0.lifecycle.lock().conflicts()
     }
 
     async fn apply(
@@ -354,7 +353,7 @@ impl Driver {
             })),
             Action::Probe(connection, rows) => drop(spawn(async move {
                 let probe = async |row: &Registration| ((row.node, row.id), this.probe(row).await);
-                let nodes = join_all(rows.iter().map(|it| probe(it))).await;
+                let nodes = join_all(rows.iter().map(probe)).await;
                 this.update(|it, cx| it.probed(connection, &nodes, cx));
             })),
             Action::FindReplacement(name, nodes) => drop(spawn(async move {

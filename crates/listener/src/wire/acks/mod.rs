@@ -7,7 +7,8 @@ mod prober;
 mod sampler;
 mod schedule;
 mod stanza_acks;
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests;
 mod tracker;
 

@@ -5,155 +5,43 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use switchyard_listener::{
-    Admission, Balance, Component, ConflictBehaviour, ConflictScope, Domain, RegisterError,
-    RegisterRequest,
-};
+use switchyard_listener::{Admission, ConflictBehaviour, Domain, RegisterError};
 use switchyard_registry::internal::Presence;
 use switchyard_registry::{
-    Claim, ClusterVersion, ConnectionKey, DomainKey, InstanceId, InstanceRequest, Name,
-    NewRegistration, Placement, Policy, Registration, RegistrationError, RegistrationId,
-    Succession, TokenDigest,
+    Claim, ClusterVersion, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration,
+    Policy, Registration, RegistrationError, RegistrationId, Succession, TokenDigest,
 };
 use tokio::time::Instant;
 
-use super::lease::{self, MIN_HOLD};
-use super::{Action, Context, Ending, Entry, Lifecycle, Phase, Predecessor, Wait, millis};
+use super::action::{Action, Context, NodeHealth, Outcome, Wait, millis};
+use super::application::{Application, Intent};
+use super::kick_damper::KickDamper;
+use super::lease;
 use crate::instances::local_instance::LocalInstance;
 use crate::instances::tag::Tag;
 
-/// What an authenticated connection asks for.
-pub(in crate::instances) struct Application {
-    pub(in crate::instances) request: RegisterRequest,
-    /// `None`: it continues no instance, and none continues it.
-    pub(in crate::instances) source: Option<IpAddr>,
-    pub(in crate::instances) intent: Intent,
-    pub(in crate::instances) runs_command: bool,
-    /// Present if the router does not admit the name.
-    pub(in crate::instances) refusal: Option<Outcome>,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(in crate::instances) enum Intent {
-    /// A new instance, which this token can resume.
-    New(Option<TokenDigest>),
-    Resume(TokenDigest),
-    /// The removal of an instance and its lease, because its command has exited.
-    Release(TokenDigest),
-}
-
-/// The result of probing the node of a listed connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::instances) enum NodeHealth {
-    Alive,
-    /// Its peer port refuses connections.
-    Dead,
-    Silent,
-}
-
-type Outcome = Result<Admission, RegisterError>;
-
 /// An application, and what is known about it so far.
 pub(super) struct Attempt {
-    application: Application,
+    pub(super) application: Application,
     /// Present from the time at which its row is proposed.
     pub(super) instance: Option<Arc<LocalInstance>>,
     /// It has asked for something, and waits for the result.
-    is_waiting: bool,
+    pub(super) is_waiting: bool,
     /// Whether a quorum has confirmed the table. `None` if it was not asked.
     has_quorum: Option<bool>,
     succession: Option<Succession>,
     /// The end of the backoff before a kick. The flag is set once the kick is counted.
     kick: Option<(Instant, bool)>,
-    outcome: Option<Outcome>,
+    pub(super) outcome: Option<Outcome>,
 }
 
-enum Step {
+pub(super) enum Step {
     Ask(Action),
     Wait(Wait),
     Decide(Outcome),
-}
-
-impl Application {
-    pub(super) fn name(&self) -> Name {
-        name_of(&self.request.component)
-    }
-
-    pub(super) fn hold(&self) -> Duration {
-        match self.runs_command && self.request.balance == Balance::Standby {
-            true => self.request.hold.max(MIN_HOLD),
-            false => self.request.hold,
-        }
-    }
-
-    /// How it treats instances on other nodes, according to its listener.
-    fn claim(&self) -> Claim {
-        let claim = match (self.request.scope, self.request.conflict) {
-            (ConflictScope::Node, _) => Claim::Shared,
-            (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
-            (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
-        };
-        match self.is_resuming() {
-            true => claim.for_reregistration(),
-            false => claim,
-        }
-    }
-
-    fn placement(&self) -> Placement {
-        Placement {
-            policy: match self.request.balance {
-                Balance::Local => Policy::Local,
-                Balance::Sender => Policy::Sender,
-                Balance::Recipient => Policy::Recipient,
-                Balance::Standby => Policy::Standby,
-            },
-            shares_node: self.request.share,
-            is_draining: false,
-        }
-    }
-
-    const fn is_resuming(&self) -> bool {
-        matches!(self.intent, Intent::Resume(_))
-    }
-
-    /// The connected instances of its name on other nodes.
-    fn remote_rows(&self, cx: Context<'_>) -> impl Iterator<Item = Registration> {
-        let rows = cx.table.rows(&self.name()).into_iter();
-        let connected = rows.filter(|it| it.presence == Presence::Connected);
-        connected
-            .map(|it| it.registration)
-            .filter(move |it| it.node != cx.table.node)
-    }
-
-    /// The refusal if its policy differs from that of the connected instances (contract B1).
-    fn policy_conflict(&self, cx: Context<'_>) -> Option<RegisterError> {
-        let (name, wanted) = (self.name(), self.placement().policy);
-        let local = cx.locals.present(&name).into_iter().map(|it| it.placement);
-        let mut placements = local.chain(self.remote_rows(cx).map(|it| it.placement));
-        let other = placements.find(|it| it.policy != wanted)?.policy;
-        Some(RegisterError::Conflict(format!(
-            "the connected instances of {} use balance = {other}, but this listener has balance = {wanted}",
-            name.domain
-        )))
-    }
-
-    fn instance(&self, token: Option<TokenDigest>, cx: Context<'_>) -> Arc<LocalInstance> {
-        let (request, id) = (&self.request, cx.locals.next_registration());
-        let outbox = Arc::clone(&request.outbox);
-        Arc::new(LocalInstance {
-            placement: self.placement(),
-            hold: self.hold(),
-            token: token.map(Box::new),
-            runs_command: self.runs_command,
-            ..LocalInstance::new(self.name(), request.connection, id, outbox)
-        })
-    }
-
-    fn conflict(&self, text: &str) -> RegisterError {
-        RegisterError::Conflict(format!("{} {text}", self.request.component.domain))
-    }
+    /// End the connections that have its token, and step again.
+    Evict,
 }
 
 impl Attempt {
@@ -217,87 +105,43 @@ impl Attempt {
         self.instance = Some(instance);
         Step::Ask(action)
     }
-}
 
-impl Lifecycle {
-    pub(super) fn join(&mut self, entry: &mut Entry, cx: Context<'_>) -> Wait {
-        let Phase::Joining(attempt) = &mut entry.phase else {
-            return Wait::Event;
-        };
-        let outcome = match self.step(attempt, cx) {
-            Step::Ask(action) => {
-                attempt.is_waiting = true;
-                self.actions.push(action);
-                return Wait::Event;
-            }
-            Step::Wait(wait) => return wait,
-            Step::Decide(outcome) => outcome,
-        };
-        let connection = attempt.application.request.connection;
-        let is_resuming = attempt.application.is_resuming();
-        let Some(instance) = attempt.instance.take() else {
-            let is_final = !matches!(outcome, Err(RegisterError::Unavailable(_)));
-            if let Some(lease) = entry.lease.as_mut().filter(|_| is_resuming && is_final) {
-                if lease.extend(cx, &mut self.actions) {
-                    attempt.outcome = Some(outcome);
-                    return Wait::Event;
-                }
-                lease.end(false, cx.now, &mut self.actions);
-            }
-            self.actions.push(Action::Admit(connection, outcome));
-            return Wait::Done;
-        };
-        let (name, id) = (&entry.name, instance.registration);
-        entry.lease.take_if(|_| outcome != Ok(Admission::Resumable));
-        if let Some(lease) = entry.lease.as_mut().filter(|_| is_resuming)
-            && cx.table.may_run(name, id)
-        {
-            lease.inherit(cx.now);
-        }
-        self.actions.push(Action::Admit(connection, outcome));
-        let heir_to = cx.table.own_row(name, id).and_then(|it| it.record?.heir_to);
-        entry.phase = Phase::Connected {
-            instance,
-            is_draining: false,
-            predecessor: heir_to.map(|_| Predecessor {
-                probe_at: Some(cx.now),
-                was_alive: false,
-            }),
-        };
-        self.serve(entry, cx)
-    }
-
-    fn step(&mut self, attempt: &mut Attempt, cx: Context<'_>) -> Step {
-        if let Some(outcome) = attempt.outcome.take() {
+    /// `has_ended`: the instance with its token has ended here, although the table lists it.
+    pub(super) fn step(
+        &mut self,
+        has_ended: bool,
+        damper: &mut KickDamper,
+        cx: Context<'_>,
+    ) -> Step {
+        if let Some(outcome) = self.outcome.take() {
             return Step::Decide(outcome);
         }
-        let application = &attempt.application;
-        match application.intent {
-            _ if attempt.is_waiting => Step::Wait(Wait::Event),
-            Intent::Release(token) => self.release(attempt, &token, cx),
-            _ if let Some(conflict) = application.policy_conflict(cx) => attempt.refuse(conflict),
-            Intent::Resume(token) => self.resume(attempt, &token, cx),
-            Intent::New(token) => self.start(attempt, token, cx),
+        match self.application.intent {
+            _ if self.is_waiting => Step::Wait(Wait::Event),
+            Intent::Release(token) => self.release(&token, has_ended, cx),
+            _ if let Some(conflict) = self.application.policy_conflict(cx) => self.refuse(conflict),
+            Intent::Resume(token) => self.resume(&token, has_ended, cx),
+            Intent::New(token) => self.start(damper, token, cx),
         }
     }
 
     fn start(
         &mut self,
-        attempt: &mut Attempt,
+        damper: &mut KickDamper,
         token: Option<TokenDigest>,
         cx: Context<'_>,
     ) -> Step {
-        let application = &attempt.application;
+        let application = &self.application;
         let (name, claim) = (application.name(), application.claim());
         let is_local = application.placement().policy == Policy::Local;
         let source = application.source.filter(|_| token.is_some() || !is_local);
-        if let Some(source) = source.filter(|_| !is_local && attempt.succession.is_none())
+        if let Some(source) = source.filter(|_| !is_local && self.succession.is_none())
             && let rows = possible_predecessors(&name, source, cx)
             && !rows.is_empty()
         {
             return Step::Ask(Action::Probe(application.request.connection, rows));
         }
-        let succession = *attempt.succession.get_or_insert(Succession::Any);
+        let succession = *self.succession.get_or_insert(Succession::Any);
         let record = source.map(|source| InstanceRequest::new(source, token, succession));
 
         // A connection that will be refused must never have the name on this node, because local
@@ -305,8 +149,8 @@ impl Lifecycle {
         // own successor.
         let has_remote_conflict = !matches!(succession, Succession::Replaces(_))
             && (application.remote_rows(cx)).any(|it| claim.is_exclusive() || it.exclusive);
-        if has_remote_conflict && claim != Claim::TakeOver && attempt.has_quorum != Some(false) {
-            return attempt.refuse(application.conflict(REMOTE_CONFLICT));
+        if has_remote_conflict && claim != Claim::TakeOver && self.has_quorum != Some(false) {
+            return self.refuse(application.conflict(REMOTE_CONFLICT));
         }
         let rivals = cx.locals.rivals(&name, application.placement());
         if !rivals.is_empty() && application.request.conflict == ConflictBehaviour::Disconnect {
@@ -317,32 +161,31 @@ impl Lifecycle {
             return Step::Decide(Err(application.conflict(&text)));
         }
         if (!rivals.is_empty() || has_remote_conflict && claim == Claim::TakeOver)
-            && let Some(until) = self.delay_kick(attempt, &name, cx)
+            && let Some(until) = self.delay_kick(damper, &name, cx)
         {
             return Step::Wait(Wait::Table(Some(until)));
         }
-        let instance = attempt.application.instance(token, cx);
+        let instance = self.application.instance(token, cx);
         match rivals.is_empty() {
             true => cx.locals.insert(&instance),
             // The rivals keep the name until the cluster has agreed (contract R6).
             false => cx.locals.announce(&instance),
         }
-        attempt.register(instance, record, cx)
+        self.register(instance, record, cx)
     }
 
     /// Backs off if the name is in a kick loop, and then counts the kick. A connection that ends
     /// during the wait kicks nobody, and is not counted.
     fn delay_kick(
         &mut self,
-        attempt: &mut Attempt,
+        damper: &mut KickDamper,
         name: &Name,
         cx: Context<'_>,
     ) -> Option<Instant> {
         let domains = cx.locals.domains_of(name);
-        let (until, is_counted) = attempt.kick.get_or_insert_with(|| {
-            let timeout = attempt.application.request.deadline - cx.now;
-            let damping = self.damper.next_kick(&domains, cx.now, timeout);
-            self.damped_kicks += u64::from(!damping.delay.is_zero());
+        let (until, is_counted) = self.kick.get_or_insert_with(|| {
+            let timeout = self.application.request.deadline - cx.now;
+            let damping = damper.next_kick(&domains, cx.now, timeout);
             if damping.should_log {
                 tracing::warn!(
                     event = "kick_loop",
@@ -355,26 +198,26 @@ impl Lifecycle {
             (cx.now + damping.delay, false)
         });
         if *until <= cx.now && !std::mem::replace(is_counted, true) {
-            self.damper.record(&domains, cx.now);
+            damper.record(&domains, cx.now);
         }
         (cx.now < *until).then_some(*until)
     }
 
-    fn resume(&mut self, attempt: &mut Attempt, token: &TokenDigest, cx: Context<'_>) -> Step {
-        let application = &attempt.application;
+    fn resume(&mut self, token: &TokenDigest, has_ended: bool, cx: Context<'_>) -> Step {
+        let application = &self.application;
         let name = application.name();
         // Only a current table may refuse the token, because that ends the component's stream.
-        if attempt.has_quorum == Some(false) {
+        if self.has_quorum == Some(false) {
             return Step::Decide(Err(unavailable(&RegistrationError::NoQuorum)));
         }
         let Some(previous) = cx.table.find_token(&name, token) else {
-            return attempt.refuse(cannot_resume(&name));
+            return self.refuse(cannot_resume(&name));
         };
         // A connection on another node ends when that node reads the table.
-        for connection in self.connections_of(&name, token, cx) {
-            self.end(connection, Ending::Resumed, cx);
+        if is_connected(&name, token, cx) {
+            return Step::Evict;
         }
-        if !self.connections_of(&name, token, cx).is_empty() {
+        if has_ended {
             return Step::Decide(Err(cannot_resume(&name)));
         }
         // A resumption never replaces another instance. Another node may still accept it.
@@ -390,16 +233,14 @@ impl Lifecycle {
             (application.source).map(|it| InstanceRequest::new(it, Some(*token), succession));
         let instance = application.instance(Some(*token), cx);
         cx.locals.insert(&instance);
-        attempt.register(instance, record, cx)
+        self.register(instance, record, cx)
     }
 
-    fn release(&mut self, attempt: &Attempt, token: &TokenDigest, cx: Context<'_>) -> Step {
-        let name = attempt.application.name();
-        for connection in self.connections_of(&name, token, cx) {
-            self.end(connection, Ending::Released, cx);
-        }
-        match attempt.has_quorum {
-            None => return attempt.confirm(),
+    fn release(&self, token: &TokenDigest, has_ended: bool, cx: Context<'_>) -> Step {
+        let name = self.application.name();
+        match self.has_quorum {
+            _ if has_ended || is_connected(&name, token, cx) => return Step::Evict,
+            None => return self.confirm(),
             Some(false) => return Step::Decide(Err(unavailable(&RegistrationError::NoQuorum))),
             Some(true) => {}
         }
@@ -408,7 +249,7 @@ impl Lifecycle {
         match names.find_map(|it| cx.table.find_token(&it, token)) {
             None => Step::Decide(Ok(Admission::Released)),
             Some(row) if row.presence != Presence::Connected => {
-                let (connection, key) = (attempt.application.request.connection, row.key());
+                let (connection, key) = (self.application.request.connection, row.key());
                 Step::Ask(Action::Dismiss(connection, row.registration.name, key))
             }
             Some(row) if row.registration.node == cx.table.node => Step::Wait(Wait::Table(None)),
@@ -419,18 +260,18 @@ impl Lifecycle {
         }
     }
 
-    /// Takes the table's decision on the row `id`.
+    /// Takes the table's decision on the row `id`. Returns the instances that it has replaced.
     pub(super) fn settle(
         &mut self,
-        attempt: &mut Attempt,
         id: RegistrationId,
         mut result: Result<(), RegistrationError>,
         cx: Context<'_>,
-    ) {
-        let Some(instance) = attempt.instance.take_if(|it| it.registration == id) else {
-            return;
+        actions: &mut Vec<Action>,
+    ) -> Vec<Arc<LocalInstance>> {
+        let Some(instance) = self.instance.take_if(|it| it.registration == id) else {
+            return Vec::new();
         };
-        let (application, name) = (&attempt.application, &instance.name);
+        let (application, name) = (&self.application, &instance.name);
         let record = cx.table.own_row(name, id).and_then(|it| it.record);
         if application.is_resuming() && record.is_none() {
             result = result.and(Err(RegistrationError::Taken));
@@ -443,21 +284,21 @@ impl Lifecycle {
         if rivals.iter().any(|it| it.registration > id) {
             result = Err(RegistrationError::Superseded);
         }
-        attempt.is_waiting = false;
+        self.is_waiting = false;
         if let Err(error) = result {
             cx.locals.remove(&instance);
-            self.actions
-                .push(Action::Unregister(name.clone(), id, None));
-            attempt.outcome = Some(Err(match error {
+            actions.push(Action::Unregister(name.clone(), id, None));
+            self.outcome = Some(Err(match error {
                 RegistrationError::Taken
                     if let Some(conflict) = application.policy_conflict(cx) =>
                 {
                     conflict
                 }
                 RegistrationError::Taken if application.is_resuming() => {
-                    if attempt.has_quorum.is_none() {
-                        attempt.is_waiting = true;
-                        return self.actions.push(Action::Confirm(instance.connection));
+                    if self.has_quorum.is_none() {
+                        self.is_waiting = true;
+                        actions.push(Action::Confirm(instance.connection));
+                        return Vec::new();
                     }
                     cannot_resume(name)
                 }
@@ -472,13 +313,10 @@ impl Lifecycle {
                 }
                 other => unavailable(&other),
             }));
-            return;
+            return Vec::new();
         }
         if is_kicking {
             cx.locals.supersede(&instance, &rivals);
-            for rival in rivals {
-                self.end(rival.connection, Ending::Displaced, cx);
-            }
         }
         if let Some(record) = record.filter(|it| it.resumptions > 0) {
             expect_tags(&instance, record.instance, cx);
@@ -494,12 +332,18 @@ impl Lifecycle {
         if record.is_none_or(|it| it.heir_to.is_none()) && has_older_instance(name, id, cx) {
             instance.state.lock().overlaps(cx.now);
         }
-        attempt.instance = Some(instance);
-        attempt.outcome = Some(Ok(match record.and_then(|it| it.token) {
+        self.instance = Some(instance);
+        self.outcome = Some(Ok(match record.and_then(|it| it.token) {
             Some(_) => Admission::Resumable,
             None => Admission::Plain,
         }));
+        rivals
     }
+}
+
+fn is_connected(name: &Name, token: &TokenDigest, cx: Context<'_>) -> bool {
+    let mut present = cx.locals.present(name).into_iter();
+    present.any(|it| it.token.as_deref() == Some(token))
 }
 
 /// The connections on other nodes that a plain one from `source` may continue: the latest of each
@@ -531,13 +375,6 @@ fn expect_tags(instance: &LocalInstance, id: InstanceId, cx: Context<'_>) {
     let domains = domains.filter_map(|it| Domain::prepare(it.as_str()).ok());
     let tags = domains.map(|domain| Tag::new(&domain, id));
     instance.state.lock().expect_tags(tags);
-}
-
-pub(in crate::instances) fn name_of(component: &Component) -> Name {
-    Name {
-        domain: DomainKey::prepared(component.domain.clone()),
-        is_subdomain: component.is_subdomain,
-    }
 }
 
 const REMOTE_CONFLICT: &str = "is already connected to another node";

@@ -27,6 +27,8 @@ pub(crate) struct KickDamper {
     loops: HashMap<DomainKey, KickLoop>,
     len_after_prune: usize,
     logged_at: Option<Instant>,
+    /// The number of kicks that it has delayed.
+    pub(crate) delayed: u64,
 }
 
 /// The backoff for one kick.
@@ -57,6 +59,7 @@ impl KickDamper {
         let kicks = domains.iter().map(|domain| self.kicks(domain, now)).max();
         let kicks = kicks.unwrap_or_default().saturating_add(1);
         let delay = delay(kicks).min(timeout / 2);
+        self.delayed += u64::from(!delay.is_zero());
         let is_due = |logged_at: Instant| now.duration_since(logged_at) >= LOG_INTERVAL;
         let should_log = !delay.is_zero() && self.logged_at.is_none_or(is_due);
         if should_log {

@@ -5,23 +5,19 @@
 //! the instance takes it to the next connection. Nothing that removes an instance removes this row:
 //! it goes when the connector releases it, or when the leader has timed its hold.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::{Balance, ConflictBehaviour, ConnectionId, Permit};
+use switchyard_listener::{Balance, ConflictBehaviour, ConnectionId};
 use switchyard_registry::internal::{InstanceRow, Presence};
 use switchyard_registry::{
-    Claim, DomainKey, Hold, InstanceRequest, Name, NewRegistration, Placement, Policy,
-    RegistrationId, Succession, TokenDigest,
+    Claim, DomainKey, Hold, InstanceRequest, Name, NewRegistration, Placement, RegistrationId,
+    Succession,
 };
 use tokio::time::Instant;
 
-use super::{Action, Application, Context, Intent, Lifecycle, Phase, millis};
-use crate::instances::local_instance::LocalInstance;
+use super::action::{Action, Context, millis};
+use super::application::{Application, Intent};
 
-/// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
-/// since the last renewal.
-pub(super) const MIN_HOLD: Duration = Duration::from_secs(15);
 /// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
 /// connector that is cut off.
 const DURATION: Duration = Duration::from_secs(10);
@@ -103,6 +99,27 @@ impl Lease {
         None
     }
 
+    /// Records the next lease, if there can be one, and returns its length. `hold` is that of the
+    /// instance.
+    pub(super) fn grant(
+        &mut self,
+        hold: Duration,
+        is_moving: bool,
+        cx: Context<'_>,
+    ) -> Option<Duration> {
+        cx.table.own_row(&self.name, self.row?)?;
+        let wanted = if is_moving { hold } else { DURATION };
+        let until = cx.table.keeps_rows_until(hold)?.min(cx.now + wanted);
+        (cx.now < until).then(|| {
+            self.until = self.until.max(Some(until));
+            until - cx.now
+        })
+    }
+
+    pub(super) const fn was_granted(&self) -> bool {
+        self.until.is_some()
+    }
+
     /// Renews the running lease of a client whose resumption is refused, because that has not seen
     /// its command exit. True until the table has decided.
     pub(super) fn extend(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) -> bool {
@@ -178,76 +195,6 @@ impl Lease {
             placement,
             Some(record),
         ));
-    }
-}
-
-impl Lifecycle {
-    /// Whether the client of `connection` may run its command. `is_moving` is set while it is being
-    /// sent to another node. Yields no action.
-    pub(in crate::instances) fn permit(
-        &mut self,
-        connection: ConnectionId,
-        is_moving: bool,
-        cx: Context<'_>,
-    ) -> Permit {
-        self.grant(connection, is_moving, cx)
-            .unwrap_or(Permit::Denied)
-    }
-
-    fn grant(
-        &mut self,
-        connection: ConnectionId,
-        is_moving: bool,
-        cx: Context<'_>,
-    ) -> Option<Permit> {
-        let entry = self.entries.get_mut(&connection)?;
-        let (instance, is_draining) = match &entry.phase {
-            Phase::Connected {
-                instance,
-                is_draining,
-                ..
-            } if cx.table.may_run(&entry.name, instance.registration) => (instance, *is_draining),
-            _ => return None,
-        };
-        if instance.placement.policy != Policy::Standby {
-            return Some(Permit::Unlimited);
-        }
-        let lease = entry.lease.as_mut()?;
-        cx.table.own_row(&lease.name, lease.row?)?;
-        let wanted = if is_moving { instance.hold } else { DURATION };
-        let until = (cx.table.keeps_rows_until(instance.hold)?).min(cx.now + wanted);
-        // A draining instance does not start its command.
-        if until <= cx.now || instance.outbox.is_silent() || is_draining && lease.until.is_none() {
-            return None;
-        }
-        lease.until = lease.until.max(Some(until));
-        Some(Permit::Lease(until - cx.now))
-    }
-
-    /// The connections of this node that the instance with `token` has, or had while its row stays.
-    pub(super) fn connections_of(
-        &self,
-        name: &Name,
-        token: &TokenDigest,
-        cx: Context<'_>,
-    ) -> Vec<ConnectionId> {
-        let present = cx.locals.present(name);
-        let all = present.iter().chain(self.kept_rows(name));
-        let own = all.filter(|it| it.token.as_deref() == Some(token));
-        own.map(|it| it.connection).collect()
-    }
-
-    /// The ended instances of `name` whose rows stay for their leases.
-    fn kept_rows(&self, name: &Name) -> impl Iterator<Item = &Arc<LocalInstance>> {
-        let watched = self.watched.iter().filter_map(|it| self.entries.get(it));
-        watched.filter_map(move |entry| match &entry.phase {
-            Phase::Ended {
-                instance,
-                keeps_row: true,
-                ..
-            } if entry.name == *name => Some(instance),
-            _ => None,
-        })
     }
 }
 

@@ -5,15 +5,18 @@
 //! Joining ──► Connected ──► Ended ──► (forgotten)
 //! ```
 //!
-//! `admission.rs` leads to `Connected`, and [`Lifecycle::end`] is the only way to `Ended`.
-//! `lease.rs` lets a connector run its command, and `silence.rs` finds a replacement for a silent
-//! instance.
+//! `admission.rs` leads to `Connected`, and [`Lifecycle::end`] is the only way to `Ended`;
+//! `phases.rs` has those two. `lease.rs` lets a connector run its command, and `silence.rs` finds a
+//! replacement for a silent instance.
 
+mod action;
 mod admission;
+mod application;
 mod kick_damper;
 mod lease;
 #[cfg(test)]
 mod model_test;
+mod phases;
 mod silence;
 #[cfg(test)]
 mod tests;
@@ -22,29 +25,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::{Admission, CloseReason, ConnectionId, RegisterError, Suspension};
-use switchyard_registry::internal::NodeView;
-use switchyard_registry::{
-    ConnectionKey, DomainKey, Hold, InstanceRequest, Loss, Name, NewRegistration, NodeId,
-    Placement, Registration, RegistrationError, RegistrationId,
+use switchyard_listener::{
+    Admission, CloseReason, ConnectionId, Permit, RegisterError, Suspension,
 };
+use switchyard_registry::{ConnectionKey, Hold, Loss, Name, RegistrationError, RegistrationId};
 use tokio::time::Instant;
 
-use super::instance::DrainStep;
-use super::local_components::LocalComponents;
-use super::local_instance::LocalInstance;
 use super::view::DEPARTURE_TIMEOUT;
-use admission::Attempt;
-pub(super) use admission::{Application, Intent, NodeHealth, name_of};
+pub(crate) use action::millis;
+pub(super) use action::{Action, Context, NodeHealth};
+use action::{Wait, earliest};
+use admission::{Attempt, Step};
+pub(super) use application::{Application, Intent, name_of};
 use kick_damper::KickDamper;
 use lease::Lease;
+use phases::{Connected, Ended};
 pub(super) use silence::{QUERY_TIMEOUT, has_responsive_instance};
 
 /// How long the instance of a broken connection is awaited. A client that is alive resumes much
 /// sooner.
 const BROKEN_HOLD: Duration = Duration::from_secs(1);
-/// How often a pending successor probes the node of its predecessor.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Owns every instance of this node, and decides all changes to their rows.
 #[derive(Default)]
@@ -56,52 +56,8 @@ pub(super) struct Lifecycle {
     actions: Vec<Action>,
     damper: KickDamper,
     queries: silence::Queries,
-    /// Kicks that were delayed because two connections compete for a name (contract S8).
-    pub(super) damped_kicks: u64,
     /// Components whose name another node has taken (contract S8).
-    pub(super) names_lost: u64,
-}
-
-/// What the machine reads with each event.
-#[derive(Clone, Copy)]
-pub(super) struct Context<'a> {
-    pub(super) table: NodeView<'a>,
-    /// The router's index of the instances. Only the machine adds and removes them.
-    pub(super) locals: &'a LocalComponents,
-    pub(super) now: Instant,
-}
-
-/// What the caller must do, in order.
-#[derive(Debug)]
-pub(super) enum Action {
-    /// Propose a row, and report to [`Lifecycle::registered`].
-    Register(
-        ConnectionId,
-        NewRegistration,
-        Placement,
-        Option<InstanceRequest>,
-    ),
-    /// Remove a row, or leave it awaited.
-    Unregister(Name, RegistrationId, Option<Hold>),
-    MarkDraining(Name, RegistrationId),
-    CancelSuccession(Name, RegistrationId),
-    /// Bring the table up to date, and report to [`Lifecycle::confirmed`].
-    Confirm(ConnectionId),
-    /// Remove an absent instance, and report to [`Lifecycle::confirmed`].
-    Dismiss(ConnectionId, Name, ConnectionKey),
-    /// Probe the nodes of these rows, and report to [`Lifecycle::probed`].
-    Probe(ConnectionId, Vec<Registration>),
-    /// Call [`Lifecycle::found_replacement`] if one of these nodes has a responsive instance within
-    /// [`QUERY_TIMEOUT`].
-    FindReplacement(Name, BTreeMap<NodeId, DomainKey>),
-    /// Respond to the handshake.
-    Admit(ConnectionId, Result<Admission, RegisterError>),
-    /// The table shows the end of the connection, or will not in time. Its client may reconnect.
-    Departed(ConnectionId),
-    /// Tell the remaining instances which requests this one has left open (contract B2).
-    ReportOpenRequests(Arc<LocalInstance>),
-    /// Bounce the requests that a drained instance has not responded to (contract B5).
-    FailRequests(Arc<LocalInstance>),
+    names_lost: u64,
 }
 
 struct Entry {
@@ -113,28 +69,8 @@ struct Entry {
 
 enum Phase {
     Joining(Box<Attempt>),
-    Connected {
-        instance: Arc<LocalInstance>,
-        is_draining: bool,
-        /// Present while it is a pending successor (contract C2).
-        predecessor: Option<Predecessor>,
-    },
-    Ended {
-        instance: Arc<LocalInstance>,
-        /// Its row stays as a draining one until the lease ends: it takes no traffic and cannot
-        /// resume, and a node of 0.2.0 grants no lease to the next instance.
-        keeps_row: bool,
-        /// The listener waits for the table until then.
-        depart_by: Option<Instant>,
-    },
-}
-
-/// The probes of a predecessor's node.
-#[derive(Default)]
-struct Predecessor {
-    /// `None` while a probe is under way.
-    probe_at: Option<Instant>,
-    was_alive: bool,
+    Connected(Connected),
+    Ended(Ended),
 }
 
 /// Why an instance leaves its connection.
@@ -148,16 +84,6 @@ enum Ending {
     Displaced,
     /// Its client reports that the command is gone.
     Released,
-}
-
-/// What an entry waits for.
-enum Wait {
-    /// An event that names it.
-    Event,
-    /// Also a change of the table, or this time.
-    Table(Option<Instant>),
-    /// Nothing: it can be forgotten.
-    Done,
 }
 
 // === events ===
@@ -183,8 +109,8 @@ impl Lifecycle {
         cx: Context<'_>,
     ) {
         self.end(connection, Ending::Closed(why), cx);
-        match self.entries.get_mut(&connection).map(|it| &mut it.phase) {
-            Some(Phase::Ended { depart_by, .. }) => *depart_by = Some(cx.now + DEPARTURE_TIMEOUT),
+        match self.phase(connection) {
+            Some(Phase::Ended(ended)) => ended.depart_by = Some(cx.now + DEPARTURE_TIMEOUT),
             _ => self.actions.push(Action::Departed(connection)),
         }
         self.advance(connection, cx);
@@ -197,16 +123,17 @@ impl Lifecycle {
         result: Result<(), RegistrationError>,
         cx: Context<'_>,
     ) {
-        let Some(mut entry) = self.entries.remove(&connection) else {
+        let Some(entry) = self.entries.get_mut(&connection) else {
             return;
         };
         if let Some(lease) = &mut entry.lease {
             lease.registered(id, cx, &mut self.actions);
         }
         if let Phase::Joining(attempt) = &mut entry.phase {
-            self.settle(attempt, id, result, cx);
+            for rival in attempt.settle(id, result, cx, &mut self.actions) {
+                self.end(rival.connection, Ending::Displaced, cx);
+            }
         }
-        self.entries.insert(connection, entry);
         self.advance(connection, cx);
     }
 
@@ -231,23 +158,9 @@ impl Lifecycle {
     ) {
         match self.entries.get_mut(&connection).map(|it| &mut it.phase) {
             Some(Phase::Joining(attempt)) => attempt.probed(nodes),
-            Some(Phase::Connected {
-                instance,
-                predecessor: watch @ Some(_),
-                ..
-            }) => {
+            Some(Phase::Connected(connected)) => {
                 let is_alive = matches!(nodes, [(_, NodeHealth::Alive)]);
-                // Between two probes, the node has had time to notice if the old connection is
-                // closed.
-                if watch.take().is_some_and(|it| it.was_alive) && is_alive {
-                    let (name, id) = (instance.name.clone(), instance.registration);
-                    self.actions.push(Action::CancelSuccession(name, id));
-                } else {
-                    *watch = Some(Predecessor {
-                        probe_at: Some(cx.now + PROBE_INTERVAL),
-                        was_alive: is_alive,
-                    });
-                }
+                connected.probed(is_alive, cx.now, &mut self.actions);
             }
             _ => {}
         }
@@ -285,13 +198,9 @@ impl Lifecycle {
 
     /// Takes a connected instance out of service, and closes it within `limit` (contract B5).
     pub(super) fn drain(&mut self, connection: ConnectionId, limit: Duration, cx: Context<'_>) {
-        if let Some(Phase::Connected {
-            instance,
-            is_draining,
-            ..
-        }) = self.phase(connection)
-        {
-            *is_draining = true;
+        if let Some(Phase::Connected(connected)) = self.phase(connection) {
+            connected.is_draining = true;
+            let instance = &connected.instance;
             instance.state.lock().drain(cx.now + limit);
             cx.locals.set_draining(instance, true);
             let action = Action::MarkDraining(instance.name.clone(), instance.registration);
@@ -306,6 +215,29 @@ impl Lifecycle {
         for connection in self.watched.clone() {
             self.advance(connection, cx);
         }
+    }
+
+    /// Whether the client of `connection` may run its command. `is_moving` is set while it is being
+    /// sent to another node. Yields no action.
+    pub(super) fn permit(&mut self, id: ConnectionId, is_moving: bool, cx: Context<'_>) -> Permit {
+        let permit = self.entries.get_mut(&id).and_then(|it| match &it.phase {
+            Phase::Connected(own) => own.permit(it.lease.as_deref_mut(), is_moving, cx),
+            _ => None,
+        });
+        permit.unwrap_or(Permit::Denied)
+    }
+
+    pub(super) fn has_replacement(&mut self, name: &Name, cx: Context<'_>) -> bool {
+        self.queries.has_replacement(name, cx, &mut self.actions)
+    }
+
+    pub(super) fn found_replacement(&mut self, name: &Name, started: Instant) {
+        self.queries.found_replacement(name, started);
+    }
+
+    /// The number of delayed kicks, and of components whose name another node has taken.
+    pub(super) const fn conflicts(&self) -> (u64, u64) {
+        (self.damper.delayed, self.names_lost)
     }
 
     pub(super) const fn deadline(&self) -> Option<Instant> {
@@ -331,10 +263,16 @@ impl Lifecycle {
         let Some(mut entry) = self.entries.remove(&connection) else {
             return;
         };
-        let wait = match entry.phase {
-            Phase::Joining(_) => self.join(&mut entry, cx),
-            Phase::Connected { .. } => self.serve(&mut entry, cx),
-            Phase::Ended { .. } => self.depart(&mut entry, cx),
+        let wait = loop {
+            let (lease, actions) = (entry.lease.as_deref_mut(), &mut self.actions);
+            match &mut entry.phase {
+                Phase::Joining(attempt) => match self.join(attempt, &mut entry.lease, cx) {
+                    Ok(connected) => entry.phase = Phase::Connected(connected),
+                    Err(wait) => break wait,
+                },
+                Phase::Connected(connected) => break connected.advance(lease, cx, actions),
+                Phase::Ended(ended) => break ended.advance(lease.as_deref(), cx, actions),
+            }
         };
         if let Wait::Table(deadline) = wait {
             self.watched.insert(connection);
@@ -345,51 +283,68 @@ impl Lifecycle {
         }
     }
 
-    fn serve(&mut self, entry: &mut Entry, cx: Context<'_>) -> Wait {
-        let Phase::Connected {
-            instance,
-            is_draining,
-            predecessor,
-        } = &mut entry.phase
-        else {
-            return Wait::Event;
+    fn join(
+        &mut self,
+        attempt: &mut Attempt,
+        lease: &mut Option<Box<Lease>>,
+        cx: Context<'_>,
+    ) -> Result<Connected, Wait> {
+        let (name, intent) = (attempt.application.name(), attempt.application.intent);
+        let is_resuming = attempt.application.is_resuming();
+        let outcome = loop {
+            let own = self.connections_of(&name, intent, cx);
+            let has_ended = own
+                .iter()
+                .any(|it| matches!(self.phase(*it), Some(Phase::Ended(_))));
+            match attempt.step(has_ended, &mut self.damper, cx) {
+                Step::Ask(action) => {
+                    attempt.is_waiting = true;
+                    self.actions.push(action);
+                    return Err(Wait::Event);
+                }
+                Step::Wait(wait) => return Err(wait),
+                Step::Decide(outcome) => break outcome,
+                Step::Evict if is_resuming => {
+                    own.iter().for_each(|it| self.end(*it, Ending::Resumed, cx))
+                }
+                Step::Evict => own
+                    .iter()
+                    .for_each(|it| self.end(*it, Ending::Released, cx)),
+            }
         };
-        if entry.lease.is_none() && !*is_draining && predecessor.is_none() {
-            return Wait::Event;
-        }
-        let (name, id) = (&entry.name, instance.registration);
-        let row = cx.table.own_row(name, id);
-        let lease = entry.lease.as_mut();
-        let mut wake = lease.and_then(|it| it.follow_role(name, id, cx, &mut self.actions));
-
-        let heir_to = row.as_ref().and_then(|it| it.record?.heir_to);
-        predecessor.take_if(|_| heir_to.is_none());
-        if let Some(Predecessor { probe_at, .. }) = predecessor {
-            if probe_at.take_if(|at| *at <= cx.now).is_some() {
-                let rows = cx.table.rows(name).into_iter();
-                let rows = rows.filter(|it| Some(it.key()) == heir_to);
-                let rows = rows.map(|it| it.registration).collect();
-                self.actions.push(Action::Probe(instance.connection, rows));
+        let instance = attempt.instance.take();
+        if let Some(lease) = lease.as_mut().filter(|_| is_resuming) {
+            match &instance {
+                Some(it) if cx.table.may_run(&name, it.registration) => lease.inherit(cx.now),
+                None if !matches!(outcome, Err(RegisterError::Unavailable(_))) => {
+                    if lease.extend(cx, &mut self.actions) {
+                        attempt.outcome = Some(outcome);
+                        return Err(Wait::Event);
+                    }
+                    lease.end(false, cx.now, &mut self.actions);
+                }
+                _ => {}
             }
-            wake = earliest(wake, *probe_at);
         }
+        lease.take_if(|_| outcome != Ok(Admission::Resumable));
+        let connection = attempt.application.request.connection;
+        self.actions.push(Action::Admit(connection, outcome));
+        Ok(Connected::new(instance.ok_or(Wait::Done)?, cx.now))
+    }
 
-        if *is_draining && instance.outbox.close_reason().is_none() {
-            let is_listed = row.is_some_and(|it| it.registration.placement.is_draining);
-            let has_backlog = instance.outbox.backlog().stanzas > 0;
-            let step = (instance.state.lock()).poll_drain(is_listed, has_backlog, cx.now);
-            match step {
-                DrainStep::Wait(until) => return Wait::Table(earliest(wake, Some(until))),
-                DrainStep::Close => {}
-                DrainStep::TimedOut => tracing::warn!(
-                    event = "instance_drain_timeout",
-                    domain = %name.domain,
-                    "Instance drain timed out: responses that arrive later are dropped"
-                ),
-            }
-            instance.outbox.close(CloseReason::Disconnected);
-        }
-        Wait::Table(wake)
+    /// The connections here of the instance that `intent` names, also ended ones that keep a row.
+    fn connections_of(&self, name: &Name, intent: Intent, cx: Context<'_>) -> Vec<ConnectionId> {
+        let (Intent::Resume(token) | Intent::Release(token)) = intent else {
+            return Vec::new();
+        };
+        let watched = self.watched.iter().filter_map(|it| self.entries.get(it));
+        let ended = watched.filter_map(|entry| match &entry.phase {
+            Phase::Ended(it) if it.keeps_row && entry.name == *name => Some(&it.instance),
+            _ => None,
+        });
+        let present = cx.locals.present(name);
+        let own = (present.iter().chain(ended)).filter(|it| it.token.as_deref() == Some(&token));
+        own.map(|it| it.connection).collect()
     }
 
     /// Separates an instance from `connection`, whatever the cause. Unless the client has released
@@ -413,12 +368,8 @@ impl Lifecycle {
                 };
                 (instance, false)
             }
-            Phase::Connected {
-                instance,
-                is_draining,
-                ..
-            } => (Arc::clone(instance), *is_draining),
-            Phase::Ended { .. } => return self.advance(connection, cx),
+            Phase::Connected(it) => (Arc::clone(&it.instance), it.is_draining),
+            Phase::Ended(_) => return self.advance(connection, cx),
         };
 
         cx.locals.remove(&instance);
@@ -462,50 +413,13 @@ impl Lifecycle {
             self.entries.remove(&connection);
             return;
         }
-        entry.phase = Phase::Ended {
+        entry.phase = Phase::Ended(Ended {
             instance,
             keeps_row,
             depart_by: None,
-        };
+        });
         if !matches!(ending, Ending::Closed(_)) {
             self.advance(connection, cx);
         }
     }
-
-    fn depart(&mut self, entry: &mut Entry, cx: Context<'_>) -> Wait {
-        let Phase::Ended {
-            instance,
-            keeps_row,
-            depart_by,
-        } = &mut entry.phase
-        else {
-            return Wait::Event;
-        };
-        let (name, id) = (&entry.name, instance.registration);
-        let lease = entry.lease.as_ref().and_then(|it| it.runs_until(cx.now));
-        let kept_until = lease.filter(|_| *keeps_row);
-        if kept_until.is_none() && std::mem::take(keeps_row) {
-            self.actions
-                .push(Action::Unregister(name.clone(), id, None));
-        }
-        // A client that reconnected any sooner would find its old connection listed.
-        let is_listed = || {
-            let row = cx.table.own_row(name, id);
-            row.is_some_and(|it| it.record.is_some() && !it.registration.placement.is_draining)
-        };
-        let is_due = |at: &mut Instant| *at <= cx.now || !cx.table.has_quorum || !is_listed();
-        if depart_by.take_if(is_due).is_some() {
-            self.actions.push(Action::Departed(instance.connection));
-        }
-        earliest(kept_until, *depart_by).map_or(Wait::Done, |at| Wait::Table(Some(at)))
-    }
-}
-
-fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
-    one.into_iter().chain(other).min()
-}
-
-/// Rounds up, so that a hold never ends before the lease that it covers.
-pub(crate) fn millis(hold: Duration) -> u32 {
-    u32::try_from(hold.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
 }

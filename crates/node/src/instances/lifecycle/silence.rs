@@ -11,20 +11,26 @@ use switchyard_registry::Name;
 use switchyard_registry::internal::Presence;
 use tokio::time::Instant;
 
-use super::{Action, Context, Lifecycle};
+use super::action::{Action, Context};
 
 /// How long the result of a query counts, from its start. An instance that recovers needs longer
 /// than this to time out again, so no result is applied to an instance that other nodes have seen
 /// responsive since the query began.
-pub(in crate::instances) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The start of the current query for each name, and whether it has found a replacement.
-pub(super) type Queries = BTreeMap<Name, (Instant, bool)>;
+#[derive(Default)]
+pub(super) struct Queries(BTreeMap<Name, (Instant, bool)>);
 
-impl Lifecycle {
+impl Queries {
     /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in
     /// the background, and a later call gets their result.
-    pub(in crate::instances) fn has_replacement(&mut self, name: &Name, cx: Context<'_>) -> bool {
+    pub(super) fn has_replacement(
+        &mut self,
+        name: &Name,
+        cx: Context<'_>,
+        actions: &mut Vec<Action>,
+    ) -> bool {
         let mut rows = cx.table.rows(name);
         rows.retain(|it| it.presence == Presence::Connected);
         let domains = cx.locals.domains_of(name);
@@ -39,27 +45,28 @@ impl Lifecycle {
             let nodes = others.map(|it| it.node).filter(|it| *it != cx.table.node);
             remote.extend(nodes.map(|node| (node, domain.clone())));
         }
-        (self.queries).retain(|_, (started, _)| cx.now < *started + QUERY_TIMEOUT);
+        self.0
+            .retain(|_, (started, _)| cx.now < *started + QUERY_TIMEOUT);
         if remote.is_empty() {
             return false;
         }
-        let query = self.queries.entry(name.clone()).or_insert_with(|| {
-            (self.actions).push(Action::FindReplacement(name.clone(), remote));
+        let query = self.0.entry(name.clone()).or_insert_with(|| {
+            actions.push(Action::FindReplacement(name.clone(), remote));
             (cx.now, false)
         });
         query.1
     }
 
     /// The query that began at `started` has found a responsive instance.
-    pub(in crate::instances) fn found_replacement(&mut self, name: &Name, started: Instant) {
-        if let Some((_, has_found)) = self.queries.get_mut(name).filter(|it| it.0 == started) {
+    pub(super) fn found_replacement(&mut self, name: &Name, started: Instant) {
+        if let Some((_, has_found)) = self.0.get_mut(name).filter(|it| it.0 == started) {
             *has_found = true;
         }
     }
 }
 
 /// Whether this node has a responsive instance of `domain`.
-pub(in crate::instances) fn has_responsive_instance(domain: &str, cx: Context<'_>) -> bool {
+pub(crate) fn has_responsive_instance(domain: &str, cx: Context<'_>) -> bool {
     cx.locals.all_at(domain).iter().any(|instance| {
         let row = cx.table.own_row(&instance.name, instance.registration);
         row.is_some_and(|it| !it.registration.placement.is_draining)

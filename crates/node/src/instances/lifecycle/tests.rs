@@ -4,10 +4,11 @@ use switchyard_listener::{
     Balance, Component, ConflictBehaviour, ConflictScope, Domain, Outbox, OutboxLimits,
     RegisterRequest,
 };
-use switchyard_registry::internal::{LogEntry, RegistryTable, SteppedReplica};
-use switchyard_registry::{ClusterVersion, Timings};
+use switchyard_registry::internal::{LogEntry, NodeView, RegistryTable, SteppedReplica};
+use switchyard_registry::{ClusterVersion, DomainKey, NodeId, Timings};
 
 use super::*;
+use crate::instances::LocalComponents;
 
 const DOMAIN: &str = "a.example";
 

@@ -13,6 +13,8 @@ use super::raft::Raft;
 use crate::instances::LocalComponents;
 use crate::instances::lifecycle::{Action, Context, Lifecycle, NodeHealth};
 
+type ProbeResult = Vec<(ConnectionKey, NodeHealth)>;
+
 pub(super) struct Driver {
     pub(super) member: Member,
     pub(super) lifecycle: Lifecycle,
@@ -22,7 +24,7 @@ pub(super) struct Driver {
     /// The actions that concern other nodes.
     pub(super) queries: Vec<Action>,
     /// The results of probes, and when they arrive.
-    pub(super) probes: Vec<(Time, ConnectionId, Vec<(ConnectionKey, NodeHealth)>)>,
+    pub(super) probes: Vec<(Time, ConnectionId, ProbeResult)>,
 }
 
 impl Driver {

@@ -1,0 +1,129 @@
+//! A connection's request for a name, in the terms of the table.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::{
+    Balance, Component, ConflictBehaviour, ConflictScope, RegisterError, RegisterRequest,
+};
+use switchyard_registry::internal::Presence;
+use switchyard_registry::{Claim, DomainKey, Name, Placement, Policy, Registration, TokenDigest};
+
+use super::action::{Context, Outcome};
+use crate::instances::local_instance::LocalInstance;
+
+/// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
+/// since the last renewal.
+const MIN_HOLD: Duration = Duration::from_secs(15);
+
+/// What an authenticated connection asks for.
+pub(crate) struct Application {
+    pub(crate) request: RegisterRequest,
+    /// `None`: it continues no instance, and none continues it.
+    pub(crate) source: Option<IpAddr>,
+    pub(crate) intent: Intent,
+    pub(crate) runs_command: bool,
+    /// Present if the router does not admit the name.
+    pub(crate) refusal: Option<Outcome>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Intent {
+    /// A new instance, which this token can resume.
+    New(Option<TokenDigest>),
+    Resume(TokenDigest),
+    /// The removal of an instance and its lease, because its command has exited.
+    Release(TokenDigest),
+}
+
+impl Application {
+    pub(super) fn name(&self) -> Name {
+        name_of(&self.request.component)
+    }
+
+    pub(super) fn hold(&self) -> Duration {
+        match self.runs_command && self.request.balance == Balance::Standby {
+            true => self.request.hold.max(MIN_HOLD),
+            false => self.request.hold,
+        }
+    }
+
+    /// How it treats instances on other nodes, according to its listener.
+    pub(super) fn claim(&self) -> Claim {
+        let claim = match (self.request.scope, self.request.conflict) {
+            (ConflictScope::Node, _) => Claim::Shared,
+            (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
+            (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
+        };
+        match self.is_resuming() {
+            true => claim.for_reregistration(),
+            false => claim,
+        }
+    }
+
+    pub(super) fn placement(&self) -> Placement {
+        Placement {
+            policy: match self.request.balance {
+                Balance::Local => Policy::Local,
+                Balance::Sender => Policy::Sender,
+                Balance::Recipient => Policy::Recipient,
+                Balance::Standby => Policy::Standby,
+            },
+            shares_node: self.request.share,
+            is_draining: false,
+        }
+    }
+
+    pub(super) const fn is_resuming(&self) -> bool {
+        matches!(self.intent, Intent::Resume(_))
+    }
+
+    /// The connected instances of its name on other nodes.
+    pub(super) fn remote_rows(&self, cx: Context<'_>) -> impl Iterator<Item = Registration> {
+        let rows = cx.table.rows(&self.name()).into_iter();
+        let connected = rows.filter(|it| it.presence == Presence::Connected);
+        connected
+            .map(|it| it.registration)
+            .filter(move |it| it.node != cx.table.node)
+    }
+
+    /// The refusal if its policy differs from that of the connected instances (contract B1).
+    pub(super) fn policy_conflict(&self, cx: Context<'_>) -> Option<RegisterError> {
+        let (name, wanted) = (self.name(), self.placement().policy);
+        let local = cx.locals.present(&name).into_iter().map(|it| it.placement);
+        let mut placements = local.chain(self.remote_rows(cx).map(|it| it.placement));
+        let other = placements.find(|it| it.policy != wanted)?.policy;
+        Some(RegisterError::Conflict(format!(
+            "the connected instances of {} use balance = {other}, but this listener has balance = {wanted}",
+            name.domain
+        )))
+    }
+
+    pub(super) fn instance(
+        &self,
+        token: Option<TokenDigest>,
+        cx: Context<'_>,
+    ) -> Arc<LocalInstance> {
+        let (request, id) = (&self.request, cx.locals.next_registration());
+        let outbox = Arc::clone(&request.outbox);
+        Arc::new(LocalInstance {
+            placement: self.placement(),
+            hold: self.hold(),
+            token: token.map(Box::new),
+            runs_command: self.runs_command,
+            ..LocalInstance::new(self.name(), request.connection, id, outbox)
+        })
+    }
+
+    pub(super) fn conflict(&self, text: &str) -> RegisterError {
+        RegisterError::Conflict(format!("{} {text}", self.request.component.domain))
+    }
+}
+
+pub(crate) fn name_of(component: &Component) -> Name {
+    Name {
+        domain: DomainKey::prepared(component.domain.clone()),
+        is_subdomain: component.is_subdomain,
+    }
+}

@@ -1,0 +1,140 @@
+//! What an instance does while it is connected, and after its connection has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::{CloseReason, Permit};
+use switchyard_registry::Policy;
+use tokio::time::Instant;
+
+use super::action::{Action, Context, Wait, earliest};
+use super::lease::Lease;
+use crate::instances::instance::DrainStep;
+use crate::instances::local_instance::LocalInstance;
+
+/// How often a pending successor probes the node of its predecessor.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) struct Connected {
+    pub(super) instance: Arc<LocalInstance>,
+    pub(super) is_draining: bool,
+    /// When to probe its predecessor's node, if it is a pending successor (contract C2). `None`
+    /// during a probe.
+    probe_at: Option<Instant>,
+    was_predecessor_alive: bool,
+}
+
+pub(super) struct Ended {
+    pub(super) instance: Arc<LocalInstance>,
+    /// Its row stays as a draining one until the lease ends: it takes no traffic and cannot resume,
+    /// and a node of 0.2.0 grants no lease to the next instance.
+    pub(super) keeps_row: bool,
+    /// The listener waits for the table until then.
+    pub(super) depart_by: Option<Instant>,
+}
+
+impl Connected {
+    pub(super) const fn new(instance: Arc<LocalInstance>, now: Instant) -> Self {
+        Self {
+            instance,
+            is_draining: false,
+            probe_at: Some(now),
+            was_predecessor_alive: false,
+        }
+    }
+
+    pub(super) fn probed(&mut self, is_alive: bool, now: Instant, actions: &mut Vec<Action>) {
+        // Between two probes, the node has had time to notice if the old connection is closed.
+        if std::mem::replace(&mut self.was_predecessor_alive, is_alive) && is_alive {
+            let (name, id) = (self.instance.name.clone(), self.instance.registration);
+            actions.push(Action::CancelSuccession(name, id));
+        } else {
+            self.probe_at = Some(now + PROBE_INTERVAL);
+        }
+    }
+
+    /// `None`: its client must not start its command.
+    pub(super) fn permit(
+        &self,
+        lease: Option<&mut Lease>,
+        is_moving: bool,
+        cx: Context<'_>,
+    ) -> Option<Permit> {
+        let instance = &self.instance;
+        if !cx.table.may_run(&instance.name, instance.registration) {
+            return None;
+        }
+        if instance.placement.policy != Policy::Standby {
+            return Some(Permit::Unlimited);
+        }
+        // A draining instance does not start its command.
+        let lease = lease.filter(|it| it.was_granted() || !self.is_draining);
+        let lease = lease.filter(|_| !instance.outbox.is_silent())?;
+        lease.grant(instance.hold, is_moving, cx).map(Permit::Lease)
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        lease: Option<&mut Lease>,
+        cx: Context<'_>,
+        actions: &mut Vec<Action>,
+    ) -> Wait {
+        let (instance, has_lease) = (&self.instance, lease.is_some());
+        let (name, id) = (&instance.name, instance.registration);
+        let wake = lease.and_then(|it| it.follow_role(name, id, cx, actions));
+
+        let row = cx.table.own_row(name, id);
+        let heir_to = row.as_ref().and_then(|it| it.record?.heir_to);
+        let is_due = |at: &mut Instant| *at <= cx.now;
+        if self.probe_at.take_if(is_due).is_some() && heir_to.is_some() {
+            let rows = cx.table.rows(name).into_iter();
+            let rows = rows.filter(|it| Some(it.key()) == heir_to);
+            let rows = rows.map(|it| it.registration).collect();
+            actions.push(Action::Probe(instance.connection, rows));
+        }
+        let wake = earliest(wake, self.probe_at);
+
+        if self.is_draining && instance.outbox.close_reason().is_none() {
+            let is_listed = row.is_some_and(|it| it.registration.placement.is_draining);
+            let has_backlog = instance.outbox.backlog().stanzas > 0;
+            let step = (instance.state.lock()).poll_drain(is_listed, has_backlog, cx.now);
+            match step {
+                DrainStep::Wait(until) => return Wait::Table(earliest(wake, Some(until))),
+                DrainStep::Close => {}
+                DrainStep::TimedOut => tracing::warn!(
+                    event = "instance_drain_timeout",
+                    domain = %name.domain,
+                    "Instance drain timed out: responses that arrive later are dropped"
+                ),
+            }
+            instance.outbox.close(CloseReason::Disconnected);
+        }
+        match has_lease || wake.is_some() {
+            true => Wait::Table(wake),
+            false => Wait::Event,
+        }
+    }
+}
+
+impl Ended {
+    pub(super) fn advance(
+        &mut self,
+        lease: Option<&Lease>,
+        cx: Context<'_>,
+        actions: &mut Vec<Action>,
+    ) -> Wait {
+        let (name, id) = (&self.instance.name, self.instance.registration);
+        let kept_until = lease.and_then(|it| it.runs_until(cx.now).filter(|_| self.keeps_row));
+        if kept_until.is_none() && std::mem::take(&mut self.keeps_row) {
+            actions.push(Action::Unregister(name.clone(), id, None));
+        }
+        // A client that reconnected any sooner would find its old connection listed.
+        let row = cx.table.own_row(name, id).filter(|it| it.record.is_some());
+        let is_listed = row.is_some_and(|it| !it.registration.placement.is_draining);
+        let is_due = |at: &mut Instant| *at <= cx.now || !cx.table.has_quorum || !is_listed;
+        if self.depart_by.take_if(is_due).is_some() {
+            actions.push(Action::Departed(self.instance.connection));
+        }
+        earliest(kept_until, self.depart_by).map_or(Wait::Done, |at| Wait::Table(Some(at)))
+    }
+}
