@@ -80,6 +80,19 @@ impl Resumable {
         Ok(self.inbox.pop_front())
     }
 
+    /// Reads `count` messages without acknowledging them, and then sends `<end/>`.
+    pub(crate) fn end_after_messages(&mut self, count: usize) -> Result<()> {
+        for _ in 0..count {
+            while self.component.receive()?.name != "message" {}
+        }
+        self.component.send(&format!("<end xmlns='{RS}'/>"))
+    }
+
+    /// The number of stanzas that were read and that the test has not taken.
+    pub(crate) fn unread(&self) -> usize {
+        self.inbox.len()
+    }
+
     /// Ends the instance.
     pub(crate) fn close(self) -> Result<()> {
         self.component.close_and_receive_rest().map(drop)

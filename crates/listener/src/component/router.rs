@@ -35,6 +35,9 @@ pub trait Router: Send + Sync + 'static {
     /// Bounces stanzas that were written, but that the peer had not acknowledged when the
     /// connection ended (contract D1). They may have arrived and must not be resent. They have no
     /// receipt. The default drops them.
+    ///
+    /// If a receipt's sink has asked for it, an empty delivery follows the last one. Its receipt
+    /// must be kept until the bounces are delivered.
     fn unacknowledged(&self, _delivery: Delivery) {}
 }
 

@@ -245,6 +245,8 @@ impl Delivery {
 /// Turns the outcomes of the parts into the outcome of the whole delivery.
 struct SplitReceipt {
     sink: Option<Arc<dyn ReceiptSink>>,
+    /// The number of the whole in `sink`.
+    number: u64,
     /// The size of each part except the last.
     sizes: Box<[Progress]>,
     state: Mutex<State>,
@@ -267,6 +269,7 @@ impl SplitReceipt {
     fn new(receipt: Receipt, sizes: &[Progress]) -> Self {
         Self {
             sink: receipt.sink().cloned(),
+            number: receipt.number(),
             sizes: sizes.into(),
             state: Mutex::new(State {
                 receipt: Some(receipt),
@@ -334,6 +337,18 @@ impl ReceiptSink for SplitReceipt {
     fn unacknowledged(&self, _: u64) {
         if let Some(receipt) = self.state.lock().receipt.take() {
             receipt.unacknowledged();
+        }
+    }
+
+    fn undecided(&self, _: u64) -> bool {
+        self.sink
+            .as_ref()
+            .is_some_and(|it| it.undecided(self.number))
+    }
+
+    fn decided(&self, _: u64) {
+        if let Some(sink) = &self.sink {
+            sink.decided(self.number);
         }
     }
 }

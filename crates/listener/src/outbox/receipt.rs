@@ -56,6 +56,17 @@ pub trait ReceiptSink: Send + Sync + 'static {
     fn unacknowledged(&self, number: u64) {
         self.lost(number);
     }
+
+    /// Precedes a report that includes unacknowledged stanzas, which this node may have to bounce.
+    /// Returns true to get [`Self::decided`].
+    #[doc(hidden)]
+    fn undecided(&self, _number: u64) -> bool {
+        false
+    }
+
+    /// Those stanzas were acknowledged, or their bounces were delivered.
+    #[doc(hidden)]
+    fn decided(&self, _number: u64) {}
 }
 
 /// Reports the outcome of one delivery to a [`ReceiptSink`]. If it is dropped unused, for example
@@ -124,6 +135,10 @@ impl Receipt {
         if let Some(sink) = &self.sink {
             sink.partly_written(self.number, progress);
         }
+    }
+
+    pub(super) const fn number(&self) -> u64 {
+        self.number
     }
 
     /// The sink that gets the reports, or `None` once the receipt is used.

@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use memchr::memmem;
 use switchyard_listener::xml::{Framer, Limits};
-use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, jid};
+use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, Timestamp, jid};
 use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::batch::{Envelope, RouteBatch};
 use super::bounce::{self, BounceErrors};
@@ -26,6 +27,10 @@ use crate::stanzas::{rewrite_addresses, stanzas_in};
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::{Rejections, Undeliverable};
+
+/// A stalled recipient of replies delays the acknowledgements of other senders by at most this.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The routing state that all sessions and queue workers of a node share.
 pub(crate) struct Dispatcher {
@@ -442,6 +447,19 @@ impl Dispatcher {
         for delivery in deliveries {
             consume_budget().await;
             self.bounce(&delivery, why);
+        }
+    }
+
+    /// Waits until the replies so far have left the pending queues and the links, or for
+    /// [`REPLY_TIMEOUT`].
+    pub(super) async fn until_replies_written(&self) {
+        let (now, deadline) = (Timestamp::now(), Instant::now() + REPLY_TIMEOUT);
+        let is_on_a_link = || {
+            let links = self.cluster.topology.busy_links();
+            links.iter().any(|it| it.has_replies_until(now))
+        };
+        while (self.pending.has_replies_until(now) || is_on_a_link()) && Instant::now() < deadline {
+            sleep(REPLY_POLL_INTERVAL).await;
         }
     }
 

@@ -47,6 +47,14 @@ impl Router for Switch {
     }
 
     fn unacknowledged(&self, mut delivery: Delivery) {
+        if let Some(takeover) = delivery.receipt.take() {
+            let dispatcher = Arc::clone(&self.dispatcher);
+            spawn(async move {
+                dispatcher.until_replies_written().await;
+                takeover.written();
+            });
+            return;
+        }
         withdraw_unacknowledged(self.locals(), &mut delivery);
         self.dispatcher
             .bounce(&delivery, Undeliverable::Unacknowledged);

@@ -76,6 +76,26 @@ fn contract_b6_c5_a_stanza_for_a_hung_receiver_bounces_once_after_its_sender_has
 }
 
 #[test]
+fn contract_c5_bounces_from_a_closing_receiver_on_another_node_precede_the_acknowledgement()
+-> Result<()> {
+    let keys = format!("{}\nwrite_timeout = 3000", replicas("sender"));
+    start(2, &keys)?.run(|cluster| {
+        let address = |node: usize| cluster[node].config().spare;
+        let mut sender = Resumable::connect(address(0), "from.test")?;
+        let mut receiver = Resumable::connect(address(1), "to.test")?;
+        wait_for(&cluster[0], "to.test", "role", &["active"])?;
+        wait_for(&cluster[1], "from.test", "role", &["active"])?;
+        sender.send(&messages("from.test", "to.test", 0..COUNT))?;
+        // Its node takes the stanzas over, and waits for their acknowledgement before it bounces them.
+        receiver.end_after_messages(COUNT)?;
+        sender.wait_for_acknowledgement()?;
+        ensure!(sender.unread() == COUNT, "{} bounces", sender.unread());
+        expect_bounces(&mut sender, 0..COUNT)?;
+        expect_nothing(&mut sender)
+    })
+}
+
+#[test]
 fn contract_u7_c5_an_unconfirmed_stanza_bounces_once_after_its_sender_has_resumed() -> Result<()> {
     const BOT: &str = "bot.host.test";
     let host = Host::start("")?;

@@ -11,6 +11,7 @@
 
 mod counted_pings;
 mod retained;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 use self::counted_pings::CountedPings;
 use self::retained::{Retained, StreamPosition};
+use self::takeover::Takeover;
 pub(crate) use self::unconfirmed::Unconfirmed;
 use super::Delivery;
 use super::account::OutboxAccount;
@@ -65,6 +67,8 @@ pub(crate) struct Ledger {
     unconfirmed: Option<Arc<Unconfirmed>>,
     /// Present if the peer counts pings as stanzas.
     pings: Option<Box<CountedPings>>,
+    /// Present once the stream is closing.
+    takeover: Option<Box<Takeover>>,
 }
 
 /// The stream cannot continue: a stanza is partly written, and its sending node may have bounced
@@ -92,6 +96,7 @@ impl Ledger {
             account,
             unconfirmed: None,
             pings: None,
+            takeover: None,
         }
     }
 
@@ -316,6 +321,10 @@ impl Ledger {
     /// the stream to close.
     pub(crate) fn take_unwritten(&mut self) -> Vec<Delivery> {
         self.report_progress();
+        let partial = self.queue.front().filter(|_| self.offset > 0);
+        if let Some(receipt) = partial.and_then(|it| it.receipt.as_ref()) {
+            self.takeover.get_or_insert_default().add(receipt);
+        }
         self.split_first();
         self.take_over();
         (self.unwritten, self.offset, self.receipts) = (0, 0, 0);
@@ -463,11 +472,13 @@ impl Ledger {
     fn take_over(&mut self) {
         let mut lease = LeaseCheck::default();
         if let Some(retained) = &mut self.retained {
-            retained.confirm_receipts(|receipt| lease.allows(receipt));
+            let takeover = self.takeover.get_or_insert_default();
+            retained.confirm_receipts(takeover, |receipt| lease.allows(receipt));
         }
     }
 
     /// The written, unacknowledged stanzas that this node must bounce. They have no receipts.
+    /// If other nodes wait for their bounces, an empty delivery with a receipt follows them.
     pub(crate) fn into_unacknowledged(mut self) -> Vec<Delivery> {
         self.take_over();
         self.report_progress();
@@ -486,7 +497,10 @@ impl Ledger {
             }
             (delivery.count > 0).then_some(delivery)
         };
-        retained.into_iter().flatten().filter_map(rest).collect()
+        let mut rest: Vec<_> = retained.into_iter().flatten().filter_map(rest).collect();
+        let takeover = self.takeover.filter(|_| !rest.is_empty());
+        rest.extend(takeover.and_then(|it| it.into_delivery()));
+        rest
     }
 }
 

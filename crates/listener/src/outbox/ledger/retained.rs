@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::takeover::Takeover;
 use super::unconfirmed::Unconfirmed;
 use crate::outbox::Delivery;
 use crate::outbox::account::{OutboxAccount, Share};
@@ -149,10 +150,15 @@ impl Retained {
     }
 
     /// Confirms the receipts that `is_valid` accepts, and keeps their deliveries.
-    pub(super) fn confirm_receipts(&mut self, mut is_valid: impl FnMut(&Receipt) -> bool) {
+    pub(super) fn confirm_receipts(
+        &mut self,
+        takeover: &mut Takeover,
+        mut is_valid: impl FnMut(&Receipt) -> bool,
+    ) {
         for Entry { delivery, .. } in &mut self.entries {
             if let Some(receipt) = delivery.receipt.take_if(|it| is_valid(it)) {
                 self.receipts -= 1;
+                takeover.add(&receipt);
                 receipt.written();
             }
         }

@@ -324,6 +324,7 @@ impl InboundLinkStream {
             through_seq,
             written: report.written,
             partly_written: report.partly_written,
+            undecided: report.undecided,
             // Nothing is read after this.
             closing: self.service.closed.is_cancelled(),
         };

@@ -1,6 +1,6 @@
 //! Tracks each received batch until it is written or rejected, and the sender knows the outcome.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,6 +40,10 @@ struct State {
     written: Vec<u64>,
     /// Open batches that were partly written since the last report.
     advanced: Vec<u64>,
+    /// Batches that a closing connection has taken over, and whose bounces may still follow.
+    undecided: BTreeSet<u64>,
+    /// One of them was decided since the last report.
+    has_decided: bool,
     /// Rejects that the sender has not confirmed. The first `reported` of them have been sent.
     rejects: VecDeque<proto::Reject>,
     reported: usize,
@@ -63,6 +67,7 @@ pub(crate) struct AckReport {
     pub(crate) rejects: Vec<proto::Reject>,
     pub(crate) written: Vec<proto::Range>,
     pub(crate) partly_written: Vec<proto::Partial>,
+    pub(crate) undecided: Vec<proto::Range>,
 }
 
 impl Settlements {
@@ -84,6 +89,8 @@ impl Settlements {
                 open: BTreeMap::new(),
                 written: Vec::new(),
                 advanced: Vec::new(),
+                undecided: BTreeSet::new(),
+                has_decided: false,
                 rejects: VecDeque::new(),
                 reported: 0,
                 confirmed: rejects_seen,
@@ -116,6 +123,7 @@ impl Settlements {
             rejects: state.rejects.iter().cloned().collect(),
             unwritten: ranges(state.open.keys().copied()),
             partly_written: partials(state.open.iter()),
+            undecided: ranges(state.undecided.iter().copied()),
             ..proto::Welcome::default()
         }
     }
@@ -184,7 +192,7 @@ impl Settlements {
         }
         Ok(if state.reported < state.rejects.len() {
             Unreported::Rejects
-        } else if state.written.is_empty() && state.advanced.is_empty() {
+        } else if state.written.is_empty() && state.advanced.is_empty() && !state.has_decided {
             Unreported::Nothing
         } else {
             Unreported::Written
@@ -214,7 +222,9 @@ impl Settlements {
             rejects: state.rejects.range(state.reported..).cloned().collect(),
             written: ranges(written.into_iter()),
             partly_written: partials(advanced),
+            undecided: ranges(state.undecided.iter().copied()),
         };
+        state.has_decided = false;
         state.reported = state.rejects.len();
         Ok(report)
     }
@@ -293,6 +303,14 @@ impl ReceiptSink for Settlements {
 
     fn unacknowledged(&self, seq: u64) {
         self.reject(seq, proto::reject::Reason::Unacknowledged);
+    }
+
+    fn undecided(&self, seq: u64) -> bool {
+        self.state.lock().undecided.insert(seq)
+    }
+
+    fn decided(&self, seq: u64) {
+        self.settle(|state| state.has_decided |= state.undecided.remove(&seq));
     }
 }
 

@@ -1,10 +1,12 @@
 //! The sender's copies of batches that the peer has taken but not written.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use switchyard_listener::{Compactor, Delivery, Progress};
+use switchyard_listener::{Compactor, Delivery, Progress, Sender};
 
 use super::flows::Flows;
 use crate::peer::{LinkBatch, proto};
@@ -27,6 +29,28 @@ pub(crate) struct HeldBatches {
     batches: BTreeMap<u64, Entry>,
     bytes: usize,
     compactor: Compactor,
+    undecided: UndecidedBatches,
+}
+
+/// The resumable senders of batches that the peer may still bounce. A reference to its sender keeps
+/// a batch from being acknowledged (contract C5).
+#[derive(Default)]
+struct UndecidedBatches(BTreeMap<u64, Arc<Sender>>);
+
+impl UndecidedBatches {
+    fn insert(&mut self, seq: u64, batch: &LinkBatch) {
+        if let Some(origin) = &batch.delivery.origin
+            && origin.sender.outbox.resumable_stream().is_some()
+        {
+            self.0.insert(seq, Arc::clone(&origin.sender));
+        }
+    }
+}
+
+impl fmt::Debug for UndecidedBatches {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
 }
 
 #[derive(Debug)]
@@ -46,6 +70,29 @@ impl HeldBatches {
         self.bytes += batch.delivery.bytes.len();
         let progress = Progress::default();
         self.batches.insert(seq, Entry { batch, progress });
+    }
+
+    /// Keeps the senders of the `undecided` batches, which must be ascending, and releases the
+    /// others. Must precede [`Self::forget`].
+    pub(crate) fn set_undecided(&mut self, undecided: &[proto::Range]) {
+        self.undecided.0.retain(|seq, _| {
+            let index = undecided.partition_point(|it| it.last < *seq);
+            undecided.get(index).is_some_and(|it| it.first <= *seq)
+        });
+        for range in undecided.iter().filter(|it| it.first <= it.last) {
+            for (seq, entry) in self.batches.range(range.first..=range.last) {
+                self.undecided.insert(*seq, &entry.batch);
+            }
+        }
+    }
+
+    /// Keeps the sender of a rejected batch until the next [`Self::set_undecided`].
+    pub(crate) fn presume_undecided(&mut self, seq: u64, batch: &LinkBatch) {
+        self.undecided.insert(seq, batch);
+    }
+
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &LinkBatch> {
+        self.batches.values().map(|it| &it.batch)
     }
 
     /// Drops the batches in `written`, and updates their flows.
@@ -97,6 +144,7 @@ impl HeldBatches {
 
     /// Removes all batches up to `through`, and returns their unwritten parts.
     pub(crate) fn drain(&mut self, through: u64, flows: &mut Flows) -> Vec<LinkBatch> {
+        self.undecided.0.retain(|seq, _| *seq > through);
         let drained: Vec<_> = self
             .batches
             .extract_if(..=through, |_, _| true)

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use strum::VariantArray;
-use switchyard_listener::{Backlog, Meter, Outbox};
+use switchyard_listener::{Backlog, Meter, Outbox, Timestamp};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -195,6 +195,11 @@ impl PeerLink {
     /// Whether the peer has yet to take stanzas from the connection of `outbox`.
     pub(crate) fn has_batches_from(&self, outbox: &Arc<Outbox>) -> bool {
         self.state.lock().window.has_batches_from(outbox)
+    }
+
+    /// Whether the peer has yet to write replies that were created by `time`.
+    pub(crate) fn has_replies_until(&self, time: Timestamp) -> bool {
+        self.state.lock().window.has_replies_until(time)
     }
 
     /// Whether the link may still return batches to be rerouted.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use switchyard_listener::{Backlog, DeliveryPart, Outbox, OutboxAccount, OutboxShare};
+use switchyard_listener::{Backlog, DeliveryPart, Outbox, OutboxAccount, OutboxShare, Timestamp};
 
 use super::flows::Flows;
 use super::held;
@@ -179,6 +179,7 @@ impl SendWindow {
     /// If the ack covers a batch that was never sent.
     pub(crate) fn on_ack(&mut self, ack: &proto::Ack) -> Result<(), SequenceViolation> {
         self.on_taken(ack.through_seq)?;
+        self.held.set_undecided(&ack.undecided);
         for range in &ack.written {
             if range.last >= self.first {
                 return Err(self.violation(range.last));
@@ -234,6 +235,9 @@ impl SendWindow {
             self.take_sent(seq)?
         };
         let written = held::progress(reject.written_stanzas, reject.written_bytes);
+        if let Some(batch) = rejected.as_ref().filter(|_| written.stanzas > 0) {
+            self.held.presume_undecided(seq, batch);
+        }
         Ok(rejected.and_then(|batch| held::unwritten_part(batch, written)))
     }
 
@@ -287,6 +291,7 @@ impl SendWindow {
             return Err(self.violation(last_seq));
         }
         self.on_taken(last_seq)?;
+        self.held.set_undecided(&welcome.undecided);
         self.held
             .forget_all_but(&welcome.unwritten, &mut self.flows);
         self.note_progress(&welcome.partly_written);
@@ -372,6 +377,14 @@ impl SendWindow {
         let batches = self.entries.iter().flatten();
         let mut origins = batches.filter_map(|it| it.delivery.origin.as_ref());
         origins.any(|it| Arc::ptr_eq(&it.sender.outbox, outbox))
+    }
+
+    /// Whether replies that were created by `time` are not written yet. Takes linear time.
+    pub(crate) fn has_replies_until(&self, time: Timestamp) -> bool {
+        let mut batches = self.entries.iter().flatten().chain(self.held.batches());
+        batches.any(|it| {
+            it.delivery.is_reply() && it.delivery.since.earlier(time) == it.delivery.since
+        })
     }
 
     /// Whether the window itself is full, which blocks senders to every destination.

@@ -276,6 +276,7 @@ impl World {
             through_seq,
             written: report.written,
             partly_written: report.partly_written,
+            undecided: report.undecided,
             closing: false,
         }));
     }

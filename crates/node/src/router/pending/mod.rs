@@ -167,6 +167,13 @@ impl PendingQueues {
         self.contains(&domain.clone().into())
     }
 
+    /// Whether replies that were created by `time` are queued.
+    pub(crate) fn has_replies_until(&self, time: Timestamp) -> bool {
+        let inner = self.inner.lock();
+        let mut oldest = inner.queues.values().filter_map(Queue::oldest_reply);
+        oldest.any(|it| it.earlier(time) == it)
+    }
+
     pub(crate) fn state(&self, domain: &Domain) -> QueueState {
         let inner = self.inner.lock();
         let queue = inner.queues.get(&domain.clone().into());

@@ -120,6 +120,11 @@ impl Queue {
             .reduce(Timestamp::earlier)
     }
 
+    /// When the oldest of the router's own replies was created.
+    pub(super) fn oldest_reply(&self) -> Option<Timestamp> {
+        self.lanes.get(&None)?.oldest()
+    }
+
     /// The bytes and the name of the connection that has the most queued.
     pub(super) fn largest_sender(&self) -> Option<(usize, String)> {
         let lane = self.lanes.values().max_by_key(|lane| lane.bytes)?;
