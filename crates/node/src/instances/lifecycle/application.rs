@@ -15,7 +15,7 @@ use crate::instances::local_instance::LocalInstance;
 
 /// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
 /// since the last renewal.
-const MIN_HOLD: Duration = Duration::from_secs(15);
+pub(super) const MIN_HOLD: Duration = Duration::from_secs(15);
 
 /// What an authenticated connection asks for.
 pub(crate) struct Application {

@@ -16,7 +16,7 @@ use switchyard_registry::{
 use tokio::time::Instant;
 
 use super::action::{Action, Context, millis};
-use super::application::{Application, Intent};
+use super::application::{Application, Intent, MIN_HOLD};
 
 /// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
 /// connector that is cut off.
@@ -41,11 +41,13 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// `None` unless the client runs a command under `standby`.
+    /// `None` unless the client runs a command under `standby`, or may have started one under it
+    /// before the listener's policy changed.
     pub(super) fn of(application: &Application, cx: Context<'_>) -> Option<Box<Self>> {
         let (request, name) = (&application.request, application.name());
         let (token, kicks) = match application.intent {
-            _ if !application.runs_command || request.balance != Balance::Standby => return None,
+            _ if !application.runs_command => return None,
+            Intent::New(_) if request.balance != Balance::Standby => return None,
             Intent::New(token) => (
                 token?,
                 request.conflict == ConflictBehaviour::KickOld
@@ -59,7 +61,7 @@ impl Lease {
             connection: request.connection,
             name: row_name(&name, cx),
             record: InstanceRequest::new(application.source?, Some(token), Succession::Any),
-            hold: application.hold(),
+            hold: request.hold.max(MIN_HOLD),
             row: None,
             not_before: cx.now + KICK_DELAY * u32::from(kicks),
             until: None,

@@ -28,7 +28,9 @@ use std::time::Duration;
 use switchyard_listener::{
     Admission, CloseReason, ConnectionId, Permit, RegisterError, Suspension,
 };
-use switchyard_registry::{ConnectionKey, Hold, Loss, Name, RegistrationError, RegistrationId};
+use switchyard_registry::{
+    ConnectionKey, Hold, Loss, Name, Policy, RegistrationError, RegistrationId,
+};
 use tokio::time::Instant;
 
 use super::view::DEPARTURE_TIMEOUT;
@@ -326,7 +328,8 @@ impl Lifecycle {
                 _ => {}
             }
         }
-        lease.take_if(|_| outcome != Ok(Admission::Resumable));
+        let is_standby = attempt.application.placement().policy == Policy::Standby;
+        lease.take_if(|_| !is_standby || outcome != Ok(Admission::Resumable));
         let connection = attempt.application.request.connection;
         self.actions.push(Action::Admit(connection, outcome));
         Ok(Connected::new(instance.ok_or(Wait::Done)?, cx.now))

@@ -71,3 +71,13 @@ fn contract_c7_a_command_leaves_a_node_that_hears_the_leader_but_cannot_renew() 
     let cut = FaultKind::Cut(vec![(0, 1), (0, 2)]);
     run(Balance::Standby, &[(3, 30, cut)]);
 }
+
+#[test]
+fn contract_c7_an_unkillable_command_keeps_its_lease_when_the_policy_has_changed() {
+    let faults = [
+        (3, 4, FaultKind::SetBalance(Balance::Local)),
+        (4, 40, FaultKind::Unkillable(3)),
+        (6, 7, FaultKind::Drain(2, 3)),
+    ];
+    run(Balance::Standby, &faults);
+}
