@@ -23,9 +23,11 @@ use crate::wire::{
 };
 use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError};
 
-/// How long a stopping node waits for a component's last input and the responses to it. Longer than
-/// the time that other connections get to flush.
+/// How long a stopping node waits for a component's last input.
 pub(super) const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it then waits for the responses. A receiver that does not read has 5 seconds to flush
+/// and 5 to acknowledge, and its bounces come only after both.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 /// A component that reads nothing for this long will not read its responses either, and may be
 /// blocking others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -426,7 +428,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             tokio::select! {
                 () = responses => {}
                 () = outbox.until_stalled(STALL_TIMEOUT) => {}
-                () = sleep(LAST_INPUT_TIMEOUT) => {}
+                () = sleep(RESPONSE_TIMEOUT) => {}
             }
         }
         (reader, end)
