@@ -83,7 +83,7 @@ pub enum Admission {
     /// Registered as the [`Resumption`] requested.
     Resumable,
     /// Refused, because the domain requires an uplink that is down. The stream ends with
-    /// `policy-violation`.
+    /// `policy-violation`, or with `resource-constraint` if its client can try other nodes.
     UplinkDown,
     /// Not registered: the client only requested a [`Resumption::Release`], which is done.
     Released,

@@ -51,6 +51,12 @@ impl StreamFailure {
                 | "connection-timeout"
                 | "internal-server-error"
         )
+        // How 0.2.0 refuses a domain whose required uplink is down.
+        || self.is_planned() && self.text.starts_with("The uplink to the XMPP server is down")
+    }
+
+    pub(super) fn is_wrong_secret(&self) -> bool {
+        self.condition == "not-authorized"
     }
 
     /// On an open stream, this means that the node has ended an instance that is hung or does not

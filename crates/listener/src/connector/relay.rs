@@ -16,11 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::{ClosingGuard, ConfiguredNode, DialContext, NodeDialer, reset};
 use super::header::ComponentHeader;
-use super::login::Login;
+use super::login::{Authenticator, Login};
 use super::session::ConnectorSession;
 use super::suspend::SuspendMeter;
 use crate::component::HANDSHAKE;
-use crate::guard::Secret;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
 use crate::xmpp::{CloseFrame, Domain};
 
@@ -60,7 +59,7 @@ impl SessionRelay {
             dialer: NodeDialer::new(
                 login.domain,
                 login.header,
-                login.secret,
+                (login.secret, None),
                 Arc::clone(&dial_context),
             ),
             dial_context,
@@ -304,10 +303,11 @@ impl SessionRelay {
 impl SessionRelay {
     pub(super) fn for_command(
         domain: Domain,
-        secret: Secret,
+        authenticator: Arc<Authenticator>,
         dial_context: Arc<DialContext>,
     ) -> Self {
         let header = ComponentHeader::for_command(&domain);
+        let secret = (authenticator.secret(), Some(authenticator));
         Self {
             session: ConnectorSession::for_command(
                 header.clone(),

@@ -84,7 +84,7 @@ pub struct Connector {
 
 struct ConnectorContext {
     dial_context: Arc<DialContext>,
-    authenticator: Authenticator,
+    authenticator: Arc<Authenticator>,
     refusal_log: LogLimit,
     /// The domain of the supervised command, and where its connections go.
     command: OnceLock<(Domain, mpsc::Sender<CommandConnection>)>,
@@ -100,7 +100,7 @@ impl Connector {
         let authenticator = Authenticator::new(config.listen, config.secret);
         let shared = Arc::new(ConnectorContext {
             dial_context: Arc::new(DialContext::new(config.nodes, config.timeout)),
-            authenticator: authenticator.map_err(io::Error::other)?,
+            authenticator: Arc::new(authenticator.map_err(io::Error::other)?),
             refusal_log: LogLimit::default(),
             command: OnceLock::new(),
         });
@@ -140,7 +140,7 @@ impl Connector {
         let driver = SupervisorDriver::new(
             (domain, program),
             dial_context,
-            &shared.authenticator,
+            Arc::clone(&shared.authenticator),
             candidates,
         );
         let stop_serving = CancellationToken::new();

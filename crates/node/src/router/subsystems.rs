@@ -26,8 +26,12 @@ impl InstanceRouter for Switch {
         !domains.chain.components_override_hosts() && domains.is_host(domain)
     }
 
-    fn lacks_uplink<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, bool> {
-        self.uplinks.lacks_uplink(name).boxed()
+    fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool> {
+        self.uplinks.lacks_uplink(name, is_resuming).boxed()
+    }
+
+    fn await_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, ()> {
+        self.uplinks.await_uplink(name, is_resuming).boxed()
     }
 
     fn report_open_requests(&self, instance: &LocalInstance) {

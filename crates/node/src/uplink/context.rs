@@ -2,12 +2,13 @@
 //! require one (contract U8), and send messages between holders.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
 use switchyard_registry::{DomainKey, Name, Registration, Registry};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::table::{Outage, PROBES, Uplink, UplinkGroup, Uplinks};
 use crate::instances::{ClusterView, StreamKey};
@@ -100,22 +101,36 @@ impl UplinkContext {
     }
 
     /// Whether one of the domains of `name` requires an uplink that is down.
-    pub(crate) async fn lacks_uplink(&self, name: &Name) -> bool {
-        let domains = name.domains(&*self.cluster.hosts);
-        let groups = domains
-            .iter()
-            .filter_map(|it| self.table.group_of(&Domain::prepare(it.as_str()).ok()?));
-        let groups: Vec<_> = groups.collect();
-        let refuses = |group: &Arc<UplinkGroup>| {
-            let (hold, now) = (group.required_hold(), Instant::now());
-            hold.is_some_and(|hold| !self.observe_uplinks(group, now).admits(hold, now))
-        };
-        if !groups.iter().any(refuses) {
+    pub(crate) async fn lacks_uplink(&self, name: &Name, is_resuming: bool) -> bool {
+        if self.missing_uplink(name, is_resuming).is_none() {
             return false;
         }
         // The uplink may have just opened on another node.
         let _revision = self.registry.confirm().await;
-        groups.iter().any(refuses)
+        self.missing_uplink(name, is_resuming).is_some()
+    }
+
+    /// Waits until `name` lacks no uplink, at most for that uplink's hold.
+    pub(crate) async fn await_uplink(&self, name: &Name, is_resuming: bool) {
+        let began = Instant::now();
+        while let seen = self.cluster.generation()
+            && let Some(hold) = self.missing_uplink(name, is_resuming)
+            && (timeout_at(began + hold, self.cluster.changed(seen)).await).is_ok()
+        {}
+    }
+
+    /// The longest hold among the uplinks that `name` requires and lacks.
+    fn missing_uplink(&self, name: &Name, is_resuming: bool) -> Option<Duration> {
+        let (domains, now) = (name.domains(&*self.cluster.hosts), Instant::now());
+        let holds = domains.iter().filter_map(|domain| {
+            let group = self
+                .table
+                .group_of(&Domain::prepare(domain.as_str()).ok()?)?;
+            let hold = group.required_hold()?;
+            let outage = self.observe_uplinks(&group, now);
+            (!outage.admits(is_resuming, hold, now)).then_some(hold)
+        });
+        holds.max()
     }
 
     /// Sends `stanzas` about `domain` to the node of `row`. They are dropped if they do not arrive.

@@ -264,8 +264,15 @@ impl Outage {
         self.down_since.map(|since| since + hold)
     }
 
-    pub(crate) fn admits(&self, hold: Duration, now: Instant) -> bool {
-        self.opened_at.is_some() && self.deadline(hold).is_none_or(|deadline| now < deadline)
+    /// An instance that resumes has seen an uplink before this node started.
+    pub(crate) fn admits(&self, is_resuming: bool, hold: Duration, now: Instant) -> bool {
+        (is_resuming || self.opened_at.is_some())
+            && self.deadline(hold).is_none_or(|deadline| now < deadline)
+    }
+
+    /// Since when components can connect. `None` during the outage.
+    pub(crate) fn ended_at(&self) -> Option<Instant> {
+        self.opened_at.filter(|_| self.down_since.is_none())
     }
 }
 
@@ -284,9 +291,10 @@ mod tests {
                 let now = start + Duration::from_secs(second as u64);
                 outage.observe(*is_open, now);
                 let expected = history[second.saturating_sub(HOLD)..=second].contains(&true);
+                let admits = [false, true].map(|it| outage.admits(it, hold, now));
                 assert_eq!(
-                    outage.admits(hold, now),
-                    expected,
+                    admits,
+                    [expected, expected || second < HOLD],
                     "seed {seed}, second {second}"
                 );
             }

@@ -1,5 +1,6 @@
 //! The I/O of stream negotiation: headers, STARTTLS, the handshake and registration.
 
+use std::future::ready;
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::pings::PingKey;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
@@ -125,6 +126,10 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             resumption: self.stream.resumption(request)?,
             runs_command: self.stream.runs_command(),
         };
+        let (registrar, began) = (self.registrar, Instant::now());
+        let admissible = registrar.until_admissible(component, &arrival);
+        self.await_registrar(admissible, false).await?;
+        self.deadline += began.elapsed();
         let registration = RegisterRequest {
             component: component.clone(),
             connection: self.connection,
@@ -137,8 +142,8 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             outbox: Arc::clone(outbox),
         };
         self.holds_name = true;
-        let registering = self.registrar.admit(registration, arrival.clone());
-        let outcome = self.await_registration(registering).await?;
+        let registering = registrar.admit(registration, arrival.clone());
+        let outcome = self.await_registrar(registering, true).await?;
         self.holds_name = match &outcome {
             Ok(admission) => *admission != Admission::UplinkDown,
             Err(RegisterError::Unavailable(_)) => request.is_some_and(ResumptionRequest::is_resume),
@@ -179,21 +184,26 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
 
     /// Waits for the registrar, unless the component disconnects first. One that has pipelined
     /// stanzas is still registered, so that they are routed (contract S5).
-    async fn await_registration(
+    async fn await_registrar<T>(
         &mut self,
-        registering: impl Future<Output = Result<Admission, RegisterError>>,
-    ) -> Result<Result<Admission, RegisterError>, NegotiationError> {
-        let (mut registering, mut is_at_end) = (pin!(registering), false);
+        call: impl Future<Output = T>,
+        is_timed: bool,
+    ) -> Result<T, NegotiationError> {
+        let (mut call, mut is_at_end) = (pin!(call), false);
         loop {
             let left = MAX_PIPELINED.saturating_sub(self.buffer.as_slice().len());
             tokio::select! {
                 biased;
-                outcome = &mut registering => return Ok(outcome),
+                outcome = &mut call => return Ok(outcome),
                 () = self.stop.token.cancelled() => {
                     return Err(self.stream.close(self.stop.reason()).into());
                 }
-                () = tokio::time::sleep_until(self.deadline) => {
+                () = sleep_until(self.deadline), if is_timed => {
                     return Err(self.stream.timeout().into());
+                }
+                // A component that has given up must not displace its next connection.
+                () = ready(()), if !is_timed && self.buffer.as_slice().trim_ascii().starts_with(b"</") => {
+                    return Err(self.stream.end().into());
                 }
                 read = self.buffer.read_from(&mut self.transport.reading, left), if left > 0 && !is_at_end => {
                     match read? {

@@ -460,7 +460,11 @@ impl ComponentStream {
     ) -> Result<(Admission, Cow<'static, [u8]>), CloseFrame> {
         if outcome == Ok(Admission::UplinkDown) {
             let text = "The uplink to the XMPP server is down, and this domain requires it; please try again later";
-            return Err(self.fail(StreamError::new(StreamCondition::PolicyViolation, text)));
+            let condition = match arrival.resumption {
+                Some(_) => StreamCondition::ResourceConstraint,
+                None => StreamCondition::PolicyViolation,
+            };
+            return Err(self.fail(StreamError::new(condition, text)));
         }
         if outcome == Ok(Admission::Released) {
             let mut close_frame = self.end();

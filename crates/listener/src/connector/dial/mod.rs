@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use self::attempt::{AcceptedConnection, OpenedStream, handshake};
 use super::header::ComponentHeader;
+use super::login::Authenticator;
 use super::session::{ConnectorSession, DialReason};
 use crate::guard::{Printable, Secret};
 use crate::xmpp::Domain;
@@ -39,7 +40,12 @@ pub(super) struct NodeDialer {
     dial_context: Arc<DialContext>,
     domain: Domain,
     header: Arc<ComponentHeader>,
+    /// The secret that the component has proved, or that a node has accepted last.
     secret: Secret,
+    /// For a command, whose session follows a rotation of the password file.
+    password_file: Option<Arc<Authenticator>>,
+    /// A node has refused this content of the file since the last connection.
+    refused_secret: Option<Secret>,
     state: State,
     /// Why the current search began.
     need: DialReason,
@@ -58,6 +64,7 @@ struct HandshakeAttempt {
     search: NodeSearch,
     node: Arc<ConfiguredNode>,
     address: SocketAddr,
+    secret: Secret,
     /// The component's previous session was ending its instance when this handshake began.
     had_predecessor: bool,
 }
@@ -74,7 +81,7 @@ impl NodeDialer {
     pub(super) fn new(
         domain: Domain,
         header: ComponentHeader,
-        secret: Secret,
+        (secret, password_file): (Secret, Option<Arc<Authenticator>>),
         dial_context: Arc<DialContext>,
     ) -> Self {
         Self {
@@ -82,6 +89,8 @@ impl NodeDialer {
             domain,
             header: Arc::new(header),
             secret,
+            password_file,
+            refused_secret: None,
             state: State::Idle,
             need: DialReason::Disconnected,
             last_node: None,
@@ -160,13 +169,21 @@ impl NodeDialer {
     }
 
     fn join(&self, search: NodeSearch, opened: OpenedStream, token: Option<String>) -> State {
+        let current = self.password_file.as_ref().map(|it| it.secret());
+        let current = current.filter(|it| Some(it) != self.refused_secret.as_ref());
         let attempt = HandshakeAttempt {
             search,
+            secret: current.unwrap_or_else(|| self.secret.clone()),
             node: Arc::clone(&opened.node),
             address: opened.address,
             had_predecessor: self.dial_context.is_closing(&self.domain),
         };
-        let handshake = handshake(opened, self.secret.clone(), token, self.handshake_timeout);
+        let handshake = handshake(
+            opened,
+            attempt.secret.clone(),
+            token,
+            self.handshake_timeout,
+        );
         State::Joining(Box::pin(async move { (attempt, handshake.await) }))
     }
 
@@ -176,6 +193,13 @@ impl NodeDialer {
             AttemptError::Refused(failure)
                 if failure.is_conflict() && self.last_node.is_none() && attempt.had_predecessor =>
             {
+                return AttemptError::Failed(failure.to_string());
+            }
+            // The nodes may not have the new secret yet.
+            AttemptError::Refused(failure)
+                if failure.is_wrong_secret() && attempt.secret != self.secret =>
+            {
+                self.refused_secret = Some(attempt.secret.clone());
                 return AttemptError::Failed(failure.to_string());
             }
             AttemptError::TimedOut => {
@@ -221,6 +245,7 @@ impl NodeDialer {
             address: attempt.address,
             accepted_at: now,
         });
+        (self.secret, self.refused_secret) = (attempt.secret, None);
         self.handshake_timeout = HANDSHAKE_TIMEOUT;
         self.state = State::Idle;
     }

@@ -69,12 +69,12 @@ pub enum ProgramEvent {
 /// An authenticated connection for the command's domain.
 pub(in crate::connector) type CommandConnection = (Transport, Login);
 
-pub(in crate::connector) struct SupervisorDriver<'a, P> {
+pub(in crate::connector) struct SupervisorDriver<P> {
     supervisor: Supervisor,
     program: P,
     domain: Domain,
     dial_context: Arc<DialContext>,
-    authenticator: &'a Authenticator,
+    authenticator: Arc<Authenticator>,
     candidates: Receiver<CommandConnection>,
     /// A new connection, held until the rest of the command's previous one has been read.
     waiting: Option<CommandConnection>,
@@ -98,11 +98,11 @@ pub(in crate::connector) struct SupervisorDriver<'a, P> {
     ticks: Interval,
 }
 
-impl<'a, P: Program> SupervisorDriver<'a, P> {
+impl<P: Program> SupervisorDriver<P> {
     pub(in crate::connector) fn new(
         (domain, program): (Domain, P),
         dial_context: Arc<DialContext>,
-        authenticator: &'a Authenticator,
+        authenticator: Arc<Authenticator>,
         candidates: Receiver<CommandConnection>,
     ) -> Self {
         let mut ticks = interval(SUSPEND_CHECK_INTERVAL);
@@ -339,12 +339,10 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
         let (domain, now) = (&self.domain, Instant::now());
         match action {
             SupervisorAction::Register => {
-                let (secret, dial_context) =
-                    (self.authenticator.secret(), Arc::clone(&self.dial_context));
                 self.relay = Some(SessionRelay::for_command(
                     domain.clone(),
-                    secret,
-                    dial_context,
+                    Arc::clone(&self.authenticator),
+                    Arc::clone(&self.dial_context),
                 ));
                 (self.is_stopping, self.has_logged_survivor) = (false, false);
             }

@@ -33,8 +33,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// A round that has worked for this long resets the pause.
 const STABLE: Duration = Duration::from_secs(5);
-/// The pause while another copy holds a name that cannot be shared.
-const CONFLICT_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a round in which the command did not start, for example after a refusal.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the caller must do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,6 @@ pub(super) enum StopReason {
 pub(super) enum InstanceEnding {
     /// It was drained, or an operator disconnected it.
     Planned,
-    Conflict,
     Other,
 }
 
@@ -75,7 +74,6 @@ impl InstanceEnding {
     pub(super) fn of(failure: Option<&StreamFailure>) -> Self {
         match failure {
             Some(failure) if failure.is_planned() => Self::Planned,
-            Some(failure) if failure.is_conflict() => Self::Conflict,
             _ => Self::Other,
         }
     }
@@ -178,9 +176,8 @@ impl Supervisor {
     pub(super) fn instance_ended(&mut self, ending: InstanceEnding, now: Instant) {
         if self.is_open() {
             self.end_round(ending == InstanceEnding::Planned, now);
-            if ending == InstanceEnding::Conflict && self.round.process == ProcessPhase::NotStarted
-            {
-                (self.round.pause, self.backoff) = (CONFLICT_PAUSE, MIN_BACKOFF);
+            if self.round.process == ProcessPhase::NotStarted {
+                (self.round.pause, self.backoff) = (REFUSAL_PAUSE, MIN_BACKOFF);
             }
         }
         self.instance = InstancePhase::Ended;

@@ -270,12 +270,8 @@ impl World {
         match (self.random.u8(..120), &mut self.command) {
             (0..4, _) => self.is_granting = !self.is_granting,
             (4, _) if self.registration == Registration::Open => {
-                let all = [
-                    InstanceEnding::Planned,
-                    InstanceEnding::Conflict,
-                    InstanceEnding::Other,
-                ];
-                let ending = all[self.random.usize(..3)];
+                let all = [InstanceEnding::Planned, InstanceEnding::Other];
+                let ending = all[self.random.usize(..2)];
                 self.end_instance(ending);
             }
             (5, Some(command)) => {
@@ -377,4 +373,17 @@ fn the_pause_doubles_while_the_command_fails_and_is_reset_when_it_has_worked() {
         500, 1000, 2000, 4000, 8000, 16_000, 30_000, 30_000, 500, 500,
     ];
     assert_eq!(pauses, expected);
+}
+
+#[test]
+fn a_refusal_does_not_lengthen_the_pause() {
+    let mut now = Instant::now();
+    let mut supervisor = Supervisor::new(60 * SECOND, now);
+    for _ in 0..10 {
+        assert_eq!(supervisor.poll(now), Some(SupervisorAction::Register));
+        supervisor.instance_ended(InstanceEnding::Other, now);
+        assert_eq!(supervisor.poll(now), Some(SupervisorAction::Release));
+        supervisor.released(now);
+        now += SECOND;
+    }
 }

@@ -137,9 +137,20 @@ impl Resolver {
         if leaving.is_some() || domains.is_in_flight(&domains.cluster.topology.names_of(to)) {
             return Some(Wait::Leaving(leaving));
         }
+        let noticed = request.absent_since.unwrap_or(request.now);
         let mut until = request.closed_at.unwrap_or(since).max(since) + hold;
         if request.sender.is_none() {
-            until = until.max(request.absent_since.unwrap_or(request.now) + REPLY_HOLD);
+            until = until.max(noticed + REPLY_HOLD);
+        }
+        // The component could not return before its required uplink (contract U8). The server's
+        // first stanzas can arrive before the table shows that.
+        if let Some(group) = self.uplinks.group_of(to)
+            && group.required_hold().is_some()
+            && let is_outside = request.sender.is_some_and(|it| it.is_outside)
+            && let Some(at) =
+                (group.outage.lock().ended_at()).or_else(|| is_outside.then_some(noticed))
+        {
+            until = until.max(at + hold);
         }
         (request.now < until).then_some(Wait::Absent(until))
     }
