@@ -151,6 +151,11 @@ impl SteppedReplica {
         self.desired.drain(name, id);
     }
 
+    /// See [`Registry::set_hold`](crate::Registry::set_hold).
+    pub fn set_hold(&mut self, name: &Name, id: RegistrationId, hold_ms: u32) {
+        self.desired.set_hold(name, id, hold_ms);
+    }
+
     /// See [`Registry::cancel_succession`](crate::Registry::cancel_succession).
     pub fn cancel_succession(&mut self, name: &Name, id: RegistrationId) {
         self.desired.cancel_succession(name, id);

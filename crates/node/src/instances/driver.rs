@@ -24,7 +24,7 @@ use tonic::Code;
 
 use super::lifecycle::{
     Action, Application, Context, Intent, Lifecycle, NodeHealth, QUERY_TIMEOUT,
-    has_responsive_instance, name_of,
+    has_responsive_instance, millis, name_of, restart,
 };
 use super::local_instance::LocalInstance;
 use super::view::ClusterView;
@@ -41,13 +41,19 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// drain has already bounced.
 const CLOSING_PERIOD: Duration = Duration::from_secs(60);
 
+/// How long the handshake of a resumable client waits for a required uplink. It then tries again.
+const UPLINK_PATIENCE: Duration = Duration::from_secs(1);
+
 /// What instances need from the router.
 pub(crate) trait InstanceRouter: Send + Sync {
     /// Whether the router itself serves `domain`, so that no component may register it.
     fn is_reserved(&self, domain: &str) -> bool;
 
     /// Whether one of the domains of `name` requires an uplink that is down (contract U8).
-    fn lacks_uplink<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, bool>;
+    fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool>;
+
+    /// Waits for such an uplink, at most for its hold.
+    fn await_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, ()>;
 
     /// Tells the remaining instances which requests `instance` has left open (contract B2).
     fn report_open_requests(&self, instance: &LocalInstance);
@@ -136,6 +142,25 @@ impl Instances {
         Ok(drained.transpose()?.is_some())
     }
 
+    /// Lets commands run for their `hold` if the quorum ends with this node (contract C7). Call it
+    /// before the node begins to stop.
+    pub(crate) async fn announce_stop(&self) {
+        let (this, registry) = (&self.0, &self.0.registry);
+        let Some(row) = this.read(|_, cx| restart::announcement(cx)) else {
+            return;
+        };
+        let prepared = async {
+            registry.register(row).await.ok()?;
+            while let seen = registry.routes().generation()
+                && !registry.view(restart::is_prepared)
+            {
+                registry.routes().changed(seen).await;
+            }
+            Some(())
+        };
+        let _best_effort = timeout(restart::ANNOUNCEMENT_TIMEOUT, prepared).await;
+    }
+
     /// Ends the connections of this node's instances of `domain`. False: there is none.
     pub(crate) fn disconnect(&self, domain: &str) -> bool {
         let instances = self.0.cluster.locals.all_at(domain).into_iter();
@@ -164,13 +189,14 @@ impl Instances {
             Some(Resumption::Release(token)) => Intent::Release(token.digest()),
             _ => Intent::New(None),
         };
+        let is_resuming = matches!(intent, Intent::Resume(_));
         let mut domains = this.cluster.locals.domains_of(&name).into_iter();
         let refusal = match domains.find(|it| this.router.is_reserved(it.as_str())) {
             _ if matches!(intent, Intent::Release(_)) => None,
             Some(domain) => Some(Err(RegisterError::Conflict(format!(
                 "{domain} is served by the router itself"
             )))),
-            None if arrival.is_some() && this.router.lacks_uplink(&name).await => {
+            None if arrival.is_some() && this.router.lacks_uplink(&name, is_resuming).await => {
                 Some(Ok(Admission::UplinkDown))
             }
             None => None,
@@ -201,6 +227,16 @@ impl Instances {
 impl Registrar for Instances {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
         self.apply(request, None).await.map(drop)
+    }
+
+    async fn until_admissible(&self, component: &Component, arrival: &Arrival) {
+        let name = name_of(component);
+        let wait = |is_resuming| self.0.router.await_uplink(&name, is_resuming);
+        let _gave_up = match &arrival.resumption {
+            None => return wait(false).await,
+            Some(Resumption::Release(_)) => return,
+            Some(it) => timeout(UPLINK_PATIENCE, wait(matches!(it, Resumption::Resume(_)))).await,
+        };
     }
 
     async fn admit(
@@ -342,6 +378,7 @@ impl Driver {
                 registry.unregister_with_hold(&name, id, hold);
             }
             Action::MarkDraining(name, id) => registry.mark_draining(&name, id),
+            Action::SetHold(name, id, hold) => registry.set_hold(&name, id, millis(hold)),
             Action::CancelSuccession(name, id) => registry.cancel_succession(&name, id),
             Action::Confirm(connection) => drop(spawn(async move {
                 let has_quorum = this.registry.confirm().await.is_ok();

@@ -379,6 +379,7 @@ impl RunningNode {
     /// the cluster last. Each step has a deadline.
     pub(super) async fn drain(mut self) {
         self.state.stop();
+        self.instances.announce_stop().await;
         self.registry.transfer_leadership().await;
         self.switch.stop();
         let closed = stop_connections(&self.switch, &self.components, &self.uplinks);

@@ -136,6 +136,14 @@ impl DesiredRows {
         }
     }
 
+    /// Changes the hold of a registration that has an instance record.
+    pub(crate) fn set_hold(&mut self, name: &Name, id: RegistrationId, hold_ms: u32) {
+        if let Some(local) = self.names.get_mut(name).and_then(|entry| entry.find(id)) {
+            local.new.hold_ms = hold_ms;
+            self.mark_dirty(name.clone());
+        }
+    }
+
     /// Turns a pending successor into an independent instance.
     pub(crate) fn cancel_succession(&mut self, name: &Name, id: RegistrationId) {
         let local = self.names.get_mut(name).and_then(|entry| entry.find(id));
@@ -489,6 +497,7 @@ impl LocalRegistration {
         let is_outdated = |request: &InstanceRequest| {
             row.record.is_none_or(|record| {
                 record.heir_to.is_some() && !matches!(request.succession, Succession::HeirTo(_))
+                    || row.hold_ms != self.new.hold_ms
             })
         };
         self.placement.is_draining && !row.placement.is_draining

@@ -110,6 +110,12 @@ impl Reconciler {
         self.dirty.notify_one();
     }
 
+    /// See [`crate::Registry::set_hold`].
+    pub(crate) fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
+        self.desired.lock().set_hold(name, id, hold_ms);
+        self.dirty.notify_one();
+    }
+
     /// Whether `id` is a pending or accepted registration of `name`.
     pub(crate) fn has(&self, name: &Name, id: RegistrationId) -> bool {
         self.desired.lock().has(name, id)

@@ -48,6 +48,12 @@ impl Registry {
         self.reconciler.drain(name, id);
     }
 
+    /// Changes the hold of a row that has an instance record. The change may wait for a quorum.
+    #[doc(hidden)]
+    pub fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
+        self.reconciler.set_hold(name, id, hold_ms);
+    }
+
     /// Reads this node's copy of the table, which does not change meanwhile.
     #[doc(hidden)]
     pub fn view<T>(&self, read: impl FnOnce(NodeView<'_>) -> T) -> T {

@@ -91,6 +91,13 @@ impl NodeView<'_> {
             .collect()
     }
 
+    /// The names that start with `prefix` and have a connected or awaited row. They can repeat.
+    pub fn names_with(&self, prefix: &str) -> impl Iterator<Item = &Name> {
+        let connected = self.table.names().map(|(name, _)| name);
+        let awaited = self.table.absent.all_awaited().map(|(name, _)| name);
+        (connected.chain(awaited)).filter(move |it| it.domain.as_str().starts_with(prefix))
+    }
+
     /// The row of a connection of this node, once it is committed.
     #[must_use]
     pub fn own_row(&self, name: &Name, id: RegistrationId) -> Option<InstanceRow> {

@@ -39,6 +39,7 @@ pub(crate) enum Action {
     /// Remove a row, or leave it awaited.
     Unregister(Name, RegistrationId, Option<Hold>),
     MarkDraining(Name, RegistrationId),
+    SetHold(Name, RegistrationId, Duration),
     CancelSuccession(Name, RegistrationId),
     /// Bring the table up to date, and report to `Lifecycle::confirmed`.
     Confirm(ConnectionId),

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::action::{Action, Context, millis};
 use super::application::{Application, Intent, MIN_HOLD};
+use super::restart::{self, EXTENSION, LEASE_PREFIX};
 
 /// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
 /// connector that is cut off.
@@ -24,6 +25,8 @@ const DURATION: Duration = Duration::from_secs(10);
 /// The time for a kicked copy to stop, if it has no lease row: it has no connector, or its node
 /// runs 0.2.0.
 const KICK_DELAY: Duration = Duration::from_secs(3);
+/// How long a row keeps its extension after a node has stopped, so that the loss of the quorum shows.
+const EXTENSION_PERIOD: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The lease of one connection.
@@ -32,7 +35,12 @@ pub(super) struct Lease {
     /// The name of its row.
     name: Name,
     record: InstanceRequest,
+    /// The usual hold of its row.
     hold: Duration,
+    /// The hold that it has requested. It is longer around a restart, and after a longer one.
+    row_hold: Duration,
+    /// Until when a lease may rely on a longer hold. `None` while a node stops.
+    shorten_at: Option<Instant>,
     /// The row that it has requested. It has the lease once the table lists that.
     row: Option<RegistrationId>,
     not_before: Instant,
@@ -57,11 +65,14 @@ impl Lease {
             Intent::Resume(token) => (token, false),
             Intent::Release(_) => return None,
         };
+        let hold = request.hold.max(MIN_HOLD);
         Some(Box::new(Self {
             connection: request.connection,
             name: row_name(&name, cx),
             record: InstanceRequest::new(application.source?, Some(token), Succession::Any),
-            hold: request.hold.max(MIN_HOLD),
+            hold,
+            row_hold: hold,
+            shorten_at: Some(cx.now),
             row: None,
             not_before: cx.now + KICK_DELAY * u32::from(kicks),
             until: None,
@@ -78,7 +89,13 @@ impl Lease {
 
     /// Assumes the longest lease that an earlier connection can have had. Its node is not asked.
     pub(super) fn inherit(&mut self, now: Instant) {
-        self.until = self.until.max(Some(now + self.hold));
+        self.rely_until(now + self.row_hold);
+    }
+
+    /// The connector may rely on the present hold of the row until then.
+    fn rely_until(&mut self, until: Instant) {
+        self.until = self.until.max(Some(until));
+        self.shorten_at = self.shorten_at.map(|at| at.max(until));
     }
 
     /// Holds the lease row while the instance `id` may run its command. Returns when to call again.
@@ -98,7 +115,27 @@ impl Lease {
         {
             self.request_row(cx, actions);
         }
-        None
+        self.follow_restarts(cx, actions)
+    }
+
+    /// Extends the hold of its row while a node stops, and shortens it when nothing relies on that.
+    fn follow_restarts(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) -> Option<Instant> {
+        let at = self.shorten_at.unwrap_or_else(|| {
+            let soonest = cx.now + EXTENSION_PERIOD;
+            self.until.map_or(soonest, |it| it.max(soonest))
+        });
+        self.shorten_at = (!restart::is_announced(cx.table)).then_some(at);
+        // One change at a time, so that no lease relies on a hold that is about to be replaced.
+        let id = self.row.filter(|_| self.is_listed(cx))?;
+        let wanted = match self.shorten_at {
+            None => self.row_hold.max(self.hold + EXTENSION),
+            Some(at) if cx.now < at => self.row_hold,
+            Some(_) => self.hold,
+        };
+        if std::mem::replace(&mut self.row_hold, wanted) != wanted {
+            actions.push(Action::SetHold(self.name.clone(), id, wanted));
+        }
+        self.shorten_at.filter(|_| wanted > self.hold)
     }
 
     /// Records the next lease, if there can be one, and returns its length. `hold` is that of the
@@ -110,8 +147,16 @@ impl Lease {
         cx: Context<'_>,
     ) -> Option<Duration> {
         cx.table.own_row(&self.name, self.row?)?;
-        let wanted = if is_moving { hold } else { DURATION };
-        let until = cx.table.keeps_rows_until(hold)?.min(cx.now + wanted);
+        let is_extended = self.row_hold > self.hold && self.is_listed(cx);
+        // The client may find no other node.
+        let until = if is_extended && (is_moving || !cx.table.has_quorum) {
+            let until = cx.table.keeps_rows_until(self.row_hold)?;
+            self.rely_until(until);
+            until
+        } else {
+            let wanted = if is_moving { hold } else { DURATION };
+            cx.table.keeps_rows_until(hold)?.min(cx.now + wanted)
+        };
         (cx.now < until).then(|| {
             self.until = self.until.max(Some(until));
             until - cx.now
@@ -162,6 +207,12 @@ impl Lease {
         rest.unwrap_or_default()
     }
 
+    /// Whether the table has its row, with the hold that it has requested.
+    fn is_listed(&self, cx: Context<'_>) -> bool {
+        let row = self.row.and_then(|id| cx.table.own_row(&self.name, id));
+        row.is_some_and(|it| it.registration.hold_ms == millis(self.row_hold))
+    }
+
     /// The row of a running lease of this instance, on any node.
     fn own_row(&self, cx: Context<'_>) -> Option<InstanceRow> {
         let row = cx.table.find_token(&self.name, &self.record.token?);
@@ -171,9 +222,9 @@ impl Lease {
     fn request_row(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) {
         let mut record = self.record;
         if let Some(previous) = self.own_row(cx) {
-            // The listener of an earlier connection may have had a longer hold.
+            // An earlier connection may have had a longer hold.
             let hold = Duration::from_millis(previous.registration.hold_ms.into());
-            self.hold = self.hold.max(hold);
+            self.row_hold = self.row_hold.max(hold);
             self.inherit(cx.now);
             record.succession = Succession::Resumes(previous.key());
         }
@@ -182,7 +233,7 @@ impl Lease {
             id: cx.locals.next_registration(),
             hidden: true,
             internal: false,
-            hold_ms: millis(self.hold),
+            hold_ms: millis(self.row_hold),
             claim: Claim::Exclusive,
         };
         // Otherwise it would replace an older row of this node.
@@ -204,5 +255,5 @@ impl Lease {
 pub(super) fn row_name(name: &Name, cx: Context<'_>) -> Name {
     let domains = cx.locals.domains_of(name);
     let domain = domains.iter().min().unwrap_or(&name.domain);
-    Name::of_domain(DomainKey::prepared(format!("lease/{domain}")))
+    Name::of_domain(DomainKey::prepared(format!("{LEASE_PREFIX}{domain}")))
 }

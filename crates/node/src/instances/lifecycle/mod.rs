@@ -6,8 +6,8 @@
 //! ```
 //!
 //! `admission.rs` leads to `Connected`, and [`Lifecycle::end`] is the only way to `Ended`;
-//! `phases.rs` has those two. `lease.rs` lets a connector run its command, and `silence.rs` finds a
-//! replacement for a silent instance.
+//! `phases.rs` has those two. `lease.rs` lets a connector run its command, also through a
+//! `restart.rs` of all nodes, and `silence.rs` finds a replacement for a silent instance.
 
 mod action;
 mod admission;
@@ -17,6 +17,7 @@ mod lease;
 #[cfg(test)]
 mod model_test;
 mod phases;
+pub(super) mod restart;
 mod silence;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 mod endings;
 mod fencing;
 mod lifecycle;
+mod outages;
 #[cfg(target_os = "linux")]
 mod survivors;
 mod upgrade;

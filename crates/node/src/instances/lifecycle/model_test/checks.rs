@@ -120,7 +120,21 @@ impl World {
             })
         };
         let faults: Vec<_> = self.recent_faults().filter_map(is_fatal).collect();
-        faults.len() > 1 || faults.contains(&true)
+        (faults.len() > 1 || faults.contains(&true)) && !self.is_brief_restart(copy)
+    }
+
+    /// Whether `copy` runs a command under `standby`, and only nodes have stopped, for no longer
+    /// than the shortest `hold`.
+    fn is_brief_restart(&self, copy: usize) -> bool {
+        let (listener, first) = (self.plan.listener, self.history.first());
+        let is_brief_stop = |it: &Fault| {
+            matches!(it.kind, FaultKind::Stop(node) if node < FIRST_COPY)
+                && first.is_some_and(|first| it.until <= first.from + 15 * SECOND)
+        };
+        self.plan.copies[copy - FIRST_COPY] == Client::Command
+            && listener.balance == Balance::Standby
+            && listener.share
+            && self.history.iter().all(is_brief_stop)
     }
 
     /// Whether the table gives a connected copy the active role, and its component runs.

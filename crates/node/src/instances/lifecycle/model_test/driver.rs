@@ -11,7 +11,7 @@ use super::env::{Env, Time};
 use super::member::{Member, MemberEvent, PROPOSE_TIMEOUT, Purpose, Request};
 use super::raft::Raft;
 use crate::instances::LocalComponents;
-use crate::instances::lifecycle::{Action, Context, Lifecycle, NodeHealth};
+use crate::instances::lifecycle::{Action, Context, Lifecycle, NodeHealth, millis};
 
 type ProbeResult = Vec<(ConnectionKey, NodeHealth)>;
 
@@ -110,6 +110,7 @@ impl Driver {
             }
             Action::Unregister(name, id, hold) => member.replica.release(&name, id, hold),
             Action::MarkDraining(name, id) => member.replica.drain(&name, id),
+            Action::SetHold(name, id, hold) => member.replica.set_hold(&name, id, millis(hold)),
             Action::CancelSuccession(name, id) => member.replica.cancel_succession(&name, id),
             Action::Confirm(connection) => member.call(Purpose::Confirm(connection), None, env),
             Action::Dismiss(connection, name, key) => {

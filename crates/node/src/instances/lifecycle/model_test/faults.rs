@@ -56,7 +56,7 @@ impl World {
                 }
             }
             (&FaultKind::Kill(node), _) => nodes[node].exit(&mut self.raft, env),
-            (&FaultKind::Stop(node), _) => nodes[node].port.is_stopping = true,
+            (&FaultKind::Stop(node), _) => nodes[node].stop(env),
             (&FaultKind::Freeze(it), _) => env.machines[it].state = State::Frozen,
             (&FaultKind::Suspend(it), _) => env.machines[it].state = State::Suspended,
             (FaultKind::Cut(all), _) => all.iter().for_each(|(a, b)| env.cuts[*a][*b] += 1),

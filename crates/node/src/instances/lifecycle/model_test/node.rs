@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchyard_listener::{CloseReason, Suspension};
 use switchyard_registry::internal::{LogEntry, Presence, RegistryTable};
-use switchyard_registry::{DomainKey, Name};
+use switchyard_registry::{DomainKey, Name, Placement};
 
 use super::driver::Driver;
 use super::env::{Env, State, Time};
@@ -12,6 +12,7 @@ use super::member::{Member, Purpose};
 use super::plan::Listener;
 use super::raft::Raft;
 use super::stream::Stream;
+use crate::instances::lifecycle::restart;
 
 pub(super) const DOMAIN: &str = "bot.example";
 
@@ -25,6 +26,8 @@ pub(super) struct Node {
     pub(super) port: Port,
     /// It starts again as soon as it has stopped.
     pub(super) restarts: bool,
+    /// It has announced its stop, and waits for the leases until then.
+    stop_by: Option<Time>,
     is_leaving: bool,
 }
 
@@ -52,6 +55,7 @@ impl Node {
                 is_stopping: false,
             },
             restarts: false,
+            stop_by: None,
             is_leaving: false,
         }
     }
@@ -62,6 +66,15 @@ impl Node {
         let settings = (self.port.listener, self.port.is_uplink_down);
         let (node, disk) = (member.node, (table, member.applied, member.boot));
         *self = Self::new(node, disk, settings, env);
+    }
+
+    /// SIGTERM.
+    pub(super) fn stop(&mut self, env: &mut Env) {
+        if let Some(new) = self.driver.update(env, |_, cx| restart::announcement(cx)) {
+            drop((self.driver.member.replica).request(new, Placement::default(), None));
+        }
+        self.stop_by = Some(env.now + restart::ANNOUNCEMENT_TIMEOUT.as_micros() as Time);
+        env.wake(self.driver.member.node, env.now);
     }
 
     pub(super) fn exit(&mut self, raft: &mut Raft, env: &mut Env) {
@@ -85,6 +98,9 @@ impl Node {
             }
             return Ok(());
         }
+        self.port.is_stopping |= (self.stop_by).is_some_and(|at| {
+            env.is_due(node, at) || restart::is_prepared(self.driver.member.view())
+        });
         let machine = &mut env.machines[node];
         machine.is_listening |= self.driver.member.incarnation.is_some();
         machine.is_listening &= !self.port.is_stopping;

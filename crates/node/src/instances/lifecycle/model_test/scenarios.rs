@@ -81,3 +81,23 @@ fn contract_c7_an_unkillable_command_keeps_its_lease_when_the_policy_has_changed
     ];
     run(Balance::Standby, &faults);
 }
+
+#[test]
+fn contract_c7_a_command_outlasts_a_restart_of_all_nodes_within_its_hold() {
+    for starts in [[5, 5, 5], [5, 6, 7], [5, 5, 12]] {
+        let stop = |node: usize| (starts[node], 20, FaultKind::Stop(node));
+        run(Balance::Standby, &[stop(0), stop(1), stop(2)]);
+    }
+}
+
+#[test]
+fn contract_c7_a_standby_waits_for_a_lease_that_a_restart_has_extended() {
+    // The first copy is left with one node, which the restarted majority does not reach.
+    let pairs = [(0, 1), (0, 2), (3, 1), (3, 2), (4, 0)];
+    let cut = pairs.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]);
+    let faults = [
+        (5, 6, FaultKind::Stop(1)),
+        (7, 50, FaultKind::Cut(cut.collect())),
+    ];
+    run(Balance::Standby, &faults);
+}

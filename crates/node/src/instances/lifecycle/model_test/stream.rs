@@ -180,7 +180,10 @@ impl Stream {
         let is_joining = matches!(self.phase, Phase::Joining);
         let (last, holds_name) = match driver.responses.remove(&self.id()).flatten() {
             Some(Ok(Admission::Released)) => (Some(Packet::Released), true),
-            Some(Ok(Admission::UplinkDown)) => (refused(StreamCondition::PolicyViolation), false),
+            Some(Ok(Admission::UplinkDown)) => match self.intent {
+                Intent::New(None) => (refused(StreamCondition::PolicyViolation), false),
+                _ => (refused(StreamCondition::ResourceConstraint), false),
+            },
             Some(Ok(Admission::Plain)) if is_resuming => (refused(StreamCondition::Conflict), true),
             Some(Ok(admission)) => return self.open(admission, port, env),
             Some(Err(RegisterError::Conflict(_))) => (refused(StreamCondition::Conflict), false),

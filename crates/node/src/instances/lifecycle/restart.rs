@@ -1,0 +1,54 @@
+//! Lets commands outlast a restart of all nodes (contract C7).
+//!
+//! A node without a quorum can grant only what the table has already promised, and any node that
+//! stops may take the quorum with it. It therefore announces its stop with a row, and waits until
+//! each lease row has a longer hold. A crash announces nothing, so takeovers stay fast.
+
+use std::time::Duration;
+
+use switchyard_registry::internal::NodeView;
+use switchyard_registry::{Claim, DomainKey, Name, NewRegistration};
+
+use super::action::{Context, millis};
+
+/// The start of the name of each lease row. No domain has a slash.
+pub(super) const LEASE_PREFIX: &str = "lease/";
+/// What a lease row gains. It covers the age of the node's last renewal, the new election, and the
+/// connector's time to stop its command.
+pub(super) const EXTENSION: Duration = Duration::from_secs(10);
+/// How long a stopping node waits for the other nodes, which may be dead.
+pub(crate) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn row_name() -> Name {
+    Name::of_domain(DomainKey::prepared("stopping/node"))
+}
+
+/// The row of a node that is about to stop. `None` if no command has a lease.
+pub(crate) fn announcement(cx: Context<'_>) -> Option<NewRegistration> {
+    cx.table.names_with(LEASE_PREFIX).next()?;
+    Some(NewRegistration {
+        name: row_name(),
+        id: cx.locals.next_registration(),
+        hidden: true,
+        internal: true,
+        hold_ms: 0,
+        claim: Claim::Shared,
+    })
+}
+
+pub(super) fn is_announced(table: NodeView<'_>) -> bool {
+    !table.rows(&row_name()).is_empty()
+}
+
+/// Whether each lease row has its [`EXTENSION`] beyond the hold of its instance.
+pub(crate) fn is_prepared(table: NodeView<'_>) -> bool {
+    let longest_hold = |name: &Name| {
+        let rows = table.rows(name).into_iter();
+        rows.map(|it| it.registration.hold_ms).max().unwrap_or(0)
+    };
+    table.names_with(LEASE_PREFIX).all(|lease| {
+        let domain = lease.domain.as_str().trim_start_matches(LEASE_PREFIX);
+        let instances = longest_hold(&Name::of_domain(DomainKey::prepared(domain)));
+        longest_hold(lease) >= instances.saturating_add(millis(EXTENSION))
+    })
+}

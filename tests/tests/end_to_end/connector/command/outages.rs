@@ -1,0 +1,141 @@
+//! Temporary conditions that must not end a gateway (contract C7, U8).
+
+use std::net::TcpStream;
+use std::{fs, io};
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET};
+
+use super::super::fixture::{Connector, replicas, start, wait_for};
+use super::{BOT, Copy};
+
+const USER: &str = "romeo@host.test";
+
+fn start_with_uplink(nodes: usize, host: &Host, hold: u32) -> Result<Cluster> {
+    let (listener, uplink) = (replicas("standby"), host.uplink(BOT));
+    start(
+        nodes,
+        &format!("{listener}\n{uplink}required = true\nhold = {hold}"),
+    )
+}
+
+/// The reply needs the uplink, so it comes first.
+fn talk(host: &Host, bot: &mut Component, body: &str) -> Result<()> {
+    bot.send_message(USER, body)?;
+    ensure!(host.receive()?.body() == body);
+    host.send_message(USER, BOT, body)?;
+    bot.receive_message(body).map(drop)
+}
+
+#[test]
+fn contract_c7_u8_a_command_outlasts_a_restart_of_all_nodes_before_its_uplink_returns() -> Result<()>
+{
+    for nodes in [&[0][..], &[0, 1, 2]] {
+        let host = Host::start("")?;
+        start_with_uplink(nodes.len(), &host, 60_000)?.run(|cluster| {
+            let mut copy = Copy::start(cluster, nodes)?;
+            let mut bot = copy.activated()?;
+            talk(&host, &mut bot, "before")?;
+            host.wait_for_probes()?;
+            host.fail(HostFailure::Down);
+            cluster.iter().try_for_each(|it| it.signal(Signal::TERM))?;
+            for node in &mut cluster[..] {
+                ensure!(node.wait_exit()?.success());
+            }
+            cluster.start_all()?;
+            wait_for(&cluster[0], BOT, "role", &["active"])?;
+            host.fail(HostFailure::None);
+            talk(&host, &mut bot, "after")?;
+            copy.has_not_started_again()
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_u8_a_connector_waits_beyond_the_hold_for_a_server_that_starts_late() -> Result<()> {
+    let host = Host::start("")?;
+    host.fail(HostFailure::Down);
+    start_with_uplink(1, &host, 100)?.run(|cluster| {
+        let connector = Connector::to(cluster, &[0])?;
+        let handshaking = Component::open(connector.address(), BOT, "")?;
+        std::thread::scope(|scope| {
+            let bot = scope.spawn(|| handshaking.authenticate(SECRET));
+            connector.wait_for_log("The uplink to the XMPP server is down")?;
+            host.fail(HostFailure::None);
+            let bot = bot.join().map_err(|_| anyhow::anyhow!("it panicked"));
+            talk(&host, &mut bot??, "at last")
+        })
+    })
+}
+
+#[test]
+fn contract_u8_a_handshake_waits_beyond_state_timeout_for_the_uplink() -> Result<()> {
+    let host = Host::start("")?;
+    host.fail(HostFailure::Down);
+    let keys = format!("state_timeout = 2000\n{}required = true", host.uplink(BOT));
+    start(1, &keys)?.run(|cluster| {
+        let open = || Component::open(cluster[0].config().spare, BOT, "");
+        // It gives up, and must not take the name later.
+        let mut impatient = open()?.send_digest(SECRET)?;
+        let handshaking = open()?;
+        std::thread::scope(|scope| {
+            let bot = scope.spawn(|| handshaking.authenticate(SECRET));
+            impatient.send("</stream:stream>")?;
+            // A younger connection shows that `state_timeout` has passed.
+            let mut silent = TcpStream::connect(cluster[0].config().spare)?;
+            ensure!(io::read_to_string(&mut silent)?.contains("connection-timeout"));
+            host.fail(HostFailure::None);
+            let bot = bot.join().map_err(|_| anyhow::anyhow!("it panicked"));
+            talk(&host, &mut bot??, "at last")
+        })
+    })
+}
+
+#[test]
+fn contract_u8_the_servers_first_stanzas_wait_for_a_component_that_the_outage_has_kept_away()
+-> Result<()> {
+    let host = Host::start("")?;
+    let keys = format!(
+        "hold = 3000\n{}required = true\nhold = 500",
+        host.uplink(BOT)
+    );
+    start(1, &keys)?.run(|cluster| {
+        let (port, mut other) = (cluster[0].config().spare, cluster[0].connect("other.test")?);
+        crate::uplinks::holder(cluster)?;
+        let mut bot = Component::connect(port, BOT)?;
+        host.fail(HostFailure::Down);
+        host.hang_up()?;
+        bot.receive_stream_error("reset")?;
+        other.send(&format!(
+            "<message from='other.test' to='{BOT}' id='late'/>"
+        ))?;
+        other.receive_error("late", "remote-server-timeout", "wait")?;
+        host.fail(HostFailure::None);
+        host.wait_for(BOT, 2)?;
+        host.send_message(USER, BOT, "written during the outage")?;
+        crate::uplinks::holder(cluster)?;
+        let mut bot = Component::connect(port, BOT)?;
+        bot.receive_message("written during the outage").map(drop)
+    })
+}
+
+#[test]
+fn contract_c3_a_command_resumes_with_the_file_or_with_the_last_secret_that_worked() -> Result<()> {
+    start(1, &replicas("standby"))?.run(|cluster| {
+        let mut copy = Copy::start(cluster, &[0])?;
+        let mut bot = copy.activated()?;
+        fs::write(copy.connector.password_file(), "rotated\n")?;
+        let own = format!("password = '{SECRET}'");
+        // First the node still has the old secret.
+        for secret in [&own, "password = 'rotated'"] {
+            cluster[0].edit(|text| text.replace(&own, secret))?;
+            ensure!(cluster[0].terminate()?.success());
+            cluster.start_all()?;
+            bot.send_message(BOT, "still here")?;
+            bot.receive_message("still here")?;
+        }
+        copy.has_not_started_again()
+    })
+}
