@@ -40,8 +40,8 @@ class Server:
 class User:
     """Somebody on IRC."""
 
-    def __init__(self, nick):
-        self.nick = nick
+    def __init__(self, nick, channel=CHANNEL):
+        self.nick, self.channel = nick, channel
         self.reader = self.writer = None
 
     async def join(self, server):
@@ -53,8 +53,8 @@ class User:
                 if server.process.returncode is not None:
                     raise
                 await asyncio.sleep(0.05)
-        self.send(f"NICK {self.nick}", f"USER {self.nick} 0 * :-", f"JOIN {CHANNEL}")
-        await self.expect(f" 366 {self.nick} {CHANNEL} ")
+        self.send(f"NICK {self.nick}", f"USER {self.nick} 0 * :-", f"JOIN {self.channel}")
+        await self.expect(f" 366 {self.nick} {self.channel} ")
 
     def send(self, *lines):
         self.writer.write("".join(f"{line}\r\n" for line in lines).encode())

@@ -1,6 +1,6 @@
 """Machines as network namespaces on a bridge. Use them inside the namespaces of `apart`, which remove them afterwards.
 
-The bridge drops IP packets but passes ARP, and no link goes down, so a sender learns of a fault only by its timeouts."""
+The bridge drops IP packets but passes ARP, and no link goes down, so a sender learns of a fault only by timeouts."""
 
 import contextlib
 import itertools

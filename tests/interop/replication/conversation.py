@@ -42,8 +42,8 @@ class Occupant:
 class IrcUser(irc.User):
     """A user on the other side of biboumi. IRC does not echo its messages, so it counts them as heard."""
 
-    def __init__(self, nick):
-        super().__init__(nick)
+    def __init__(self, nick, channel=irc.CHANNEL):
+        super().__init__(nick, channel)
         self.name, self.task = nick, None
         self.heard, self.bounced, self.departures = collections.Counter(), [], []
 
@@ -53,10 +53,10 @@ class IrcUser(irc.User):
 
     async def listen(self):
         while True:
-            self.heard[(await self.expect(f" PRIVMSG {irc.CHANNEL} :(.*)"))[1]] += 1
+            self.heard[(await self.expect(f" PRIVMSG {self.channel} :(.*)"))[1]] += 1
 
     def say(self, text):
-        self.send(f"PRIVMSG {irc.CHANNEL} :{text}")
+        self.send(f"PRIVMSG {self.channel} :{text}")
         self.heard[text] += 1
 
     def update(self):

@@ -1,0 +1,157 @@
+"""Prosody's users in two IRC channels, and what they and an IRC user in each channel can see."""
+
+import asyncio
+import time
+import xml.etree.ElementTree as ET
+from collections.abc import Callable
+
+from comparison.endpoints import IDS, Client, kind
+from comparison.rooms import codes, join
+from driver.report import PATIENCE
+from replication.conversation import IrcUser, Occupant
+
+from .deployment import DOMAIN, IRC, USERS, Deployment
+
+CHANNELS = {"#tea": ("anna", "ben", "cleo"), "#coffee": ("cleo", "dirk")}
+
+
+async def wait_until_none(faults: Callable[[], list], what: str, seconds: float = PATIENCE) -> None:
+    deadline = time.monotonic() + seconds
+    while found := faults():
+        assert time.monotonic() < deadline, f"after {seconds:.0f} s, {len(found)} {what}: {found[:6]}"
+        await asyncio.sleep(0.05)
+
+
+class Member(Occupant):
+    """One user in one channel."""
+
+    def __init__(self, client: Client, nick: str, witness: IrcUser) -> None:
+        super().__init__(client, f"{witness.channel}%{IRC}@{DOMAIN}")
+        self.nick, self.witness, self.name = nick, witness, f"{nick} in {witness.channel}"
+        self.address, self.joined_at = f"{self.room}/{nick}", 0
+
+    def __repr__(self) -> str:
+        return self.name
+
+    async def join(self) -> None:
+        assert await join(self.client, self.room, self.nick), f"{self} cannot join"
+        self.joined_at = len(self.client.received)
+
+    def departures_of(self, other: "Member") -> list[ET.Element]:
+        return [it for it in self.client.received[self.joined_at:]
+                if (kind(it), it.get("type"), it.get("from")) == ("presence", "unavailable", other.address)]
+
+    def removal(self) -> list[str]:
+        """The status codes with which the user was told of being out, or none."""
+        return next((codes(it) for it in self.departures_of(self) if "110" in codes(it)), [])
+
+    def hears(self, texts: list[str]) -> bool:
+        self.update()
+        return any(text in self.heard for text in texts)
+
+    def error(self, text: str) -> str | None:
+        self.update()
+        return dict(self.bounced).get(text)
+
+
+class Chat:
+    def __init__(self, deployment: Deployment) -> None:
+        self.deployment = deployment
+        self.witnesses = {channel: IrcUser(f"{channel[1:]}pot", channel) for channel in CHANNELS}
+        self.members: list[Member] = []
+        # Every message of a user, with its sender.
+        self.sent: dict[str, Member] = {}
+
+    async def open_channels(self) -> None:
+        """The IRC users come first, which makes them operators."""
+        await asyncio.gather(*(witness.join(self.deployment.ircd) for witness in self.witnesses.values()))
+
+    async def enter(self) -> None:
+        clients = {name: await self.deployment.log_in(name) for name in USERS}
+        self.members = [Member(clients[name], name, self.witnesses[channel])
+                        for channel, names in CHANNELS.items() for name in names]
+        for member in self.members:
+            await member.join()
+
+    def write(self, member: Member) -> str:
+        text = f"{member.nick}-{next(IDS)}"
+        self.sent[text] = member
+        member.say(text)
+        return text
+
+    def write_on_irc(self) -> str:
+        text = f"irc-{next(IDS)}"
+        for witness in self.witnesses.values():
+            witness.update()
+            witness.say(text)
+        return text
+
+    async def write_for(self, seconds: float, count: int) -> list[str]:
+        """The members take turns to write `count` messages. Returns what the IRC users wrote, once in each round."""
+        began, from_irc = time.monotonic(), []
+        for number in range(count):
+            self.write(self.members[number % len(self.members)])
+            if number % len(self.members) == 0:
+                from_irc.append(self.write_on_irc())
+            await asyncio.sleep(began + seconds * (number + 1) / count - time.monotonic())
+        return from_irc
+
+    async def talk(self, seconds: float = PATIENCE, may_be_told: bool = False) -> None:
+        """Waits until every member has read a new message from IRC, and has then been read there.
+
+        A member who is told of being out fails this, unless `may_be_told`."""
+        deadline = time.monotonic() + seconds
+        from_irc: list[str] = []
+        replies: dict[Member, list[str]] = {member: [] for member in self.members}
+        asked, replied = 0.0, dict.fromkeys(self.members, 0.0)
+        while True:
+            now, removed = time.monotonic(), {it: it.removal() for it in self.members if it.removal()}
+            assert may_be_told or not removed, f"removed, with these status codes: {removed}"
+            waiting = [it for it in self.members
+                       if it not in removed and not any(text in it.witness.heard for text in replies[it])]
+            if not waiting:
+                return
+            deaf = [it for it in waiting if not it.hears(from_irc)]
+            assert now < deadline, f"after {seconds:.0f} s, these are cut off and not told: {waiting}; deaf: {deaf}"
+            if deaf and now > asked + 0.25:
+                from_irc.append(self.write_on_irc())
+                asked = now
+            for member in (it for it in waiting if it not in deaf):
+                # biboumi passes on one message per second and user, so only a bounce is repeated soon.
+                if not replies[member] or now > replied[member] + (0.25 if member.error(replies[member][-1]) else 3):
+                    replies[member].append(self.write(member))
+                    replied[member] = now
+            await asyncio.sleep(0.02)
+
+    async def account(self, may_bounce: bool = True) -> str:
+        """Every message of a user has reached IRC once, or has bounced."""
+        def missing() -> list[str]:
+            return [text for text, member in self.sent.items() if text not in member.witness.heard]
+
+        await wait_until_none(lambda: [text for text in missing() if not self.sent[text].error(text)],
+                              f"of {len(self.sent)} messages have neither arrived nor bounced")
+        bounced = [(text, self.sent[text].error(text)) for text in missing()]
+        assert may_bounce or not bounced, f"{len(bounced)} of {len(self.sent)} messages bounced: {bounced[:6]}"
+        for reader in [*self.members, *self.witnesses.values()]:
+            reader.update()
+            repeated = [text for text, count in reader.heard.items() if count > 1]
+            assert not repeated, f"{reader.name} received {repeated[:6]} more than once"
+        return f"{len(self.sent) - len(bounced)} arrived, {len(bounced)} bounced"
+
+    async def all_read(self, texts: list[str]) -> None:
+        await wait_until_none(lambda: [(text, it) for text in texts for it in self.members if not it.hears([text])],
+                              f"of {len(texts) * len(self.members)} deliveries are missing", 10)
+
+    async def nobody_left(self) -> None:
+        seen = [(member, other, codes(stanza)) for member in self.members for other in self.members
+                if other.room == member.room for stanza in member.departures_of(other)]
+        assert not seen, f"the first saw the second leave: {seen[:6]}"
+
+    async def back_or_told(self, seconds: float) -> str:
+        """Each member can talk or is told of being out. The latter join again, and then all can talk."""
+        await self.talk(seconds, may_be_told=True)
+        told = [member for member in self.members if member.removal()]
+        for member in told:
+            await member.join()
+        await self.talk()
+        return f"{len(self.members) - len(told)} back, {len(told)} told"

@@ -1,0 +1,114 @@
+"""The standby takes over under difficult conditions."""
+
+import asyncio
+import signal
+
+from comparison.endpoints import condition, eventually
+from driver.report import expect
+
+from .chat import wait_until_none
+from .deployment import DOMAIN
+from .trial import Scenario, Trial, within
+
+
+async def power_loss(trial: Trial) -> None:
+    """ngircd keeps the nicknames of the dead biboumi until its pings time out, after up to 140 s."""
+    deployment, chat = trial.deployment, trial.chat
+    await trial.start()
+    lost = trial.note("gateway1 loses power")
+    deployment.machines["gateway1"].power_off()
+    await chat.write_for(120, 40)
+    await trial.check("users talk again without rejoining", within(180, lost, chat.talk(90)))
+    await trial.check_no_harm()
+
+    running = deployment.biboumis()
+    trial.note("gateway1 boots")
+    deployment.machines["gateway1"].power_on()
+    deployment.start_connector("gateway1")
+
+    async def returns() -> None:
+        await deployment.instances(DOMAIN, "active", "standby")
+        await chat.talk()
+        await trial.same_gateway(running)
+    await trial.check("the machine returns as the standby", returns())
+
+
+async def rotated_secret(trial: Trial) -> None:
+    deployment, chat = trial.deployment, trial.chat
+    await trial.start()
+    deployment.install_secret("another secret")
+    for node in deployment.nodes.values():
+        node.process.send_signal(signal.SIGHUP)
+    await wait_until_none(
+        lambda: [it.name for it in deployment.nodes.values() if "Configuration reloaded" not in it.log.read_text()],
+        "nodes have not reloaded")
+    killed = trial.note("the secret has changed, and biboumi is killed")
+    deployment.signal_biboumi(signal.SIGKILL)
+    await trial.check("the standby takes over", within(30, killed, chat.talk()))
+
+    running = deployment.biboumis()
+    expect(list(running), ["gateway2"])
+    [node] = [row["node"] for row in await deployment.rows(DOMAIN) if row["role"] == "active"]
+    trial.note(f"{node} restarts")
+    await deployment.stop_nodes([node], signal.SIGTERM)
+    deployment.launch_nodes([node])
+    await deployment.nodes_ready()
+    await trial.check("users talk after its node has restarted", chat.talk())
+    await trial.check("the gateway has kept running", trial.same_gateway(running))
+    await trial.check_no_harm()
+
+
+async def invite_only(trial: Trial) -> None:
+    deployment, chat = trial.deployment, trial.chat
+    await trial.start()
+    operator = chat.witnesses["#tea"]
+    operator.send("MODE #tea +i")
+    # The server has applied the mode once it passes on the operator's next message.
+    await chat.talk()
+    barred = [member for member in chat.members if member.witness is operator]
+    chat.members = [member for member in chat.members if member not in barred]
+    trial.note("#tea is invite-only, and biboumi is killed")
+    deployment.signal_biboumi(signal.SIGKILL)
+    await wait_until_none(lambda: [] if "gateway2" in deployment.biboumis() else ["gateway2"], "runs no biboumi")
+    started = trial.note("the standby has started biboumi")
+    pings = {it: it.client.post("iq", it.address, "<ping xmlns='urn:xmpp:ping'/>", type="get") for it in barred}
+    for member in barred:
+        chat.write(member)
+
+    def unanswered() -> list:
+        return [it for it, ping in pings.items() if not any(map(condition, it.client.by_id.get(ping, [])))]
+
+    await asyncio.gather(
+        trial.check("its users are told within 20 s", within(20, started, wait_until_none(
+            lambda: [it for it in barred if "333" not in it.removal()], "are not told"))),
+        trial.check("their self-pings fail within 20 s", within(20, started, wait_until_none(
+            unanswered, "have no error"))),
+        trial.check("the other channel carries on", chat.talk()))
+    await trial.check_no_harm()
+
+
+async def departure(trial: Trial) -> None:
+    """A suspended biboumi is replaced after `ping_timeout`, and a killed one at once."""
+    deployment, chat = trial.deployment, trial.chat
+    await trial.start()
+    for how, state in ((signal.SIGSTOP, "suspended"), (signal.SIGKILL, "killed")):
+        await deployment.instances(DOMAIN, "active", "standby")
+        leaver = chat.members.pop(0)
+        others = [member for member in chat.members if member.room == leaver.room]
+        trial.note(f"biboumi is {state}, and {leaver} leaves")
+        deployment.signal_biboumi(how)
+        leaver.client.post("presence", leaver.address, type="unavailable")
+        await trial.check("the others carry on", chat.talk())
+
+        async def seen(leaver=leaver, others=others) -> None:
+            expect([member for member in others if not member.departures_of(leaver)], [])
+        await trial.check(f"they get unavailable from {leaver.nick}", eventually(seen))
+    await trial.check_no_harm()
+
+
+SCENARIOS: dict[str, Scenario] = {
+    "power-loss": power_loss,
+    "invite-only": invite_only,
+    "departure": departure,
+    "rotated-secret": rotated_secret,
+}
