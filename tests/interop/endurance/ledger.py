@@ -12,6 +12,8 @@ IN_FLIGHT = 5.0
 NOTICE = 1.0
 # How long nodes can keep routing to a dead node.
 LEASE = 15.0
+# After so long a cut, a node has noticed the silence (U7) and the uplink's `hold` is over (U8).
+OUTAGE = 60.0
 
 
 class Place(enum.Enum):
@@ -43,20 +45,32 @@ class Flow:
 
 @dataclasses.dataclass
 class Fault:
-    # "node", "gateway" or "server"
+    # One of `schedule.KINDS`.
     kind: str
     is_kill: bool
     target: str
     began: float
+    downtime: float = 0
     exited: float = math.inf
     recovered: float = math.inf
+    # When `required` ended a bot's stream in an outage.
+    resets: dict[Member, float] = dataclasses.field(default_factory=dict)
 
     @property
     def label(self) -> str:
-        return f"{self.kind} {'kill' if self.is_kill else 'restart'}"
+        names = {"power": "power loss", "cluster": "full restart", "cut": "long cut" if self.is_outage else "short cut"}
+        return names.get(self.kind, f"{self.kind} {'kill' if self.is_kill else 'restart'}")
+
+    @property
+    def is_outage(self) -> bool:
+        return self.kind == "cut" and self.downtime > OUTAGE
 
     def concerns(self, flow: Flow) -> bool:
-        return {"node": True, "gateway": flow.name == self.target, "server": flow.route is not None}[self.kind]
+        if self.kind in ("gateway", "power"):
+            return flow.name == self.target
+        if self.kind in ("server", "cut"):
+            return flow.route is not None or any(it in self.resets for it in flow.members)
+        return True
 
 
 @dataclasses.dataclass
@@ -81,14 +95,14 @@ def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | N
     was_under_way = message.sent <= fault.exited + NOTICE
     # Somebody has it, or it never was a stanza: the loss is on the way from the room to an occupant.
     has_reached_room = flow.is_room and (bool(message.receivers) or sender.place is Place.IRC)
+    # With an IRC user in the room, a message that only went missing on the way back still has a receiver.
+    may_be_broadcast = has_reached_room or (flow.is_room and all(it.place is Place.SERVER for it in flow.members))
     if fault.kind == "node" and fault.is_kill:
         if sender.place is Place.SERVER and was_under_way and not has_reached_room:
             return "a killed node had read it from the server"
-        # With an IRC user in the room, a message that only went missing on the way back still has a receiver.
-        may_be_broadcast = has_reached_room or (flow.is_room and all(it.place is Place.SERVER for it in flow.members))
         if may_be_broadcast and receiver.place is Place.SERVER and message.sent <= fault.exited + LEASE:
             return "a room's broadcast was at a killed node"
-    elif fault.kind == "gateway":
+    elif fault.kind in ("gateway", "power"):
         if was_under_way:
             return "the gateway stopped before it had passed it on"
         if has_reached_room and receiver.place is Place.SERVER:
@@ -98,6 +112,15 @@ def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | N
             return "the server stopped before it had passed it on"
         if has_reached_room and receiver.place is Place.SERVER:
             return "said before the receiver had logged in and joined again"
+    elif fault.kind == "cut":
+        # What a user writes during the cut waits at the server, so it must arrive or bounce.
+        was_broadcast = has_reached_room or (may_be_broadcast and message.sent <= fault.began + NOTICE)
+        if was_broadcast and receiver.place is Place.SERVER:
+            return "a room's broadcast could not wait for the server"
+        if flow.route and message.sent <= fault.resets.get(sender, -math.inf):
+            return "the sender's stream had ended before the bounce"
+        if any(-IN_FLIGHT <= message.sent - fault.resets.get(it, math.inf) <= NOTICE for it in (sender, receiver)):
+            return "it was under way when a bot's stream ended"
     return None
 
 
@@ -106,6 +129,9 @@ def explains_bounce(message: Message, fault: Fault) -> bool:
         # Contract C4: Prosody bounces what it wrote to a closing s2s stream.
         return (message.flow.route, message.sender.place, message.bounce) == (
             "s2s", Place.SERVER, "recipient-unavailable")
+    if fault.kind == "cluster":
+        # Inside the cluster, stanzas wait in the connectors.
+        return message.flow.route is not None
     return True
 
 
@@ -120,6 +146,8 @@ class Ledger:
         self.outcomes: collections.Counter[str] = collections.Counter()
         self.bounces: collections.Counter[str] = collections.Counter()
         self.documented: collections.Counter[str] = collections.Counter()
+        # What ended in outages, with notice.
+        self.interruptions: collections.Counter[str] = collections.Counter()
 
     def fail(self, kind: str, detail: str) -> None:
         self.failures.append(Failure(kind, detail))

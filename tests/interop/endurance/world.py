@@ -1,29 +1,35 @@
 """The deployment of `replicas` with steady traffic: starts it, breaks it, and waits for it to recover."""
 
 import asyncio
+import contextlib
 import os
 import pathlib
 import signal
 import time
 import urllib.request
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from driver import page, servers
 from driver.report import expect
 from replication import connectors, rooms
 from replication.copies import Copies
-from replication.deployment import HOST, NODES, SECRET, USERS, ZONES, Deployment
+from replication.deployment import HOST, NODES, SECRET, UPLINKED, USERS, ZONES
 from replication.gateway import Gateway
 from replication.groups import REGISTRATION, Groups
 
 from . import growth
-from .ledger import Fault, Flow, Ledger
+from .ledger import IN_FLIGHT, Fault, Flow, Ledger
+from .network import Deployment, cut_from_server
 from .people import Bot, IrcUser, Person, User
 
 # The longest that any step of a recovery may take. Only something broken takes so long, even on a loaded machine.
 RECOVERY_SECONDS = 120
+# How long ngircd keeps the nickname of a silent client: its default PingTimeout and PongTimeout.
+NICKNAME_SECONDS = 140
 # The pause between a member's messages. biboumi passes on one a second for each user.
 ROOM_PAUSE, DIRECT_PAUSE = 2.0, 0.25
+# The pause in an IRC channel that has been silent for a while, so that biboumi soon gets through its backlog.
+SLOW_PAUSE, SILENT_SECONDS = 6.0, 15
 
 
 async def patiently(step: Callable[[], Awaitable[object]]) -> None:
@@ -108,6 +114,7 @@ class World:
         self.gateways[gateway.domain] = gateway
         people: list[Person] = [*self.users]
         for copy, roles in enumerate([("active",), ("active", "standby")]):
+            self.deployment.add_machine(f"{gateway.domain}-{copy}-connector")
             gateway.connectors[copy] = gateway.start(copy)
             await patiently(lambda roles=roles: self.deployment.instances(gateway.domain, *roles))
         await patiently(lambda: self.find_command(gateway))
@@ -135,33 +142,31 @@ class World:
         while True:
             for person in self.flows[flow]:
                 person.say(flow)
-                await asyncio.sleep((ROOM_PAUSE if flow.is_room else DIRECT_PAUSE) / len(flow.members))
+                await asyncio.sleep(self.pause(flow) / len(flow.members))
+
+    def pause(self, flow: Flow) -> float:
+        if self.is_irc(flow.name) and self.ledger.silent_pairs(flow, time.monotonic() - SILENT_SECONDS):
+            return SLOW_PAUSE
+        return ROOM_PAUSE if flow.is_room else DIRECT_PAUSE
+
+    def is_irc(self, name: str) -> bool:
+        return isinstance(self.gateways.get(name), Gateway)
 
     async def find_command(self, gateway: Copies) -> None:
         running = [(copy, pid) for copy in gateway.connectors for pid in gateway.pids(copy)[-1:] if is_running(pid)]
         assert len(running) == 1, f"{len(running)} copies of {gateway.domain} are running"
         [(gateway.active, self.commands[gateway.domain])] = running
 
-    async def cause(self, fault: Fault, downtime: float) -> None:
-        """Returns when the target or its replacement is running."""
-        if fault.kind == "gateway":
-            gateway, pid = self.gateways[fault.target], self.commands[fault.target]
-            if fault.is_kill:
-                os.kill(pid, signal.SIGKILL)
-            else:
-                await self.stop(gateway.connectors[gateway.active], fault)
-                gateway.connectors[gateway.active] = gateway.start(gateway.active)
-            while is_running(pid):
-                await asyncio.sleep(0.05)
-            fault.exited = time.monotonic()
-            self.has_stale_joins &= not isinstance(gateway, Groups)
-            await patiently(lambda: self.find_command(gateway))
-            await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
-            return
+    async def cause(self, fault: Fault) -> None:
+        """Returns when the deployment has recovered."""
+        await {"node": self.restart, "server": self.restart, "gateway": self.replace_gateway,
+               "power": self.lose_power, "cluster": self.restart_cluster, "cut": self.cut}[fault.kind](fault)
+
+    async def restart(self, fault: Fault) -> None:
         program = next(it for it in reversed(self.deployment.programs) if it.name == fault.target)
         await self.stop(program, fault)
         fault.exited = time.monotonic()
-        await asyncio.sleep(downtime)
+        await asyncio.sleep(fault.downtime)
         if fault.kind == "server":
             self.has_stale_joins = True
             self.deployment.spawn(program.name, *program.process.args)
@@ -169,6 +174,83 @@ class World:
             await self.join(list(self.flows))
             await self.outlast_old_sessions()
         await patiently(self.deployment.start_nodes)
+        fault.recovered = await self.recover()
+
+    async def restart_cluster(self, fault: Fault) -> None:
+        """No node starts before the last has exited, so none can hand its memory to another."""
+        await asyncio.gather(*(self.stop(node, fault) for node in self.deployment.nodes.values()))
+        fault.exited = time.monotonic()
+        await asyncio.sleep(fault.downtime)
+        await patiently(self.deployment.start_nodes)
+        fault.recovered = await self.recover()
+
+    async def replace_gateway(self, fault: Fault) -> None:
+        gateway, pid = self.gateways[fault.target], self.commands[fault.target]
+        if fault.is_kill:
+            os.kill(pid, signal.SIGKILL)
+        else:
+            await self.stop(gateway.connectors[gateway.active], fault)
+            gateway.connectors[gateway.active] = gateway.start(gateway.active)
+        while is_running(pid):
+            await asyncio.sleep(0.05)
+        fault.exited = time.monotonic()
+        self.has_stale_joins &= not isinstance(gateway, Groups)
+        await patiently(lambda: self.find_command(gateway))
+        await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
+        fault.recovered = await self.recover()
+
+    async def lose_power(self, fault: Fault) -> None:
+        """The machine stays off until the users are back, because its resets would free their nicknames early."""
+        gateway = self.gateways[fault.target]
+        copy, connector = gateway.active, gateway.connectors[gateway.active]
+        self.deployment.power_off(connector)
+        fault.exited = time.monotonic()
+        self.has_stale_joins &= not isinstance(gateway, Groups)
+        await patiently(lambda: self.find_command(gateway))
+        fault.recovered = await self.recover(RECOVERY_SECONDS + NICKNAME_SECONDS * self.is_irc(gateway.domain))
+        await asyncio.to_thread(self.deployment.machines[connector.name].power_on)
+        gateway.connectors[copy] = gateway.start(copy)
+        await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
+
+    async def cut(self, fault: Fault) -> None:
+        async with self.reacting(fault) if fault.is_outage else contextlib.nullcontext():
+            with cut_from_server():
+                await asyncio.sleep(fault.downtime)
+            fault.recovered = await self.recover()
+
+    @contextlib.asynccontextmanager
+    async def reacting(self, fault: Fault) -> AsyncIterator[None]:
+        """In an outage, `required` may end components (U8), and a user may be told that a join has ended (J3)."""
+        async def reconnect(bot: Bot) -> None:
+            while bot.is_connected:
+                await asyncio.sleep(0.05)
+            fault.resets[bot.member] = time.monotonic()
+            self.ledger.interruptions[f"the stream of {bot.member.name} ended"] += 1
+            await patiently(bot.connect)
+
+        async def rejoin(user: User, flow: Flow, room: str) -> None:
+            """Only this user and this room: a join by anyone who was not told would hide that they are stranded."""
+            user.removed_from.discard(room)
+            while True:
+                if room in user.removed_from:
+                    self.ledger.interruptions[f"a user was told to have left {flow.name}"] += 1
+                    user.addresses.pop(flow, None)
+                    await patiently(lambda: user.join(flow, room))
+                await asyncio.sleep(0.05)
+
+        # No uplink carries the domain of the bot on s2s, so its stream has no reason to end.
+        tasks = [asyncio.create_task(reconnect(bot)) for bot in self.bots if bot.member.name in UPLINKED]
+        tasks += [asyncio.create_task(rejoin(user, flow, self.gateways[flow.name].room))
+                  for flow in self.flows if flow.is_room for user in self.users]
+        yield
+        for task in tasks:
+            task.cancel()
+        # Whoever could not return has been reported as stranded.
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for domain, gateway in self.gateways.items():
+            if domain in UPLINKED and not is_running(self.commands[domain]):
+                self.ledger.interruptions[f"the command of {domain} was stopped"] += 1
+                await patiently(lambda gateway=gateway: self.find_command(gateway))
 
     async def outlast_old_sessions(self) -> None:
         """When the server bounces a message for a user's old session, biboumi removes the new one too, and says so."""
@@ -193,14 +275,17 @@ class World:
         if not fault.is_kill and fault.kind != "server" and program.process.returncode != 0:
             self.ledger.fail("process", f"{program.name} ended with {program.process.returncode} after SIGTERM")
 
-    async def recover(self) -> None:
-        """Waits until every member hears every other. Stranded users rejoin by hand, so that the run can go on."""
+    async def recover(self, seconds: float = RECOVERY_SECONDS) -> float:
+        """Waits until every member hears every other without a backlog, and returns that time.
+
+        Stranded users are reported, and then rejoin by hand so that the run can go on."""
         since = time.monotonic()
-        while time.monotonic() < since + RECOVERY_SECONDS:
-            if not self.is_silent(since):
-                return
+        while (now := time.monotonic()) < since + seconds:
+            if not self.is_silent(max(since, now - IN_FLIGHT)):
+                return now
             await asyncio.sleep(0.25)
-        await self.join(self.ledger.stranded(list(self.flows), since))
+        await self.join(self.ledger.stranded(list(self.flows), now - RECOVERY_SECONDS / 2))
+        return time.monotonic()
 
     async def check_processes(self) -> None:
         """Records whatever has ended without a fault, and replaces it where possible."""
