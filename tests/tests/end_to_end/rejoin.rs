@@ -1,5 +1,7 @@
 //! Users stay in their rooms when the instance changes (contract J).
 
+mod restarts;
+
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
@@ -15,7 +17,11 @@ const PASSWORD: &str = "open-sesame";
 
 /// Three nodes with an uplink to `host`, and a listener with `rejoin` on their spare ports.
 fn start(host: &Host, policy: &str, hold: u32) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(3)?;
+    start_nodes(3, host, policy, hold)
+}
+
+fn start_nodes(count: usize, host: &Host, policy: &str, hold: u32) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(count)?;
     for node in &mut cluster[..] {
         node.configure(|config| {
             config.more = format!(

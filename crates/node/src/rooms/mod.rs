@@ -3,7 +3,7 @@
 //!
 //! [`Rooms`] owns the joins: it holds this node's copy of the record, and has no I/O. [`Rejoin`]
 //! shares it between tasks, shows it the router's stanzas and sends its output. [`Replication`]
-//! copies changes to the other nodes.
+//! copies changes to the other nodes, and [`RecordKeeper`] keeps the record across a restart.
 //!
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
 //! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` and
@@ -21,6 +21,7 @@ mod proto;
 mod record;
 mod rejoin;
 mod replication;
+mod restart;
 mod state;
 mod traffic;
 mod undelivered;
@@ -34,6 +35,7 @@ pub(crate) use join::{Join, JoinChange, JoinId, JoinLocation, JoinPhase};
 pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest};
 pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
+pub(crate) use restart::RecordKeeper;
 pub(crate) use state::Rooms;
 pub(crate) use view::{DomainView, RoomInstance};
 pub(crate) use watch::PresenceSource;

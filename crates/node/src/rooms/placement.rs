@@ -258,7 +258,7 @@ impl Rooms {
     }
 
     /// Ends `join` and tells its user.
-    fn end_and_notify(&mut self, join: &Join, now: Instant) {
+    pub(super) fn end_and_notify(&mut self, join: &Join, now: Instant) {
         self.update_progress(join.id, |it| it.withheld = None);
         self.end(join, now);
         self.output.to_users.push(join.presence.removal());

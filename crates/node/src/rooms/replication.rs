@@ -23,14 +23,14 @@ use crate::instances::{InstanceStreamId, millis};
 const REQUEST_BYTES: usize = 128 * 1024;
 const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
 const ENDED_BYTES: usize = 64;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Sends this node's changes to each other node, and merges theirs.
 #[derive(Clone)]
 pub(crate) struct Replication {
-    rejoin: Arc<Rejoin>,
-    router: Arc<dyn RoomRouter>,
+    pub(super) rejoin: Arc<Rejoin>,
+    pub(super) router: Arc<dyn RoomRouter>,
     registry: Registry,
     /// The position up to which each live node has the changes.
     copied: watch::Sender<HashMap<NodeId, u64>>,
@@ -81,11 +81,26 @@ impl Replication {
 
     /// Waits until the other nodes have every change so far.
     pub(crate) async fn flush(&self) {
-        let head = self.rejoin.state.lock().rooms.head();
+        let head = self.head();
         let mut copied = self.copied.subscribe();
         let _ = copied
             .wait_for(|it| it.values().all(|it| *it >= head))
             .await;
+    }
+
+    /// The position of the latest change.
+    pub(super) fn head(&self) -> u64 {
+        self.rejoin.state.lock().rooms.head()
+    }
+
+    pub(super) fn merge_all(&self, changes: Vec<proto::Change>) {
+        let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
+        self.rejoin.with_rooms(&*self.router, |joins| {
+            let now = Instant::now();
+            changes
+                .into_iter()
+                .for_each(|it| joins.rooms.merge(it, now));
+        });
     }
 
     async fn send(self, id: NodeId, node: NodeInfo) {
@@ -121,7 +136,7 @@ impl Replication {
     }
 
     /// The next request's changes, and the position of its last.
-    fn changes_since(&self, copied: u64) -> (u64, Vec<proto::Change>) {
+    pub(super) fn changes_since(&self, copied: u64) -> (u64, Vec<proto::Change>) {
         let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
         for (position, change) in self.rejoin.state.lock().rooms.since(copied) {
             bytes += match &change {
@@ -148,18 +163,12 @@ impl Joins for Replication {
         let MergeRequest { node, changes } = request.into_inner();
         let gate = self.registry.peer_gate();
         gate.check_member(&caller, NodeId(node))?;
-        let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
-        self.rejoin.with_rooms(&*self.router, |joins| {
-            let now = Instant::now();
-            changes
-                .into_iter()
-                .for_each(|it| joins.rooms.merge(it, now));
-        });
+        self.merge_all(changes);
         Ok(Response::new(MergeResponse {}))
     }
 }
 
-fn encode(change: JoinChange) -> proto::Change {
+pub(super) fn encode(change: JoinChange) -> proto::Change {
     let (id, stream, join) = match change {
         JoinChange::End(id, stream) => (id, stream, None),
         JoinChange::Put(join) => (join.id, join.location.stream, Some(join)),
@@ -192,7 +201,7 @@ fn encode(change: JoinChange) -> proto::Change {
 }
 
 /// `None` for a change that this release does not understand.
-fn decode(change: proto::Change) -> Option<JoinChange> {
+pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
     let id = JoinId {
         time: change.time,
         node: NodeId(change.first_node),

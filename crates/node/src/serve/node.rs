@@ -36,7 +36,7 @@ use crate::federation::{DialbackKeys, Federation};
 use crate::instances::Instances;
 use crate::logging::Logging;
 use crate::peer::{LinkPeer, LocalIncarnation, Peers};
-use crate::rooms::Replication;
+use crate::rooms::{RecordKeeper, Replication};
 use crate::router::Switch;
 use crate::telemetry::metrics::MetricsRegistry;
 use crate::uplink::UplinkManager;
@@ -61,6 +61,7 @@ pub(super) struct RunningNode {
     federation: Arc<Federation>,
     peers: Arc<Peers>,
     joins: Replication,
+    record: RecordKeeper,
     components: Arc<ComponentPorts>,
     uplinks: Arc<UplinkManager>,
     domains: Arc<DomainMonitor>,
@@ -162,13 +163,16 @@ impl RunningNode {
             watcher: CertificateWatcher::default(),
             pending: Some(Vec::new()),
         };
+        let joins = Replication::new(
+            Arc::clone(&switch.dispatcher.rejoin),
+            Arc::new(Arc::clone(&switch.dispatcher)),
+            registry.clone(),
+        );
+        let data_dir = &reloader.running.node.data_dir;
         let mut node = Self {
             state: ServiceState::new(registry.clone()),
-            joins: Replication::new(
-                Arc::clone(&switch.dispatcher.rejoin),
-                Arc::new(Arc::clone(&switch.dispatcher)),
-                registry.clone(),
-            ),
+            record: RecordKeeper::open(joins.clone(), registry.clone(), data_dir),
+            joins,
             instances,
             registry,
             switch,
@@ -228,6 +232,7 @@ impl RunningNode {
             services.add_service(for_peers);
             services.add_service(history);
             services.add_service(self.joins.service());
+            services.add_service(self.record.service());
             servers.spawn(
                 peer_server::serve(
                     listener,
@@ -258,8 +263,8 @@ impl RunningNode {
         servers.spawn(run_on_own_thread("API", || api).boxed());
         let reminding = security.certificates().clone().log_reminders();
         servers.spawn(async { match reminding.await {} }.boxed());
-        let dispatcher = Arc::clone(&self.switch.dispatcher);
-        servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} }.boxed());
+        let recording = self.record.clone().run();
+        servers.spawn(async { match recording.await {} }.boxed());
         let replicating = self.joins.clone().run();
         servers.spawn(async { match replicating.await {} }.boxed());
         let follow_links = follow_nodes(self.registry.clone(), self.peers.clone());
@@ -407,6 +412,7 @@ impl RunningNode {
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
         let links = self.peers.shutdown(Instant::now() + LINK_DRAIN);
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
+        self.record.save().await;
         // It may have been elected meanwhile.
         self.registry.transfer_leadership().await;
         self.registry.leave().await;

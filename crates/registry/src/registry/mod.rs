@@ -5,6 +5,7 @@
 //! [`Registry::register`].
 
 mod instances;
+mod restart;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
+pub use self::restart::ClusterMember;
 use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
 use crate::config::Config;
 use crate::incarnation::{IncarnationState, LeaseKeeper, Lifecycle, OwnLease};

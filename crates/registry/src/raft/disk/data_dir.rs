@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::environment::RegistryEnvironment;
@@ -177,12 +177,7 @@ fn make_identity(
         text,
         "format: {FORMAT}\ncluster: {cluster}\nnode: {node}\nid: {id}\n"
     );
-    let temporary = file.with_extension("new");
-    let mut new = private_file::create(&temporary).map_err(failed)?;
-    new.write_all(text.as_bytes()).map_err(failed)?;
-    new.sync_all().map_err(failed)?;
-    fs::rename(&temporary, file).map_err(failed)?;
-    private_file::sync_directory(file).map_err(failed)?;
+    private_file::replace(file, text.as_bytes()).map_err(failed)?;
     Ok(NodeId(id))
 }
 

@@ -19,6 +19,7 @@ pub(crate) use self::environment::{OsEnvironment, RegistryEnvironment, run_block
 #[cfg(test)]
 pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;
+pub use self::private_file::replace as replace_private_file;
 pub(crate) use self::snapshot::SnapshotContent;
 #[cfg(test)]
 pub(crate) use self::snapshot::encode as encode_snapshot;

@@ -2,7 +2,7 @@
 //! could vote as this node.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -17,6 +17,22 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 /// Opens or creates a file for writing, and truncates it.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     options().truncate(true).open(path)
+}
+
+/// Writes a file atomically and durably.
+///
+/// # Errors
+///
+/// When the disk fails or is full. No partial file remains.
+pub fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let written = create(&temporary).and_then(|mut file| {
+        file.write_all(contents)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    sync_directory(path)
 }
 
 fn options() -> OpenOptions {

@@ -1,0 +1,144 @@
+//! Decides where a starting node gets its record. No I/O.
+//!
+//! A file misses the leaves that the cluster saw after it was written. If a majority of the voters
+//! has one, then every quorum has lost a member by the time of the newest, so that one is safe.
+
+use switchyard_registry::NodeId;
+
+/// Orders saved records: the registry revision, then the wall clock in microseconds.
+pub(super) type SavePoint = (u64, u64);
+
+/// What a member has to offer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Offer {
+    /// It does not respond.
+    Unknown,
+    /// It has crashed, is new, or runs an older release.
+    Nothing,
+    Saved(SavePoint),
+    /// The record that is in force, with the position of its latest change.
+    Current(u64),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MemberOffer {
+    pub(super) id: NodeId,
+    pub(super) is_voter: bool,
+    pub(super) offer: Offer,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The record of this member, up to this position.
+    Member(NodeId, u64),
+    OwnFile,
+    /// Another member is about to restore its file, or may still start.
+    Pending,
+    Nowhere,
+}
+
+/// `members` includes the node `own`.
+pub(super) fn choose(own: NodeId, members: &[MemberOffer]) -> Source {
+    let (mut newest, mut saved_voters) = (None, 0);
+    for member in members {
+        match member.offer {
+            Offer::Current(head) => return Source::Member(member.id, head),
+            Offer::Saved(point) => {
+                newest = newest.max(Some((point, member.id)));
+                saved_voters += usize::from(member.is_voter);
+            }
+            Offer::Unknown | Offer::Nothing => {}
+        }
+    }
+    let voters = members.iter().filter(|it| it.is_voter).count();
+    match newest.filter(|_| saved_voters * 2 > voters) {
+        Some((_, id)) if id == own => Source::OwnFile,
+        Some(_) => Source::Pending,
+        None if members.iter().any(|it| it.offer == Offer::Unknown) => Source::Pending,
+        None => Source::Nowhere,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The choice of node 0. Nodes after the third are learners.
+    fn choice(offers: &[Offer]) -> Source {
+        let members = offers.iter().zip(0..).map(|(offer, id)| MemberOffer {
+            id: NodeId(id),
+            is_voter: id < 3,
+            offer: *offer,
+        });
+        choose(NodeId(0), &members.collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn contract_j4_only_the_newest_file_of_a_majority_is_restored() {
+        use Offer::{Current, Nothing, Saved, Unknown};
+        // The revision counts before the clock.
+        let (old, new) = (Saved((7, 900)), Saved((8, 100)));
+        for (offers, expected) in [
+            (&[old][..], Source::OwnFile),
+            (&[Nothing], Source::Nowhere),
+            (&[new, old, Unknown], Source::OwnFile),
+            (&[new, Nothing, old], Source::OwnFile),
+            (&[old, new, Unknown], Source::Pending),
+            (&[Nothing, new, old], Source::Pending),
+            (&[new, Nothing, Unknown], Source::Pending),
+            (&[new, Nothing, Nothing], Source::Nowhere),
+            (&[new, Nothing, Nothing, old], Source::Nowhere),
+            (&[new, old, Current(5)], Source::Member(NodeId(2), 5)),
+        ] {
+            assert_eq!(choice(offers), expected, "{offers:?}");
+        }
+    }
+
+    /// Three nodes stop, crash and start at random, and time passes. A restored record must be
+    /// from after the last moment with a quorum, and must exist if no node has crashed.
+    #[test]
+    fn contract_j4_a_restored_record_has_missed_nothing_that_a_quorum_saw() {
+        let mut restores = 0;
+        for seed in 0..500 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let may_crash = rng.bool();
+            // Whether each node runs, and its record. The revision counts the steps with a quorum.
+            let (mut nodes, mut revision) = ([(true, Offer::Current(0)); 3], 0);
+            for time in 0..60 {
+                let (is_up, offer) = &mut nodes[rng.usize(..3)];
+                *offer = match *offer {
+                    _ if *is_up && may_crash && rng.u8(..4) == 0 => Offer::Nothing,
+                    Offer::Current(seen) => Offer::Saved((seen, time)),
+                    kept => kept,
+                };
+                *is_up = !*is_up;
+                let has_quorum = nodes.iter().filter(|it| it.0).count() >= 2;
+                for own in [0, 1, 2, 0, 1, 2] {
+                    let members = nodes.iter().zip(0..).map(|(it, id)| MemberOffer {
+                        id: NodeId(id),
+                        is_voter: true,
+                        offer: if it.0 { it.1 } else { Offer::Unknown },
+                    });
+                    let source = choose(NodeId(own as u64), &members.collect::<Vec<_>>());
+                    nodes[own].1 = match (nodes[own], source) {
+                        ((false, _) | (_, Offer::Current(_)), _) => continue,
+                        (_, Source::Member(_, seen)) => Offer::Current(seen),
+                        ((_, Offer::Saved((seen, _))), Source::OwnFile) => {
+                            assert_eq!(seen, revision, "seed {seed}");
+                            restores += 1;
+                            Offer::Current(seen)
+                        }
+                        _ => continue,
+                    };
+                }
+                revision += u64::from(has_quorum);
+                for (_, offer) in nodes.iter_mut().filter(|it| it.0 && has_quorum) {
+                    let has_record = matches!(offer, Offer::Current(_));
+                    assert!(has_record || may_crash, "seed {seed}");
+                    *offer = Offer::Current(revision);
+                }
+            }
+        }
+        assert!(restores > 500, "{restores}");
+    }
+}

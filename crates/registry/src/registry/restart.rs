@@ -1,0 +1,58 @@
+//! The methods of [`Registry`] for state that a node keeps across a restart, outside the registry.
+
+use std::io;
+
+use tonic::transport::Channel;
+
+use super::Registry;
+use crate::raft::wire::ChannelKind;
+use crate::{NodeId, PeerAddress};
+
+/// A member of the cluster, whether or not it runs.
+#[derive(Debug)]
+pub struct ClusterMember {
+    /// Its id.
+    pub id: NodeId,
+    /// False for a learner.
+    pub is_voter: bool,
+    /// To its `cluster.listen`. `None` for this node, or if the address is invalid.
+    pub channel: Option<Channel>,
+}
+
+impl Registry {
+    /// The members as far as this node knows, also before it has joined. Empty unless it is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn members(&self) -> Vec<ClusterMember> {
+        let stored = self.core.replica.read(|state| state.membership.clone());
+        let own = self.node_id().0;
+        let is_member = stored.membership().get_node(&own).is_some();
+        let members = stored.nodes().filter(|_| is_member).map(|(id, member)| {
+            let address = self.core.address(*id, Some(member)).filter(|_| *id != own);
+            let peer = address.map(|address| PeerAddress {
+                address: address.to_string(),
+                name: Some(member.name.clone()),
+            });
+            ClusterMember {
+                id: NodeId(*id),
+                is_voter: stored.voter_ids().any(|it| it == *id),
+                channel: peer.and_then(|it| self.core.channel(it, ChannelKind::Operator).ok()),
+            }
+        });
+        members.collect()
+    }
+
+    /// What [`Self::latest_boot`] was when the data directory was opened.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn boot_at_start(&self) -> u64 {
+        self.core.last_boot
+    }
+
+    /// A counter in the data directory, which every release raises before it joins.
+    #[doc(hidden)]
+    pub async fn latest_boot(&self) -> io::Result<u64> {
+        let boot = self.core.store.call(|db| db.last_boot()).await;
+        boot.map_err(io::Error::other)
+    }
+}
