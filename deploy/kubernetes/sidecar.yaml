@@ -5,7 +5,10 @@ kind: Deployment
 metadata:
   name: gateway
 spec:
-  replicas: 2
+  # With the chart's defaults, a second copy would be active too, or refused. For more, first set
+  # conflict_behaviour = "share" and a balance policy on the listener: see docs/guides/replicas.md.
+  replicas: 1
+  strategy: {type: Recreate}
   selector:
     matchLabels: {app.kubernetes.io/name: gateway}
   template:

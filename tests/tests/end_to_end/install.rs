@@ -43,6 +43,24 @@ fn contract_a4_the_service_manager_is_notified_of_start_reload_and_stop() -> Res
 }
 
 #[test]
+fn a_node_sends_keep_alives_to_the_service_manager() -> Result<()> {
+    Cluster::prepare(1)?.run(|cluster| {
+        let path = cluster.dir().join("notify");
+        let socket = UnixDatagram::bind(&path)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        let variable = format!("NOTIFY_SOCKET={}", path.display());
+        cluster[0].run_by(vec!["env".into(), variable, "WATCHDOG_USEC=400000".into()]);
+        cluster[0].start()?;
+        let (mut keep_alives, mut buffer) = (0, [0; 1024]);
+        while keep_alives < 3 {
+            let length = socket.recv(&mut buffer).context("no keep-alive")?;
+            keep_alives += usize::from(&buffer[..length] == b"WATCHDOG=1\n");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_l1_check_config_summarises_the_skipped_keys_that_need_no_action() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("mongooseim.toml");

@@ -27,6 +27,7 @@ pub(crate) use self::node::NodeRemoved;
 use self::node::RunningNode;
 use self::ports::BoundPorts;
 use self::readiness::ServiceManager;
+pub(crate) use self::readiness::send_keep_alives;
 use self::security::PortSecurity;
 pub(crate) use self::signals::Signals;
 use crate::config::NodeConfig;
@@ -80,6 +81,7 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
         }
         never = signals.reload.drive(&mut reloader, &manager) => match never {},
         never = manager.run() => match never {},
+        never = send_keep_alives() => match never {},
     };
     ServiceManager::stopping(&outcome);
     node.drain().await;

@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::stream::{self, Stream, StreamExt};
 use sd_notify::NotifyState;
 use switchyard_registry::Registry;
-use tokio::time::{Instant, sleep_until};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
@@ -135,6 +136,18 @@ impl ServiceManager {
             status.push_str("; the last reload failed: see the log");
         }
         notify(&[NotifyState::Status(&status)]);
+    }
+}
+
+/// Tells systemd that the calling task is alive, if the unit has `WatchdogSec`.
+pub(crate) async fn send_keep_alives() -> Infallible {
+    let Some(limit) = sd_notify::watchdog_enabled().filter(|it| !it.is_zero()) else {
+        return std::future::pending().await;
+    };
+    loop {
+        // It blocks while systemd does not read. A failure shows as systemd's timeout.
+        let _best_effort = spawn_blocking(|| sd_notify::notify(&[NotifyState::Watchdog])).await;
+        sleep(limit / 3).await;
     }
 }
 

@@ -105,8 +105,12 @@ impl Connector {
         component.receive_stream_error(condition)
     }
 
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_child(&self.process)
+    }
+
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(Pid::from_child(&self.process), signal)?)
+        Ok(kill_process(self.pid(), signal)?)
     }
 
     pub(super) fn wait_exit(&mut self) -> Result<ExitStatus> {

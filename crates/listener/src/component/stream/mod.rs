@@ -485,7 +485,8 @@ impl ComponentStream {
             Some(Resumption::Enable(token)) => format!(
                 "<enabled xmlns='{SM}' id='{}' resume='true' max='{}'/>",
                 token.to_hex(),
-                self.config.hold.as_secs()
+                // XEP-0198's schema forbids zero.
+                self.config.hold.as_secs().max(1)
             ),
             Some(Resumption::Resume(token)) => {
                 format!("<resumed xmlns='{SM}' previd='{}' h='0'/>", token.to_hex())

@@ -14,6 +14,14 @@ fn resume(token: &str) -> String {
 }
 
 #[tokio::test]
+async fn max_is_positive_for_a_hold_below_a_second() {
+    let fixture = Fixture::configured(|it| it.hold = Duration::from_millis(500)).await;
+    let mut client = fixture.attempt("a.example", ENABLE, SECRET).await;
+    assert_eq!(client.element().await, "<handshake/>");
+    assert_eq!(attribute(&client.element().await, "max"), "1");
+}
+
+#[tokio::test]
 async fn a_token_resumes_and_uncertain_stanzas_bounce() {
     let fixture = Fixture::configured(|it| it.hold = Duration::from_secs(7)).await;
     let mut client = fixture.attempt("a.example", ENABLE, SECRET).await;

@@ -49,6 +49,7 @@ impl Helper {
             // These are meant for the connector.
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC")
+            .env_remove("WATCHDOG_PID")
             .stdin(Stdio::null())
             .process_group(0);
         Ok(helper)
@@ -66,8 +67,21 @@ pub(super) fn exec(command: &[OsString]) -> anyhow::Result<std::convert::Infalli
         "the connector has exited"
     );
     let (program, args) = command.split_first().context("the command is empty")?;
+    #[cfg(target_os = "linux")]
+    restore_huge_pages();
     let error = Command::new(program).args(args).env_remove(VARIABLE).exec();
     Err(error).with_context(|| program.display().to_string())
+}
+
+/// The allocator disables transparent huge pages before `main`, and `exec` keeps that. The earlier
+/// setting is lost, so this takes that of the connector's parent.
+#[cfg(target_os = "linux")]
+fn restore_huge_pages() {
+    let status = |pid| procfs::process::Process::new(pid)?.status();
+    let parent = status(Pid::as_raw(getppid())).and_then(|connector| status(connector.ppid));
+    if !parent.is_ok_and(|it| it.thp_enabled == Some(false)) {
+        let _unsupported = rustix::thread::disable_transparent_huge_pages(false);
+    }
 }
 
 /// The path of this executable. On Linux it stays valid after a package upgrade has replaced the

@@ -3,6 +3,7 @@
 mod helper;
 mod members;
 mod process_group;
+mod signals;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -21,9 +22,10 @@ use tokio_util::sync::CancellationToken;
 
 use self::helper::Helper;
 use self::process_group::ProcessGroup;
+use self::signals::ForwardedSignals;
 use super::exit::CommandError;
 use crate::config::{HostPort, read_secret_file};
-use crate::serve::{Signals, raise_file_limit};
+use crate::serve::{Signals, raise_file_limit, send_keep_alives};
 use crate::tls::CaFile;
 use crate::{allocator, logging};
 
@@ -99,11 +101,12 @@ fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> Result<(), Comman
 
 async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()> {
     let mut signals = Signals::install()?;
+    let forwarded = ForwardedSignals::install().context("cannot handle signals")?;
     let listen = config.listen;
     let connector =
         Connector::bind(config).with_context(|| format!("cannot listen on {listen}"))?;
     let command = args.domain.clone().map(|domain| {
-        let group = ProcessGroup::new(args.command.clone());
+        let group = ProcessGroup::new(args.command.clone(), forwarded);
         group.map(|group| (domain, group))
     });
     let command = command.transpose().context("cannot start the watchdog")?;
@@ -120,11 +123,14 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
             None => connector.serve(stop.clone()).await,
         }
     };
-    tokio::join!(serving, async {
+    let stopping = async {
         signals.stop_requested().await;
         stop.cancel();
-    });
-    Ok(())
+    };
+    tokio::select! {
+        _ = async { tokio::join!(serving, stopping) } => Ok(()),
+        never = send_keep_alives() => match never {},
+    }
 }
 
 fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, wait};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use switchyard_listener::internal::boot_time;
 use switchyard_listener::{Program, ProgramEvent};
 use tokio::signal::unix::{self, SignalKind};
@@ -16,6 +16,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::helper::Helper;
 use super::members;
+use super::signals::ForwardedSignals;
 use super::watchdog::{KillOrder, Watchdog};
 
 /// The group is polled, because no signal reports the exit of a process that is not the connector's
@@ -31,6 +32,7 @@ pub(super) struct ProcessGroup {
     /// The time in `order`, as the supervisor gave it.
     kill_at: Option<Instant>,
     children: unix::Signal,
+    forwarded: ForwardedSignals,
     ticks: Interval,
 }
 
@@ -45,7 +47,7 @@ struct RunningGroup {
 
 impl ProcessGroup {
     /// Takes over reaping all children of this process. Needs a tokio runtime.
-    pub(super) fn new(command: Vec<OsString>) -> io::Result<Self> {
+    pub(super) fn new(command: Vec<OsString>, forwarded: ForwardedSignals) -> io::Result<Self> {
         // Otherwise the command's orphans stay in its group as zombies wherever process 1 does not
         // reap.
         #[cfg(target_os = "linux")]
@@ -56,6 +58,7 @@ impl ProcessGroup {
             command,
             run: None,
             children: unix::signal(SignalKind::child())?,
+            forwarded,
             watchdog: Some(Watchdog::start()?),
             order: KillOrder::default(),
             kill_at: None,
@@ -134,6 +137,12 @@ impl Program for ProcessGroup {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent> {
+        while let Some(signal) = self.forwarded.take(cx) {
+            // Only to the first process, as from systemd: its children may have no handler.
+            if let Some(run) = self.run.as_ref().filter(|it| !it.has_exited) {
+                let _best_effort = kill_process(run.leader, signal);
+            }
+        }
         while let Poll::Ready(Some(())) = self.children.poll_recv(cx) {
             if let Some(status) = self.reap() {
                 return Poll::Ready(ProgramEvent::Exited(status));

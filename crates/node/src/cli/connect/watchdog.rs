@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::helper::Helper;
 use super::members;
+use super::signals::ForwardedSignals;
 use crate::serve::Signals;
 
 const EXIT_POLL: Duration = Duration::from_millis(20);
@@ -94,7 +95,7 @@ pub(super) async fn run(
     configure: impl Fn() -> Option<ConnectorConfig>,
 ) -> anyhow::Result<()> {
     // A service manager may signal all processes of the service.
-    let _ignored = Signals::install()?;
+    let _ignored = (Signals::install()?, ForwardedSignals::install()?);
     let input = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let (mut lines, mut order) = (BufReader::new(input).lines(), KillOrder::default());
     loop {

@@ -8,6 +8,8 @@ mod lifecycle;
 mod outages;
 #[cfg(target_os = "linux")]
 mod survivors;
+#[cfg(target_os = "linux")]
+mod systemd;
 mod upgrade;
 
 use std::fs::File;
