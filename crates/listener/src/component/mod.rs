@@ -10,6 +10,7 @@ mod registrar;
 mod resumption;
 mod router;
 mod stream;
+mod uplink_check;
 
 pub use connection::SteppedStream;
 pub(crate) use connection::{PingKey, PingReply};
@@ -20,3 +21,4 @@ pub use router::{RouteSession, Router};
 pub(crate) use router::{bounce_unacknowledged, return_undelivered};
 pub use stream::ComponentStream;
 pub(crate) use stream::HANDSHAKE;
+pub use uplink_check::{OWN_CLUSTER_TEXT, uplink_check_name};

@@ -89,6 +89,12 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
+    /// Identifies this node's cluster to an uplink (contract U10). `None` until it has joined one.
+    #[doc(hidden)]
+    fn cluster_id(&self) -> Option<u64> {
+        Some(0)
+    }
+
     /// Removes the registration of `connection`, if it still holds one (contract R5). After this
     /// returns, this node pushes no more stanzas to its outbox.
     fn unregister(

@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
 use super::fault::{HostEnd, HostError, HostFault};
-use super::handshake::HostHandshake;
+use super::handshake::{HostHandshake, is_switchyard};
 use super::probes::{ProbeId, Probes};
 use super::server_type::ServerType;
 use crate::component::{RouteSession, Router, bounce_unacknowledged, return_undelivered};
@@ -92,6 +92,16 @@ impl HostStream {
     ///
     /// When the server does not accept the connection.
     pub async fn connect(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
+        Self::connect_checked(socket, dial, async { Ok(()) }).await
+    }
+
+    /// Like [`Self::connect`]. If Switchyard responds, `check` must succeed before the handshake.
+    #[doc(hidden)]
+    pub async fn connect_checked(
+        socket: TcpStream,
+        dial: HostDial,
+        check: impl Future<Output = Result<(), HostError>>,
+    ) -> Result<Self, HostError> {
         if let Err(error) = sockets::set_options(&socket, WRITE_TIMEOUT) {
             tracing::debug!(%error, "Socket options not set");
         }
@@ -112,7 +122,10 @@ impl HostStream {
         };
         let mut conversation = Initiator::new(transport, Limits::routed(), timeouts);
         conversation.write(&joining.open()).await?;
-        let header = conversation.header().await?;
+        let (bytes, header) = conversation.header_and_bytes().await?;
+        if is_switchyard(&bytes, &header) {
+            check.await?;
+        }
         conversation.write(&joining.header(&header)?).await?;
         let reply = conversation.element().await?;
         joining

@@ -12,7 +12,8 @@ pub(super) const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-streams";
 pub enum HostFault {
     /// TCP or TLS failed, or no XMPP server responded.
     Unreachable,
-    /// The server does not know the domain, or has another secret for it.
+    /// The server does not know the domain or has another secret for it, or the address leads back
+    /// to this cluster.
     Credentials,
     /// The server prefers another connection for the domain.
     Conflict,

@@ -74,6 +74,14 @@ impl HostHandshake {
     }
 }
 
+/// Whether `header`, written as `bytes`, is like that of a listener or connector of any release.
+pub(super) fn is_switchyard(bytes: &[u8], header: &StreamHeader) -> bool {
+    const START: &[u8] =
+        b"<?xml version='1.0'?><stream:stream xmlns='jabber:component:accept' xmlns:stream='";
+    let id = header.id.as_deref().unwrap_or_default();
+    bytes.starts_with(START) && id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

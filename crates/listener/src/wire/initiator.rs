@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
@@ -93,12 +93,14 @@ impl Initiator {
 
     /// Reads the peer's stream header.
     pub(crate) async fn header(&mut self) -> Result<StreamHeader, DialError> {
+        Ok(self.header_and_bytes().await?.1)
+    }
+
+    /// Like [`Self::header`], and also returns the header as the peer wrote it.
+    pub(crate) async fn header_and_bytes(&mut self) -> Result<(Bytes, StreamHeader), DialError> {
         loop {
             match self.framer.read_header(self.buffer.as_slice()) {
-                Ok(Some(header)) => {
-                    drop(self.buffer.split_to(header.len));
-                    return Ok(header);
-                }
+                Ok(Some(header)) => return Ok((self.buffer.split_to(header.len), header)),
                 Ok(None) => self.read().await?,
                 Err(error) => return Err(DialError::Lost(error.to_string())),
             }

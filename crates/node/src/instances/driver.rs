@@ -268,6 +268,10 @@ impl Registrar for Instances {
         self.0.registry.view(|it| it.is_isolated(Instant::now()))
     }
 
+    fn cluster_id(&self) -> Option<u64> {
+        self.0.registry.cluster_id().map(|it| it.0)
+    }
+
     fn has_other_instance(&self, component: &Component) -> bool {
         let name = name_of(component);
         self.0.update(|it, cx| it.has_replacement(&name, cx))

@@ -26,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
+use super::loop_check;
 use super::machine::{
     StatusChange, UplinkCommand, UplinkEvent, UplinkMachine, UplinkRecord, UplinkView,
 };
@@ -185,6 +186,7 @@ impl UplinkDriver {
                     secret: self.settings.secret.clone(),
                 };
                 let dialling = dial_server(
+                    cx.clone(),
                     self.settings.server.to_string(),
                     joining,
                     Arc::clone(&self.tls),
@@ -320,6 +322,7 @@ async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord) {
 pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'static>)>>>;
 
 async fn dial_server(
+    cx: UplinkContext,
     address: String,
     joining: HostHandshake,
     tls: ClientTls,
@@ -329,7 +332,8 @@ async fn dial_server(
     let socket = socket.map_err(|_| DialError::TimedOut)?;
     let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
     let tls = tls.lock().clone();
-    HostStream::connect(
+    loop_check::log_in(
+        &cx,
         socket,
         HostDial {
             joining,

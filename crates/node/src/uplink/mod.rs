@@ -13,6 +13,7 @@ mod connection_task;
 mod context;
 mod driver;
 mod host_session;
+mod loop_check;
 mod machine;
 mod manager;
 mod overlap;

@@ -103,6 +103,7 @@ fn contract_a3_bad_options_have_their_exit_codes() -> Result<()> {
         (&missing, &["--node", "127.0.0.1:1"], 64, "cannot be read"),
         (file, &["--node", "127.0.0.1:1", "--ca", file], 64, "no CA"),
         (file, &["--node", "127.0.0.1:1"], 1, "cannot listen"),
+        (file, &["--node", "127.0.0.1:1"], 1, "also Prosody's"),
     ] {
         let common = ["connect", "--listen", &taken, "--password-file"];
         let output = cli::run([&common, &[password_file][..], options].concat())?;

@@ -14,6 +14,7 @@ use super::pings::PingKey;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
 use crate::component::resumption::{Admission, Arrival, Resumption};
 use crate::component::stream::{Authenticated, ComponentStream, ResumptionRequest};
+use crate::component::uplink_check;
 use crate::outbox::Outbox;
 use crate::port::StopSignal;
 use crate::settings::{ListenerConfig, LiveConfig};
@@ -88,6 +89,12 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             }
         };
         self.stream.note_header(&self.buffer.split_to(header.len));
+        let name = header.to.as_deref().unwrap_or_default();
+        if let Some(error) = uplink_check::respond(name, || self.registrar.cluster_id()) {
+            // The uplink's node logs the result.
+            let bytes = self.stream.fail(error).bytes;
+            return Err(CloseFrame { bytes, error: None }.into());
+        }
         let response = self.stream.header(&header)?;
         self.write(&response).await?;
         let mut element = BytesMut::new();

@@ -7,6 +7,7 @@ mod signals;
 mod watchdog;
 
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -103,8 +104,15 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
     let mut signals = Signals::install()?;
     let forwarded = ForwardedSignals::install().context("cannot handle signals")?;
     let listen = config.listen;
-    let connector =
-        Connector::bind(config).with_context(|| format!("cannot listen on {listen}"))?;
+    let connector = Connector::bind(config).map_err(|error| {
+        let advice = match error.kind() {
+            ErrorKind::AddrInUse => {
+                "; choose another port with --listen (the default, 5347, is also Prosody's)"
+            }
+            _ => "",
+        };
+        anyhow!("cannot listen on {listen}: {error}{advice}")
+    })?;
     let command = args.domain.clone().map(|domain| {
         let group = ProcessGroup::new(args.command.clone(), forwarded);
         group.map(|group| (domain, group))

@@ -11,6 +11,7 @@ mod survivors;
 #[cfg(target_os = "linux")]
 mod systemd;
 mod upgrade;
+mod uplink_loops;
 
 use std::fs::File;
 
