@@ -219,6 +219,15 @@ groups:
           summary: "{{ $labels.server }} sends stanzas for {{ $labels.domain }} to a stale connection"
           description: "Stop the process of the frozen node, or close its connection on the server."
 
+      - alert: SwitchyardUplinkProbesIgnored
+        expr: max without (instance) (switchyard_domain_uplink_probes_ignored) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.server }} returns no probes of {{ $labels.domain }}"
+          description: "Let the domain send messages to itself in the server's access rule."
+
       - alert: SwitchyardUplinkReconnects
         expr: max without (instance) (increase(switchyard_domain_uplink_reconnects_total[10m])) > 10
         labels:

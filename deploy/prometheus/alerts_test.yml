@@ -451,6 +451,23 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: switchyard_domain_uplink_probes_ignored{job="switchyard", instance="a", domain="bad", server="s:5347"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_probes_ignored{job="switchyard", instance="b", domain="bad", server="s:5347"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_probes_ignored{job="switchyard", instance="a", domain="good", server="s:5347"}
+        values: "0x17 1x3"
+    alert_rule_test:
+      - alertname: SwitchyardUplinkProbesIgnored
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", server: "s:5347", severity: "warning"}
+            exp_annotations:
+              summary: "s:5347 returns no probes of bad"
+              description: "Let the domain send messages to itself in the server's access rule."
+
+  - interval: 1m
+    input_series:
       - series: switchyard_domain_uplink_reconnects_total{job="switchyard", instance="a", domain="bad"}
         values: "0+2x20"
       - series: switchyard_domain_uplink_reconnects_total{job="switchyard", instance="b", domain="bad"}

@@ -48,6 +48,11 @@ pub enum HostFailure {
     Discarding,
     /// It returns a component's messages to itself on any connection, as ejabberd does.
     Spreading,
+    /// It discards a component's messages to itself, as an access rule can.
+    IgnoringProbes,
+    /// It selects the connection for such a message by a hash of the recipient, as Tigase does, and
+    /// every other recipient belongs to a stale connection. The bare domain does not.
+    HashingWithStale,
 }
 
 #[derive(Debug)]
@@ -55,6 +60,8 @@ struct State {
     failure: Mutex<HostFailure>,
     /// Messages from a component to itself that it has returned.
     returned: Mutex<usize>,
+    /// The last such message that it has not.
+    ignored: Mutex<Option<Element>>,
     second: SecondConnection,
     /// How often a domain's last connection has closed.
     gaps: Mutex<u64>,
@@ -98,6 +105,7 @@ impl Host {
             second,
             failure: Mutex::default(),
             returned: Mutex::default(),
+            ignored: Mutex::default(),
             gaps: Mutex::default(),
             greeting: greeting.to_owned(),
             connected: Mutex::default(),
@@ -218,6 +226,16 @@ impl Host {
         })
     }
 
+    /// Returns the last probe that it has discarded.
+    ///
+    /// # Errors
+    ///
+    /// When there is none, or `domain` is not connected.
+    pub fn return_ignored_probe(&self, domain: &str) -> Result<()> {
+        let probe = self.state.ignored.lock().take().context("no probe")?;
+        self.send(domain, &probe.raw)
+    }
+
     /// How many connections `domain` has.
     #[must_use]
     pub fn connections(&self, domain: &str) -> usize {
@@ -326,7 +344,18 @@ impl State {
                     return Err("conflict");
                 }
             }
-            if element.attribute("to") == domain {
+            let to = element.attribute("to");
+            if to == domain || to == element.attribute("from") {
+                let is_lost = match failure {
+                    HostFailure::HashingWithStale => {
+                        (Sha1::digest(to)[0] ^ Sha1::digest(domain)[0]) % 2 == 1
+                    }
+                    _ => failure == HostFailure::IgnoringProbes,
+                };
+                if is_lost {
+                    *self.ignored.lock() = Some(element);
+                    continue;
+                }
                 let (connected, mut returned) = (self.connected.lock(), self.returned.lock());
                 let all: Vec<_> = connected.values().flatten().collect();
                 let chosen = match failure {

@@ -114,6 +114,41 @@ fn contract_u7_probes_that_return_on_another_domains_connection_count_and_reach_
 }
 
 #[test]
+fn contract_u9_a_server_that_returns_no_probes_is_reported_until_one_returns() -> Result<()> {
+    const WORDS: &str = "returns no probes";
+    let host = Host::start("")?;
+    host.fail(HostFailure::IgnoringProbes);
+    start(2, &host.uplink(GATEWAY))?.run(|cluster| {
+        let holder = holder(cluster)?;
+        let (holder, other) = (&cluster[holder], &cluster[1 - holder]);
+        let wait_for_reports = |expected: bool| {
+            eventually("the reports to agree", TIMEOUT * 2, || {
+                for command in [
+                    &["s2s", "status"][..],
+                    &["s2s", "status", "--json"],
+                    &["cluster", "status"],
+                ] {
+                    let printed = other.switchyard(command)?.stdout;
+                    ensure!(printed.contains(WORDS) == expected, "{printed}");
+                    ensure!(!printed.contains("previous connection"), "{printed}");
+                }
+                let name = "switchyard_domain_uplink_probes_ignored";
+                ensure!(http::metric(holder.config().http, name)? == u64::from(expected));
+                Ok(())
+            })
+        };
+        let _gateway = other.connect(GATEWAY)?;
+        wait_for_reports(true)?;
+        holder.wait_for_log("Uplink server returns no probes")?;
+        wait_for_health(holder, 0, "ready")?;
+        host.return_ignored_probe(GATEWAY)?;
+        wait_for_reports(false)?;
+        holder.wait_for_log("returns probes now")?;
+        host.wait_for(GATEWAY, 1)
+    })
+}
+
+#[test]
 fn contract_u8_a7_components_and_operators_learn_that_a_required_uplink_is_down() -> Result<()> {
     let host = Host::start("")?;
     host.fail(HostFailure::Down);

@@ -8,6 +8,7 @@
 mod connection;
 mod fault;
 mod handshake;
+mod probe_address;
 mod probe_policy;
 mod probes;
 mod server_type;

@@ -113,6 +113,13 @@ impl ProbePolicy {
         ProbeReport::new(missing.count() as u32, streak.min(WINDOW) as u32)
     }
 
+    /// Whether the server has never returned a probe, or has stopped to and still sends stanzas.
+    pub(super) fn is_ignored(&self, now: Instant) -> bool {
+        let scheduler = &self.scheduler;
+        scheduler.is_ignored()
+            || (scheduler.is_overdue(MAX_SILENCE, now) && scheduler.silence < SILENCE)
+    }
+
     /// Whether a server that returns probes is behind with them.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         self.scheduler.is_overdue(GRACE, now)
@@ -199,6 +206,19 @@ mod tests {
             assert_eq!(run(seed, 1000, u64::MAX / 10, 100_000), None, "seed {seed}");
             assert_eq!(run(seed, 1000, 0, 2000), None, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn contract_u7_a_server_ignores_probes_until_it_returns_one() {
+        let (start, mut policy) = (Instant::now(), ProbePolicy::default());
+        for _ in 0..TRIES {
+            assert!(!policy.is_ignored(start));
+            policy.scheduler.send(Position::default(), start);
+        }
+        assert!(policy.is_ignored(start));
+        policy.receive(0, start);
+        assert!(!policy.is_ignored(start + SILENCE), "it may have a backlog");
+        assert!(policy.is_ignored(start + MAX_SILENCE));
     }
 
     #[test]

@@ -11,11 +11,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::probe_address::ProbeAddresses;
 use super::probe_policy::{INTERVAL, ProbePolicy, ProbeReport};
 use super::server_type::ServerType;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Unconfirmed};
 use crate::ping::{PingSource, Position};
-use crate::xmpp::Stanza;
+use crate::xmpp::{Stanza, jid};
 
 const ID_PREFIX: &str = "switchyard-probe-";
 /// A probe goes in front of more bytes than this, so that a slow server returns it before it starts
@@ -29,6 +30,8 @@ pub struct ProbeId {
     /// See [`Probes::connection`].
     pub connection: u64,
     number: u64,
+    /// Its address has a localpart.
+    is_varied: bool,
 }
 
 impl ProbeId {
@@ -40,6 +43,7 @@ impl ProbeId {
         Some(Self {
             connection: u64::from_str_radix(connection, 16).ok()?,
             number: number.parse().ok()?,
+            is_varied: !jid::is_domain(stanza.recipient_in(buffer)),
         })
     }
 }
@@ -47,16 +51,16 @@ impl ProbeId {
 /// The probes of one connection.
 pub struct Probes {
     connection: u64,
-    domain: String,
     server: ServerType,
     state: Mutex<State>,
     unconfirmed: Arc<Unconfirmed>,
     reports: watch::Sender<ProbeReport>,
+    is_ignored: watch::Sender<bool>,
 }
 
-#[derive(Default)]
 struct State {
     policy: ProbePolicy,
+    addresses: ProbeAddresses,
     /// The writer, while it waits for a probe to return.
     paused: Option<Waker>,
 }
@@ -68,11 +72,15 @@ impl Probes {
     pub fn new(domain: &str, server: ServerType, account: Arc<OutboxAccount>) -> Arc<Self> {
         Arc::new(Self {
             connection: RandomState::new().hash_one(domain),
-            domain: domain.to_owned(),
             server,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                policy: ProbePolicy::default(),
+                addresses: ProbeAddresses::new(domain, server),
+                paused: None,
+            }),
             unconfirmed: Arc::new(Unconfirmed::new(account)),
             reports: watch::Sender::default(),
+            is_ignored: watch::Sender::default(),
         })
     }
 
@@ -92,6 +100,13 @@ impl Probes {
     #[must_use]
     pub fn reports(&self) -> watch::Receiver<ProbeReport> {
         self.reports.subscribe()
+    }
+
+    /// Whether the server returns no probes, although the connection is open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ignored(&self) -> watch::Receiver<bool> {
+        self.is_ignored.subscribe()
     }
 
     /// Probes every second from now on, even while the connection is idle.
@@ -114,6 +129,10 @@ impl Probes {
         if let Some(stanzas) = state.policy.receive(id.number, now) {
             self.unconfirmed.confirm(stanzas);
         }
+        if id.is_varied {
+            state.addresses.varied_returned();
+        }
+        self.set_ignored(false);
         self.reports.send_replace(state.policy.report(now));
         state.paused.take().into_iter().for_each(Waker::wake);
         true
@@ -164,8 +183,14 @@ impl Probes {
         }
     }
 
+    fn set_ignored(&self, is_ignored: bool) {
+        let update = |it: &mut bool| std::mem::replace(it, is_ignored) != is_ignored;
+        self.is_ignored.send_if_modified(update);
+    }
+
     /// Queues a probe in `ledger`, of which nothing is written yet.
-    fn send(&self, policy: &mut ProbePolicy, ledger: &mut Ledger, now: Instant) {
+    fn send(&self, state: &mut State, ledger: &mut Ledger, now: Instant) {
+        let policy = &mut state.policy;
         let padding = match self.server.defers_parsing() {
             true => policy.take_padding(now),
             false => 0,
@@ -180,15 +205,19 @@ impl Probes {
             position.bytes += ledger.unwritten_bytes() as u64;
         }
         let number = policy.scheduler.send(position, now);
-        let (connection, domain) = (self.connection, &self.domain);
-        let id = format_args!("{ID_PREFIX}{connection:x}-{number}");
-        let probe = " ".repeat(padding)
-            + &format!("<message type='headline' id='{id}' from='{domain}' to='{domain}'/>");
+        let id = format!("{ID_PREFIX}{:x}-{number}", self.connection);
+        let mut probe = " ".repeat(padding);
+        for jid in state.addresses.of(number) {
+            probe += &format!("<message type='headline' id='{id}' from='{jid}' to='{jid}'/>");
+        }
         match is_first {
             true => ledger.interject(probe.into()),
             false => ledger.push(Delivery::reply(probe.into(), 0)),
         }
         self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
+        if policy.is_ignored(now) {
+            self.set_ignored(true);
+        }
     }
 }
 
@@ -209,12 +238,12 @@ impl PingSource for Probes {
     }
 
     fn ping(&self, ledger: &mut Ledger, now: Instant) -> Option<Instant> {
-        let policy = &mut self.state.lock().policy;
-        let at = policy.due_at(ledger.queued_stanzas(), now)?;
+        let mut state = self.state.lock();
+        let at = state.policy.due_at(ledger.queued_stanzas(), now)?;
         if now < at {
             return Some(at);
         }
-        self.send(policy, ledger, now);
+        self.send(&mut state, ledger, now);
         None
     }
 }

@@ -18,7 +18,7 @@ use crate::config::NodeConfig;
 use crate::router::{RouteSink, Switch};
 use crate::telemetry::meters::Endpoints;
 use crate::telemetry::metrics::Scrape;
-use crate::uplink::{LOSSY_MESSAGE, UplinkManager};
+use crate::uplink::{LOSSY_MESSAGE, UNPROBED_MESSAGE, UplinkManager};
 use crate::uplink::{Uplink, UplinkState};
 
 /// Monitors the domains that the configuration names.
@@ -236,6 +236,13 @@ impl DomainMonitor {
         by_uplink("domain_uplink_open", help, |it| it != UplinkState::Down);
         let help = "1 while the server sends part of a domain's stanzas to a stale connection";
         by_uplink("domain_uplink_lossy", help, |it| it == UplinkState::Lossy);
+        let help = "1 while this node holds an uplink whose server returns no probes";
+        let samples = self.uplinks.status().into_iter().map(|it| {
+            let (domain, server) = it.endpoints.names();
+            let value = u64::from(it.failure.as_deref() == Some(UNPROBED_MESSAGE));
+            (vec![("domain", domain), ("server", server)], value)
+        });
+        scrape.labelled_gauges("domain_uplink_probes_ignored", help, samples);
         let configured = self.configured.lock();
         let help = "Instances of a configured domain that replaced an earlier one, on all nodes";
         let counts = configured

@@ -27,7 +27,7 @@ use super::output::print;
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
 use crate::config;
 use crate::config::{HostPort, NodeConfig};
-use crate::uplink::LOSSY_MESSAGE;
+use crate::uplink::{LOSSY_MESSAGE, is_open_failure};
 
 /// Checks whether a node is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
@@ -171,7 +171,7 @@ pub(super) async fn uplink_warnings(client: &ApiClient) -> Vec<String> {
     }
 }
 
-/// One sentence for each uplink that is down or loses stanzas.
+/// One sentence for each uplink that is down, loses stanzas or gets no probes back.
 fn uplink_faults(streams: &[Remote]) -> Vec<String> {
     let mut uplinks = BTreeMap::<_, Vec<_>>::new();
     for stream in streams.iter().filter(|it| it.direction == "uplink") {
@@ -183,8 +183,8 @@ fn uplink_faults(streams: &[Remote]) -> Vec<String> {
     let fault = |((own, server), nodes): (_, Vec<&Remote>)| {
         let name = format!("the uplink of {own} to {server}");
         if let Some(open) = nodes.iter().find(|it| it.state == "open") {
-            return (open.failure == LOSSY_MESSAGE)
-                .then(|| format!("{name} is open, but {LOSSY_MESSAGE}"));
+            return is_open_failure(&open.failure)
+                .then(|| format!("{name} is open, but {}", open.failure));
         }
         let failed = nodes
             .iter()

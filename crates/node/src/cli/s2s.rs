@@ -12,7 +12,7 @@ use super::output::{TextTable, print, print_json, print_json_line};
 use crate::admin::traffic::proto::{
     Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
 };
-use crate::uplink::LOSSY_MESSAGE;
+use crate::uplink::is_open_failure;
 
 /// Runs a subcommand of `s2s`.
 pub(crate) fn run(command: &S2sCommand) -> Result<(), CommandError> {
@@ -74,7 +74,7 @@ fn describe(remotes: &RemotesResponse) -> String {
         let seconds = stream.retry_ms.div_ceil(1000);
         let retry = match (stream.state.as_str(), stream.direction.as_str()) {
             ("failed", "uplink") => format!(" (the node tries again in {seconds} s)"),
-            ("open", "uplink") if stream.failure == LOSSY_MESSAGE => String::new(),
+            ("open", "uplink") if is_open_failure(&stream.failure) => String::new(),
             (_, "uplink") => " (previous connection)".to_owned(),
             ("failed", _) if seconds > 0 => {
                 format!(" (the next stanza after {seconds} s tries again)")

@@ -234,6 +234,7 @@ impl UplinkDriver {
                         .add(ConnectionKind::Uplink, server, domain, &task.outbox);
                     self.tracker
                         .opened(uplink, task.server, Arc::clone(&task.outbox));
+                    self.tracker.watch_probes(uplink, &task.probes);
                 }
             }
             UplinkCommand::Notify(change) => self.tracker.apply(uplink, change),

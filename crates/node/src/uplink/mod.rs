@@ -25,5 +25,5 @@ mod table;
 pub(crate) use announcements::Announcements;
 pub(crate) use context::{UplinkContext, UplinkRouter, UplinkState};
 pub(crate) use manager::UplinkManager;
-pub(crate) use status::LOSSY_MESSAGE;
+pub(crate) use status::{LOSSY_MESSAGE, UNPROBED_MESSAGE, is_open_failure};
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

@@ -4,19 +4,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::{Domain, Outbox, ServerType};
+use switchyard_listener::{Domain, Outbox, Probes, ServerType};
+use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::machine::{RowError, STABLE_AFTER, StatusChange, UplinkFailure};
 use super::table::Uplink;
+use crate::task::spawn;
 use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
 
 /// The failure of an open uplink whose server still uses a stale connection.
 pub(crate) const LOSSY_MESSAGE: &str = "the server is losing stanzas: it sends some to a stale connection for this domain, \
     probably that of a frozen or powered-off node; stop that node's process, or close the connection on the server \
     (ss -K), and lower net.ipv4.tcp_retries2 there";
+/// The failure of an open uplink whose server ignores probes.
+pub(crate) const UNPROBED_MESSAGE: &str = "the server returns no probes, so its failure would be noticed late, and the \
+    stanzas lost in it would not bounce; let the domain send messages to itself (see the access rule of the server's \
+    component listener)";
 /// How often an unchanged failure is logged.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Whether the `failure` of an open uplink is about its present connection.
+pub(crate) fn is_open_failure(failure: &str) -> bool {
+    [LOSSY_MESSAGE, UNPROBED_MESSAGE].contains(&failure)
+}
 
 #[derive(Debug)]
 pub(super) struct StatusTracker(Mutex<State>);
@@ -29,6 +41,8 @@ struct State {
     failure: Option<String>,
     retry_at: Option<Instant>,
     is_lossy: bool,
+    /// Whether the server ignores the open connection's probes, and the task that logs that.
+    unprobed: Option<(watch::Receiver<bool>, AbortOnDropHandle<()>)>,
     /// The last failure to connect that was logged, and when.
     logged: Option<(String, Instant)>,
 }
@@ -42,6 +56,7 @@ impl Default for StatusTracker {
             failure: None,
             retry_at: None,
             is_lossy: false,
+            unprobed: None,
             logged: None,
         }))
     }
@@ -58,6 +73,12 @@ impl StatusTracker {
         let mut state = self.0.lock();
         state.enter(StreamPhase::Open);
         (state.outbox, state.logged) = (Some(outbox), None);
+    }
+
+    /// Reports whether the server ignores `probes`, for as long as their connection is open.
+    pub(super) fn watch_probes(&self, uplink: &Arc<Uplink>, probes: &Probes) {
+        let logging = spawn(log_unprobed(Arc::clone(uplink), probes.is_ignored()));
+        self.0.lock().unprobed = Some((probes.is_ignored(), AbortOnDropHandle::new(logging)));
     }
 
     pub(super) fn apply(&self, uplink: &Uplink, change: StatusChange) {
@@ -106,9 +127,11 @@ impl StatusTracker {
         };
         let duration = state.since.elapsed();
         let is_settled = state.phase == StreamPhase::Open && duration >= STABLE_AFTER;
+        let is_unprobed = state.unprobed.as_ref().is_some_and(|it| *it.0.borrow());
         StreamStatus {
             failure: match state.is_lossy {
                 true => Some(LOSSY_MESSAGE.to_owned()),
+                false if is_unprobed => Some(UNPROBED_MESSAGE.to_owned()),
                 false => state.failure.clone().filter(|_| !is_settled),
             },
             retry_in: state
@@ -119,12 +142,25 @@ impl StatusTracker {
     }
 }
 
+async fn log_unprobed(uplink: Arc<Uplink>, mut is_ignored: watch::Receiver<bool>) {
+    let Uplink { server, domain, .. } = &*uplink;
+    while is_ignored.wait_for(|it| *it).await.is_ok() {
+        tracing::warn!(event = "uplink_probes_ignored", %server, %domain, reason = UNPROBED_MESSAGE, "Uplink server returns no probes");
+        if is_ignored.wait_for(|it| !*it).await.is_ok() {
+            tracing::info!(event = "uplink_probes_returned", %server, %domain, "Uplink server returns probes now");
+        } else {
+            return;
+        }
+    }
+}
+
 impl State {
     fn enter(&mut self, phase: StreamPhase) {
         if self.phase != phase {
             (self.phase, self.since) = (phase, Instant::now());
         }
         (self.outbox, self.retry_at, self.is_lossy) = (None, None, false);
+        self.unprobed = None;
     }
 
     fn log(
