@@ -233,7 +233,13 @@ impl Host {
     /// When there is none, or `domain` is not connected.
     pub fn return_ignored_probe(&self, domain: &str) -> Result<()> {
         let probe = self.state.ignored.lock().take().context("no probe")?;
-        self.send(domain, &probe.raw)
+        self.send(domain, str::from_utf8(&probe.raw)?)
+    }
+
+    /// How many connections it has accepted.
+    #[must_use]
+    pub fn accepted(&self) -> u64 {
+        *self.state.accepted.lock()
     }
 
     /// How many connections `domain` has.

@@ -113,6 +113,10 @@ impl ProbePolicy {
         ProbeReport::new(missing.count() as u32, streak.min(WINDOW) as u32)
     }
 
+    pub(super) fn missing_since(&self) -> Option<Instant> {
+        self.skipped.front().map(|it| it.at)
+    }
+
     /// Whether the server has never returned a probe, or has stopped to and still sends stanzas.
     pub(super) fn is_ignored(&self, now: Instant) -> bool {
         let scheduler = &self.scheduler;

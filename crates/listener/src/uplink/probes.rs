@@ -109,6 +109,13 @@ impl Probes {
         self.is_ignored.subscribe()
     }
 
+    /// When the oldest of the recent missing probes was sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_since(&self) -> Option<Instant> {
+        self.state.lock().policy.missing_since()
+    }
+
     /// Probes every second from now on, even while the connection is idle.
     pub fn verify(&self) {
         self.state.lock().policy.is_verifying = true;

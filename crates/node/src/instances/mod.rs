@@ -24,7 +24,7 @@ mod view;
 pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
 pub(crate) use driver::{InstanceRouter, Instances};
 pub(crate) use instance::{ActiveSet, Requester};
-pub(crate) use lifecycle::millis;
+pub(crate) use lifecycle::{lease_name, millis};
 pub(crate) use local_components::{LocalComponent, LocalComponents};
 pub(crate) use local_instance::{InstanceStreamId, LocalInstance, StreamKey};
 pub(crate) use overlap::OpenIds;

@@ -160,7 +160,9 @@ impl UplinkDriver {
             UplinkCommand::Flag(record) => {
                 if resources.records.iter().all(|(it, _)| *it != record) {
                     let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
-                    let task = spawn(flag(UplinkRows { cx, uplink }, record));
+                    let lossy = (resources.task.as_ref()).filter(|_| record == UplinkRecord::Lossy);
+                    let since = lossy.and_then(|it| it.probes.missing_since());
+                    let task = spawn(flag(UplinkRows { cx, uplink }, record, since));
                     resources
                         .records
                         .push((record, Box::new(AbortOnDropHandle::new(task))));
@@ -308,9 +310,9 @@ async fn finish<F: Future + Unpin>(slot: &mut Option<F>) -> F::Output {
 }
 
 /// Keeps `record` registered until the future is dropped.
-async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord) {
+async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord, since: Option<Instant>) {
     loop {
-        let row = OwnedRow::new(&cx, &uplink, record);
+        let row = OwnedRow::new(&cx, &uplink, record).with_loss_since(since);
         if rows::supports_handover(&cx) && row.register(Claim::TakeOver).await.is_ok() {
             return pending().await;
         }

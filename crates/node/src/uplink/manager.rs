@@ -12,6 +12,7 @@ use tokio_util::task::TaskTracker;
 use super::context::{UplinkContext, UplinkRouter};
 use super::driver::{ClientTls, UplinkDriver};
 use super::reset;
+use super::restart;
 use super::rows::UplinkRows;
 use super::status::StatusTracker;
 use super::table::Uplink;
@@ -52,6 +53,7 @@ impl UplinkManager {
         let (reset_domains, watched) = watch::channel(Vec::new());
         spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
         spawn(reset::watch_outages(cx.clone()));
+        spawn(restart::watch_losses(cx.clone()));
         Arc::new(Self {
             cx,
             run: Box::new(move |driver| Box::pin(driver.run(Arc::clone(&router)))),

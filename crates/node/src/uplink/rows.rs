@@ -2,15 +2,18 @@
 //! docs/internals/uplinks.md.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchyard_registry::{
     Claim, ClusterVersion, Incarnation, Name, NewRegistration, Registration, RegistrationError,
     RegistrationId,
 };
+use tokio::time::Instant;
 
 use super::context::UplinkContext;
 use super::machine::{Epoch, ListedRecord, RecordOwner, RowError, UplinkRecord, UplinkView};
 use super::table::Uplink;
+use crate::instances::millis;
 
 /// The name, the `hidden` flag and the epoch of a record's row.
 fn encode(uplink: &Uplink, record: UplinkRecord) -> (Name, bool, Option<Epoch>) {
@@ -29,6 +32,11 @@ fn encode(uplink: &Uplink, record: UplinkRecord) -> (Name, bool, Option<Epoch>) 
 /// The epoch travels in `hold_ms`, which has no other meaning for these rows.
 pub(super) fn epoch_of(row: &Registration) -> Option<Epoch> {
     Epoch::new(row.hold_ms)
+}
+
+/// How long the first missing probe preceded the `Lossy` row. It also travels in `hold_ms`.
+pub(super) fn loss_age(row: &Registration) -> Duration {
+    Duration::from_millis(row.hold_ms.into())
 }
 
 /// An exclusive registration of this node. Dropping it restores the node's earlier row of that
@@ -51,6 +59,12 @@ impl OwnedRow {
             epoch,
             id: cx.cluster.locals.next_registration(),
         }
+    }
+
+    /// See [`loss_age`].
+    pub(super) fn with_loss_since(mut self, since: Option<Instant>) -> Self {
+        self.epoch = since.and_then(|it| Epoch::new(millis(it.elapsed())));
+        self
     }
 
     /// The future must not be polled after the row is dropped.

@@ -254,6 +254,10 @@ impl Lease {
 /// The name of the lease row of `name`. It is no domain, so nothing is routed to it.
 pub(super) fn row_name(name: &Name, cx: Context<'_>) -> Name {
     let domains = cx.locals.domains_of(name);
-    let domain = domains.iter().min().unwrap_or(&name.domain);
+    lease_name(domains.iter().min().unwrap_or(&name.domain))
+}
+
+/// The name of the lease row of the command for `domain`.
+pub(crate) fn lease_name(domain: &DomainKey) -> Name {
     Name::of_domain(DomainKey::prepared(format!("{LEASE_PREFIX}{domain}")))
 }

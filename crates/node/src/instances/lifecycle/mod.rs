@@ -42,6 +42,7 @@ use admission::{Attempt, Step};
 pub(super) use application::{Application, Intent, name_of};
 use kick_damper::KickDamper;
 use lease::Lease;
+pub(crate) use lease::lease_name;
 use phases::{Connected, Ended};
 pub(super) use silence::{QUERY_TIMEOUT, has_responsive_instance};
 

@@ -12,6 +12,7 @@ mod survivors;
 mod systemd;
 mod upgrade;
 mod uplink_loops;
+mod uplink_losses;
 
 use std::fs::File;
 
