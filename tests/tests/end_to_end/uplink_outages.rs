@@ -8,8 +8,8 @@ use switchyard_tests::{
 
 use crate::uplinks::holder;
 
-const GATEWAY: &str = "gateway.host.test";
-const USER: &str = "romeo@host.test";
+pub(crate) const GATEWAY: &str = "gateway.host.test";
+pub(crate) const USER: &str = "romeo@host.test";
 
 fn start(nodes: usize, uplinks: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(nodes)?;
@@ -21,7 +21,7 @@ fn start(nodes: usize, uplinks: &str) -> Result<Cluster> {
 }
 
 /// Waits until `health --domain` exits with `code` and prints `words`.
-fn wait_for_health(node: &Node, code: i32, words: &str) -> Result<()> {
+pub(crate) fn wait_for_health(node: &Node, code: i32, words: &str) -> Result<()> {
     let address = node.config().http.to_string();
     eventually(words, TIMEOUT, || {
         let health = cli::run(["health", "--http", &address, "--domain", GATEWAY])?;

@@ -76,6 +76,22 @@ pub(crate) fn limit_unsent(socket: &TcpStream, bytes: Option<u32>) -> io::Result
     Ok(())
 }
 
+/// Limits the pause between retransmissions to a second, or restores the default. Needs Linux 6.15.
+///
+/// It must be off unless packets are in flight. The kernel otherwise sends window probes at that
+/// rate, and closes the connection after 15 of them despite `TCP_USER_TIMEOUT`.
+pub(crate) fn retransmit_often(socket: &Socket, is_on: bool) {
+    #[cfg(target_os = "linux")]
+    {
+        const TCP_RTO_MAX_MS: i32 = 44;
+        let fd = std::os::fd::AsRawFd::as_raw_fd(socket);
+        let millis: i32 = if is_on { 1000 } else { 120_000 };
+        let _unsupported = uapi::setsockopt(fd, uapi::c::IPPROTO_TCP, TCP_RTO_MAX_MS, &millis);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (socket, is_on);
+}
+
 fn backlog_len(backlog: u32) -> i32 {
     i32::try_from(backlog).unwrap_or(i32::MAX)
 }

@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +19,7 @@ use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::{HostHandshake, is_switchyard};
 use super::probes::{ProbeId, Probes};
 use super::server_type::ServerType;
+use super::silence::{self, Silence};
 use crate::component::{RouteSession, Router, bounce_unacknowledged, return_undelivered};
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
@@ -25,7 +27,8 @@ use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
     AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
     Flush, Initiator, LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper,
-    StreamHandler, Transport, Writer, WriterTask, close_stream, note_stream_error, with_tcp,
+    StreamHandler, Transport, WriteHalf, Writer, WriterTask, close_stream, note_stream_error,
+    with_tcp,
 };
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{CloseFrame, Domain, SenderRule, Stanza, Tree, jid};
@@ -34,6 +37,10 @@ use crate::xmpp::{CloseFrame, Domain, SenderRule, Stanza, Tree, jid};
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// A server that reads nothing for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replaces [`WRITE_TIMEOUT`] after [`HostStream::report_silence`]. Linux gives up a direct
+/// connection after about this time.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(930);
+const CLOSING_TAG: &[u8] = b"</stream:stream>";
 /// How long the server gets to read the remaining output when the stream ends.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,6 +61,7 @@ pub struct HostStream {
     server_type: Option<ServerType>,
     probes: Option<Arc<Probes>>,
     read_only: ReadOnly,
+    silence: Option<watch::Sender<Option<Silence>>>,
 }
 
 /// See [`HostStream::read_only_after`].
@@ -102,6 +110,38 @@ impl HostStream {
         dial: HostDial,
         check: impl Future<Output = Result<(), HostError>>,
     ) -> Result<Self, HostError> {
+        let joining = dial.joining.clone();
+        let mut conversation = Self::open_stream(socket, dial).await?;
+        let (bytes, header) = conversation.header_and_bytes().await?;
+        if is_switchyard(&bytes, &header) {
+            check.await?;
+        }
+        conversation.write(&joining.header(&header)?).await?;
+        let reply = conversation.element().await?;
+        joining
+            .accepted(&reply)
+            .map_err(|error| HostError::new(HostFault::of(&reply), error))?;
+        Ok(Self {
+            conversation,
+            server_type: ServerType::guess(&header.id.unwrap_or_default()),
+            probes: None,
+            read_only: ReadOnly::default(),
+            silence: None,
+        })
+    }
+
+    /// Checks that a component port responds on `socket`. It sends no handshake, so the server
+    /// keeps the domain's connection.
+    #[doc(hidden)]
+    pub async fn check(socket: TcpStream, dial: HostDial) -> Result<(), HostError> {
+        let joining = dial.joining.clone();
+        let mut conversation = Self::open_stream(socket, dial).await?;
+        joining.header(&conversation.header().await?)?;
+        let _already_closed = conversation.write(CLOSING_TAG).await;
+        Ok(())
+    }
+
+    async fn open_stream(socket: TcpStream, dial: HostDial) -> Result<Initiator, DialError> {
         if let Err(error) = sockets::set_options(&socket, WRITE_TIMEOUT) {
             tracing::debug!(%error, "Socket options not set");
         }
@@ -122,21 +162,7 @@ impl HostStream {
         };
         let mut conversation = Initiator::new(transport, Limits::routed(), timeouts);
         conversation.write(&joining.open()).await?;
-        let (bytes, header) = conversation.header_and_bytes().await?;
-        if is_switchyard(&bytes, &header) {
-            check.await?;
-        }
-        conversation.write(&joining.header(&header)?).await?;
-        let reply = conversation.element().await?;
-        joining
-            .accepted(&reply)
-            .map_err(|error| HostError::new(HostFault::of(&reply), error))?;
-        Ok(Self {
-            conversation,
-            server_type: ServerType::guess(&header.id.unwrap_or_default()),
-            probes: None,
-            read_only: ReadOnly::default(),
-        })
+        Ok(conversation)
     }
 
     /// Whether the stream id is like ejabberd's.
@@ -156,6 +182,18 @@ impl HostStream {
     #[must_use]
     pub fn probed_by(mut self, probes: &Arc<Probes>) -> Self {
         self.probes = Some(Arc::clone(probes));
+        self
+    }
+
+    /// Keeps the connection of a silent server, and leaves it to the receiver of `reports` to end it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn report_silence(mut self, reports: watch::Sender<Option<Silence>>) -> Self {
+        let writing = &self.conversation.transport.writing;
+        if let Err(error) = with_tcp(writing, |it| sockets::set_options(it, OUTAGE_TIMEOUT)) {
+            tracing::debug!(%error, "Socket options not set");
+        }
+        self.silence = Some(reports);
         self
     }
 
@@ -206,13 +244,19 @@ impl HostStream {
         } = self.conversation;
         let (probes, mut acks) = (self.probes.as_ref(), AckTracker::dialled(&writing));
         acks.prober = probes.map(Probes::prober);
+        let (keeps_silent, reports) = (self.silence.is_some(), self.silence.unwrap_or_default());
+        let tcp = probes.and_then(|_| with_tcp(&writing, |it| SockRef::from(it).try_clone().ok()));
         let writer = Writer {
             acks,
             socket: writing,
             outbox: Arc::clone(&outbox),
             metrics: Arc::clone(&metrics),
             keepalive: KEEPALIVE,
-            write_timeout: WRITE_TIMEOUT,
+            write_timeout: if keeps_silent {
+                OUTAGE_TIMEOUT
+            } else {
+                WRITE_TIMEOUT
+            },
             size_limit: None,
         };
         let writer = WriterTask::spawn(writer, abandon.clone());
@@ -234,11 +278,11 @@ impl HostStream {
         reader.buffer = buffer;
         let stop_reading = CancellationToken::new();
         let mut reading = reader.run_fairly(stop_reading.clone());
-        let mut is_silent = false;
+        let mut silence = reports.subscribe();
         let ended = tokio::select! {
             ended = &mut reading => Some(ended),
-            Some(()) = async { probes?.silence(&outbox).await; Some(()) } => {
-                is_silent = true;
+            Some(never) = async { Some(silence::monitor(probes?, &outbox, tcp, &reports).await) } => match never {},
+            _ = silence.wait_for(|it| it.is_some_and(|it| it.is_overdue)), if !keeps_silent => {
                 abandon.cancel();
                 None
             }
@@ -246,6 +290,7 @@ impl HostStream {
             () = stop.cancelled() => None,
             () = self.read_only.trigger.cancelled() => None,
         };
+        let is_silent = reports.borrow().is_some() && abandon.is_cancelled();
         outbox.close(CloseReason::Ended);
         let mut finishing = pin!(async {
             let mut finished = writer.finish(Flush::Within(FLUSH_TIMEOUT)).await?;
@@ -272,6 +317,7 @@ impl HostStream {
                 reading.await
             }
         };
+        let is_silent = is_silent && matches!(end, ReadEnd::Stopped);
         if !matches!(end, ReadEnd::Stopped) {
             // The server discards input after it has ended the stream.
             abandon.cancel();
@@ -294,18 +340,12 @@ impl HostStream {
             bounce_unacknowledged(stanzas, &**router)
         };
         if is_silent {
-            // A reset keeps a server that wakes up from handling the stanzas that bounce now.
-            if let Some(socket) = finished.socket.take() {
-                let _already_closed = with_tcp(&socket, |tcp| {
-                    SockRef::from(tcp).set_linger(Some(Duration::ZERO))
-                });
-            }
-            drop(reader);
+            tokio::spawn(read_remainder(reader, finished.socket));
             bounce(finished.outstanding.finish()).await;
             return reason;
         }
         let close_frame = CloseFrame {
-            bytes: b"</stream:stream>".as_slice().into(),
+            bytes: CLOSING_TAG.into(),
             error: None,
         };
         let late = match end {
@@ -331,6 +371,30 @@ impl HostStream {
         .await;
         reason
     }
+}
+
+/// Closes the stream of a silent server, and routes what it has written if that still arrives.
+/// Sends no FIN, on which a proxy may discard its buffers.
+async fn read_remainder(
+    reader: Box<Reader<UplinkHandler<impl HostRouter>>>,
+    mut socket: Option<WriteHalf>,
+) {
+    let stop = CancellationToken::new();
+    let closing = async {
+        if let Some(socket) = &mut socket {
+            let _already_closed = socket
+                .write_all(CLOSING_TAG)
+                .await
+                .and(socket.flush().await);
+        }
+        std::future::pending::<()>().await;
+    };
+    let mut reading = reader.run_fairly(stop.clone());
+    tokio::select! {
+        _ = &mut reading => return,
+        _ = timeout(OUTAGE_TIMEOUT, closing) => stop.cancel(),
+    }
+    reading.await;
 }
 
 /// The input of a stream that this node closes.

@@ -12,6 +12,7 @@ mod probe_address;
 mod probe_policy;
 mod probes;
 mod server_type;
+mod silence;
 
 pub use connection::{HostDial, HostRouter, HostStream};
 pub use fault::{HostEnd, HostError, HostFault};
@@ -19,3 +20,4 @@ pub use handshake::HostHandshake;
 pub use probe_policy::ProbeReport;
 pub use probes::{ProbeId, Probes};
 pub use server_type::ServerType;
+pub use silence::Silence;

@@ -129,15 +129,14 @@ impl ProbePolicy {
         self.scheduler.is_overdue(GRACE, now)
     }
 
-    /// Call once per `INTERVAL`. True if the server is dead. Counting calls ignores the time for
-    /// which this process was suspended. `has_sent`: the server sent a stanza since the last call,
-    /// so the probe may be queued behind others.
-    pub(super) fn tick(&mut self, has_sent: bool) -> bool {
+    /// Adds `elapsed` to the silence. True if it has lasted too long. `has_sent`: the server sent a
+    /// stanza since the last call, so the probe may be queued behind others.
+    pub(super) fn tick(&mut self, has_sent: bool, elapsed: Duration) -> bool {
         if has_sent || self.scheduler.awaited().is_none() {
             self.scheduler.silence = Duration::ZERO;
             return false;
         }
-        self.scheduler.silence += INTERVAL;
+        self.scheduler.silence += elapsed;
         // A slow server must first handle the stanzas in front of the oldest probe.
         let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(MIN_RATE));
         let limit = match self.is_lenient {
@@ -185,7 +184,7 @@ mod tests {
                     assert_eq!(policy.receive(number, now), Some(position.stanzas));
                 }
             }
-            if tenth % 10 == 0 && policy.tick(false) {
+            if tenth % 10 == 0 && policy.tick(false, INTERVAL) {
                 return Some(tenth / 10);
             }
         }

@@ -6,13 +6,14 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::probe_address::ProbeAddresses;
-use super::probe_policy::{INTERVAL, ProbePolicy, ProbeReport};
+use super::probe_policy::{ProbePolicy, ProbeReport};
 use super::server_type::ServerType;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Unconfirmed};
 use crate::ping::{PingSource, Position};
@@ -163,21 +164,11 @@ impl Probes {
         })
     }
 
-    /// Returns when the server is dead. Must run in the reader's task, so that it sees the reader
-    /// only while that waits.
-    pub(super) async fn silence(&self, outbox: &Outbox) {
-        let (mut ticks, mut seen) = (interval(INTERVAL), 0);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            if outbox.is_reader_busy() {
-                continue;
-            }
-            let before = std::mem::replace(&mut seen, outbox.meter().stanzas_in());
-            if self.state.lock().policy.tick(seen != before) {
-                return;
-            }
-        }
+    /// See [`ProbePolicy::tick`]. Also returns how long the server has been silent.
+    pub(super) fn tick(&self, has_sent: bool, elapsed: Duration) -> (Duration, bool) {
+        let policy = &mut self.state.lock().policy;
+        let is_overdue = policy.tick(has_sent, elapsed);
+        (policy.scheduler.silence, is_overdue)
     }
 
     /// The stanzas that the server's TCP has acknowledged and the server may not have handled.

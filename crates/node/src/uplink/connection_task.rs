@@ -9,6 +9,7 @@ use switchyard_listener::{
     HostEnd, HostFault, HostStream, ListenerMetrics, Outbox, OutboxAccount, Probes, RouteSession,
     ServerType, StanzaBatch,
 };
+use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +52,9 @@ impl ConnectionTask {
             true => Bytes::new(),
             false => overlap::marker(uplink),
         };
+        let (reports, silence) = watch::channel(None);
         let stream = stream
+            .report_silence(reports)
             .read_only_after(overlap.started.clone(), last)
             .probed_by(&probes);
         let task = spawn({
@@ -85,6 +88,9 @@ impl ConnectionTask {
             WatchStream::from_changes(probes.reports())
                 .map(UplinkEvent::Probed)
                 .boxed(),
+            WatchStream::from_changes(silence)
+                .map(UplinkEvent::Silence)
+                .boxed(),
             ended.map(UplinkEvent::Ended).into_stream().boxed(),
         ]);
         Self {
@@ -103,6 +109,7 @@ impl ConnectionTask {
         if !flushes {
             self.abandon.cancel();
         }
+        self.overlap.is_suspended.send_replace(false);
         self.stop.cancel();
     }
 }

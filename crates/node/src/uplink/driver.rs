@@ -66,6 +66,10 @@ pub(super) struct UplinkDriver {
 #[derive(Default)]
 struct DriverResources {
     operation: Option<BoxFuture<'static, OperationResult>>,
+    check: Option<BoxFuture<'static, UplinkEvent>>,
+    /// One for each time that the connection was listed as open. An outbox that is removed blocks
+    /// the uplink's route until its connection has ended.
+    announced: Vec<AnnouncedOutbox>,
     /// In the order of registration. Dropping a value withdraws the record.
     records: Vec<(UplinkRecord, Box<dyn Send>)>,
     report: Option<oneshot::Receiver<Bytes>>,
@@ -77,6 +81,13 @@ struct DriverResources {
     task: Option<ConnectionTask>,
     /// The type of the server on the last connection.
     server: Option<ServerType>,
+}
+
+impl DriverResources {
+    fn release(&mut self, record: UplinkRecord) {
+        self.records
+            .retain(|(it, _)| discriminant(it) != discriminant(&record));
+    }
 }
 
 /// The result of an operation.
@@ -141,6 +152,7 @@ impl UplinkDriver {
                     OperationResult::Event(event) => event,
                 }),
                 Some(event) = async { resources.task.as_mut()?.events.next().await } => Some(event),
+                event = finish(&mut resources.check) => Some(event),
                 Some(()) = async { sleep_until(machine.deadline()?).map(Some).await } => None,
                 () = cluster.changed(seen) => None,
                 Ok(()) = incarnation.changed() => None,
@@ -156,7 +168,22 @@ impl UplinkDriver {
     ) {
         let UplinkRows { cx, uplink } = &self.rows;
         match command {
-            UplinkCommand::Register(record, claim) => self.register(record, claim, resources),
+            UplinkCommand::Register(record, claim) => {
+                let is_open = matches!(record, UplinkRecord::Open(_));
+                let outbox =
+                    is_open.then(|| Arc::clone(resources.outbox.insert(self.new_outbox())));
+                self.register(record, claim, outbox, resources);
+            }
+            UplinkCommand::Suspend => resources.release(UplinkRecord::Open(None)),
+            UplinkCommand::Resume(epoch) => {
+                let outbox = resources.task.as_ref().map(|it| Arc::clone(&it.outbox));
+                self.register(
+                    UplinkRecord::Open(Some(epoch)),
+                    Claim::Exclusive,
+                    outbox,
+                    resources,
+                );
+            }
             UplinkCommand::Flag(record) => {
                 if resources.records.iter().all(|(it, _)| *it != record) {
                     let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
@@ -169,11 +196,13 @@ impl UplinkDriver {
                 }
             }
             UplinkCommand::Release(record) => {
-                resources
-                    .records
-                    .retain(|(it, _)| discriminant(it) != discriminant(&record));
+                if matches!(record, UplinkRecord::Open(_)) {
+                    resources.announced.clear();
+                }
+                resources.release(record);
             }
             UplinkCommand::ReleaseAll => {
+                resources.announced.clear();
                 while resources.records.pop().is_some() {}
                 let server = resources.server;
                 *resources = DriverResources {
@@ -183,20 +212,19 @@ impl UplinkDriver {
             }
             UplinkCommand::Dial => {
                 self.tracker.connecting();
-                let joining = HostHandshake {
-                    domain: uplink.spelling.clone(),
-                    secret: self.settings.secret.clone(),
-                };
-                let dialling = dial_server(
-                    cx.clone(),
-                    self.settings.server.to_string(),
-                    joining,
-                    Arc::clone(&self.tls),
-                );
+                let cx = cx.clone();
+                let dialling = self
+                    .dial(async move |socket, dial| loop_check::log_in(&cx, socket, dial).await);
                 resources.operation = Some(Box::pin(dialling.map(|outcome| match outcome {
                     Ok(stream) => OperationResult::Accepted(Box::new(stream)),
                     Err(error) => OperationResult::Event(UplinkEvent::Dialled(Err(error))),
                 })));
+            }
+            UplinkCommand::Check(pause) => {
+                let checking = self.dial(HostStream::check);
+                resources.check = Some(Box::pin(
+                    sleep(pause).then(|()| checking).map(UplinkEvent::Checked),
+                ));
             }
             UplinkCommand::WaitUntilRefused(node) => {
                 let refused = until_refused(cx.registry.clone(), node);
@@ -204,7 +232,7 @@ impl UplinkDriver {
                     refused.map(|()| OperationResult::Event(UplinkEvent::PortRefused)),
                 ));
             }
-            UplinkCommand::Cancel => resources.operation = None,
+            UplinkCommand::Cancel => (resources.operation, resources.check) = (None, None),
             UplinkCommand::Start { inherits } => self.start(router, inherits, resources),
             UplinkCommand::Verify => resources.task.iter().for_each(|it| it.probes.verify()),
             UplinkCommand::StopWriting => resources
@@ -239,37 +267,81 @@ impl UplinkDriver {
                     self.tracker.watch_probes(uplink, &task.probes);
                 }
             }
-            UplinkCommand::Notify(change) => self.tracker.apply(uplink, change),
+            UplinkCommand::Notify(StatusChange::Resumed) => {
+                if let Some(task) = &resources.task {
+                    task.overlap.is_suspended.send_replace(false);
+                    self.tracker
+                        .opened(uplink, task.server, Arc::clone(&task.outbox));
+                }
+            }
+            UplinkCommand::Notify(change) => {
+                if let (StatusChange::Silent, Some(task)) = (&change, &resources.task) {
+                    task.overlap.is_suspended.send_replace(true);
+                }
+                self.tracker.apply(uplink, change);
+            }
         }
     }
 
-    fn register(&self, record: UplinkRecord, claim: Claim, resources: &mut DriverResources) {
+    /// `outbox` receives the stanzas for the new row.
+    fn register(
+        &self,
+        record: UplinkRecord,
+        claim: Claim,
+        outbox: Option<Arc<Outbox>>,
+        resources: &mut DriverResources,
+    ) {
         let UplinkRows { cx, uplink } = &self.rows;
         let row = OwnedRow::new(cx, uplink, record);
         let registering = row
             .register(claim)
             .map(|it| OperationResult::Event(UplinkEvent::Registered(it)));
         resources.operation = Some(Box::pin(registering));
-        let mut announced = None;
-        match record {
-            // Other nodes can send before the registration returns.
-            UplinkRecord::Open(_) => {
-                let outbox = Arc::clone(resources.outbox.insert(self.new_outbox()));
-                let instance = Arc::new(LocalInstance::new(
-                    uplink.name.clone(),
-                    ConnectionId(0),
-                    row.id,
-                    outbox,
-                ));
-                cx.cluster.locals.announce(&instance);
-                announced = Some(AnnouncedOutbox(cx.clone(), instance));
-            }
-            UplinkRecord::Ready => {
-                resources.report = Some(cx.table.expect_report(uplink.successor_name()))
-            }
-            _ => {}
+        // Other nodes can send before the registration returns.
+        if let Some(outbox) = outbox {
+            let instance = LocalInstance::new(uplink.name.clone(), ConnectionId(0), row.id, outbox);
+            let instance = Arc::new(instance);
+            cx.cluster.locals.announce(&instance);
+            resources
+                .announced
+                .push(AnnouncedOutbox(cx.clone(), instance));
         }
-        resources.records.push((record, Box::new((announced, row))));
+        if record == UplinkRecord::Ready {
+            resources.report = Some(cx.table.expect_report(uplink.successor_name()));
+        }
+        resources.records.push((record, Box::new(row)));
+    }
+
+    /// Connects to the server, and runs `negotiate` on the socket.
+    fn dial<T, F, N>(
+        &self,
+        negotiate: N,
+    ) -> impl Future<Output = Result<T, HostError>> + use<T, F, N>
+    where
+        F: Future<Output = Result<T, HostError>>,
+        N: FnOnce(TcpStream, HostDial) -> F,
+    {
+        let joining = HostHandshake {
+            domain: self.rows.uplink.spelling.clone(),
+            secret: self.settings.secret.clone(),
+        };
+        let (address, tls) = (self.settings.server.to_string(), Arc::clone(&self.tls));
+        async move {
+            let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
+            let socket = timeout_at(deadline, connect(&address)).await;
+            let socket = socket.map_err(|_| DialError::TimedOut)?;
+            let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
+            let tls = tls.lock().clone();
+            negotiate(
+                socket,
+                HostDial {
+                    joining,
+                    tls,
+                    deadline,
+                },
+            )
+            .await
+        }
     }
 
     fn start(
@@ -323,29 +395,6 @@ async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord, since
 
 /// The TLS settings for the next connection, replaced when certificates are renewed.
 pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'static>)>>>;
-
-async fn dial_server(
-    cx: UplinkContext,
-    address: String,
-    joining: HostHandshake,
-    tls: ClientTls,
-) -> Result<HostStream, HostError> {
-    let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
-    let socket = timeout_at(deadline, connect(&address)).await;
-    let socket = socket.map_err(|_| DialError::TimedOut)?;
-    let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
-    let tls = tls.lock().clone();
-    loop_check::log_in(
-        &cx,
-        socket,
-        HostDial {
-            joining,
-            tls,
-            deadline,
-        },
-    )
-    .await
-}
 
 /// Starts a new attempt every [`STAGGER`]. TCP retransmits a SYN at growing intervals, so a single
 /// attempt would notice a rebooted host late.

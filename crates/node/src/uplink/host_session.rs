@@ -320,6 +320,7 @@ impl<R: UplinkRouter> RouteSession for HostSession<R> {
     }
 
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        self.overlap.wait_until_resumed().await;
         let (mut start, mut checked) = (0, &[][..]);
         for (index, stanza) in stanzas.iter().enumerate() {
             let action = self.classify(bytes, stanza, &mut checked);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use switchyard_listener::Stanza;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +17,7 @@ use crate::stanzas::stanzas_in;
 const MARKER_ID: &str = "switchyard-handover";
 const MAX_CAPTURED_BYTES: usize = 1024 * 1024;
 const MAX_QUERY_DELAY: Duration = Duration::from_secs(10);
+const MAX_RESUME_DELAY: Duration = Duration::from_secs(5);
 /// The queries for one connection share a quorum read.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,6 +32,8 @@ pub(super) struct ConnectionOverlap {
     pub(super) privileged: CancellationToken,
     /// The server must repeat its delegation queries (contract U5).
     pub(super) reconnect: CancellationToken,
+    /// The server was silent, and the registry does not list the connection as open.
+    pub(super) is_suspended: watch::Sender<bool>,
     captured: Mutex<BytesMut>,
 }
 
@@ -44,6 +48,19 @@ impl ConnectionOverlap {
             captured.extend_from_slice(stanza);
         }
         is_kept
+    }
+
+    /// Delays the first stanzas after a silence until their replies and bounces have a route.
+    pub(super) async fn wait_until_resumed(&self) {
+        if *self.is_suspended.borrow() {
+            let mut is_suspended = self.is_suspended.subscribe();
+            if timeout(MAX_RESUME_DELAY, is_suspended.wait_for(|it| !it))
+                .await
+                .is_err()
+            {
+                self.is_suspended.send_replace(false);
+            }
+        }
     }
 
     pub(super) fn take_captured(&self) -> Bytes {

@@ -26,6 +26,7 @@ fn encode(uplink: &Uplink, record: UplinkRecord) -> (Name, bool, Option<Epoch>) 
         UplinkRecord::Ready => (uplink.successor_name(), false, None),
         UplinkRecord::Privileged => (uplink.privileged_name(), true, None),
         UplinkRecord::Lossy => (uplink.lossy_name(), true, None),
+        UplinkRecord::Unreachable => (uplink.unreachable_name(), true, None),
     }
 }
 
@@ -175,6 +176,13 @@ impl UplinkView for UplinkRows {
     fn successor(&self) -> Option<ListedRecord> {
         self.decode(&self.uplink.successor_name(), UplinkRecord::Elected, |_| {
             UplinkRecord::Ready
+        })
+    }
+
+    fn unreachable(&self) -> Option<ListedRecord> {
+        let name = self.uplink.unreachable_name();
+        self.decode(&name, UplinkRecord::Unreachable, |_| {
+            UplinkRecord::Unreachable
         })
     }
 

@@ -22,6 +22,8 @@ pub(crate) const LOSSY_MESSAGE: &str = "the server is losing stanzas: it sends s
 pub(crate) const UNPROBED_MESSAGE: &str = "the server returns no probes, so its failure would be noticed late, and the \
     stanzas lost in it would not bounce; let the domain send messages to itself (see the access rule of the server's \
     component listener)";
+const SILENT_MESSAGE: &str =
+    "the server stopped responding; its silent connection is kept in case it recovers";
 /// How often an unchanged failure is logged.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -84,7 +86,12 @@ impl StatusTracker {
     pub(super) fn apply(&self, uplink: &Uplink, change: StatusChange) {
         let (Uplink { server, domain, .. }, mut state) = (uplink, self.0.lock());
         match change {
-            StatusChange::Opened => {}
+            StatusChange::Opened | StatusChange::Resumed => {}
+            StatusChange::Silent => {
+                tracing::warn!(event = "uplink_silent", %server, %domain, reason = SILENT_MESSAGE, "Uplink is silent");
+                state.enter(StreamPhase::Failed);
+                state.failure = Some(SILENT_MESSAGE.to_owned());
+            }
             // Nodes take turns to retry, so the server's failure stays until one of them has
             // connected.
             StatusChange::Failed {

@@ -99,6 +99,11 @@ impl Uplink {
         Name::of_domain(DomainKey::prepared(format!("lossy/{}", self.name)))
     }
 
+    /// The name that the holder registers while it cannot reach its silent server.
+    pub(crate) fn unreachable_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("unreachable/{}", self.name)))
+    }
+
     /// The domain in `name`, if that is the name of an uplink.
     pub(crate) fn domain_in(name: &Name) -> Option<&str> {
         name.domain

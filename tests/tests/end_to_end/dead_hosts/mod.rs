@@ -1,6 +1,7 @@
 //! Peers whose TCP stops acknowledging (contract D1, F8, S11).
 
 mod components;
+mod cuts;
 pub(crate) mod relay;
 mod replicas;
 mod servers;

@@ -170,26 +170,29 @@ const LENGTH: usize = 232;
 
 /// A sample of a connection's sending side.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct TcpInfo {
+pub(crate) struct TcpInfo {
     /// Acknowledged bytes. The SYN of a dialled connection counts as one.
-    pub(super) acknowledged: u64,
+    pub(crate) acknowledged: u64,
     /// Bytes written to the socket. Too high if the local network stack has dropped a packet.
-    pub(super) written: u64,
+    pub(crate) written: u64,
     /// The connection is open and every written byte is acknowledged.
-    pub(super) is_drained: bool,
+    pub(crate) is_drained: bool,
     /// The kernel holds bytes that it has not sent yet.
-    pub(super) has_unsent: bool,
+    pub(crate) has_unsent: bool,
     /// The bytes after `acknowledged` that the peer has room for, if the kernel reports them.
-    pub(super) window: Option<u32>,
+    pub(crate) window: Option<u32>,
     /// No further acknowledgement can arrive.
-    pub(super) is_closed: bool,
+    pub(crate) is_closed: bool,
     /// The peer has not responded to the latest data or window probes.
-    pub(super) awaits_ack: bool,
-    pub(super) since_ack: Duration,
+    pub(crate) awaits_ack: bool,
+    pub(crate) since_ack: Duration,
+    /// Packets have left this host and are unacknowledged.
+    pub(crate) has_in_flight: bool,
+    pub(crate) since_sent: Duration,
 }
 
 impl TcpInfo {
-    pub(super) fn of(socket: &impl AsFd) -> io::Result<Self> {
+    pub(crate) fn of(socket: &impl AsFd) -> io::Result<Self> {
         let (raw, length) = read(socket.as_fd())?;
         let info = Self::parse(&raw, length);
         // Every stream has written a header. Some sandboxes leave the counters at zero.
@@ -218,6 +221,8 @@ impl TcpInfo {
             // Probes can be many seconds apart, so the loss of one must not count.
             awaits_ack: probes > 1 || unacked > 0 && last_data_sent < last_ack_recv,
             since_ack: Duration::from_millis(last_ack_recv.into()),
+            has_in_flight: unacked > 0,
+            since_sent: Duration::from_millis(last_data_sent.into()),
         }
     }
 }

@@ -7,9 +7,9 @@ use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    Acquiring, Availability, DialledConnection, Epoch, RecordOwner, RowError, STEP_TIMEOUT,
-    StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
-    UplinkMachine, UplinkRecord, UplinkView,
+    Acquiring, Availability, CHECK_PAUSE, DialledConnection, Epoch, Listing, RecordOwner, RowError,
+    STEP_TIMEOUT, StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent,
+    UplinkFailure, UplinkMachine, UplinkRecord, UplinkView,
 };
 
 /// The longest random delay before a node asks for a free uplink. It spreads the uplinks over the
@@ -17,6 +17,9 @@ use super::{
 const MAX_CLAIM_DELAY: Duration = Duration::from_millis(200);
 /// How long after an overlap the grants for the new connection can still arrive.
 const REGRANT_WINDOW: Duration = Duration::from_secs(3);
+/// How long a node must reach a server before it takes the turn from a holder that cannot. The
+/// holder notices a healed network sooner.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 
 impl UplinkMachine {
     pub(super) fn poll_acquiring(
@@ -27,7 +30,10 @@ impl UplinkMachine {
         now: Instant,
     ) {
         match step {
-            Acquiring::Paused | Acquiring::Watching(_) | Acquiring::Delaying(_) => {
+            Acquiring::Paused
+            | Acquiring::Watching(_)
+            | Acquiring::Comparing(..)
+            | Acquiring::Delaying(_) => {
                 self.stand_by(step, is_due, view, now);
             }
             // The predecessor may close at any time, so only a failure ends these steps.
@@ -64,11 +70,22 @@ impl UplinkMachine {
         match step {
             Acquiring::Paused if is_due => self.step(Acquiring::Watching(None)),
             Acquiring::Delaying(availability) if is_due => self.acquire(availability, view),
+            Acquiring::Comparing(holder, _)
+                if availability(view) != Some(Availability::CutOff(holder)) =>
+            {
+                self.command(UplinkCommand::Cancel);
+                self.step(Acquiring::Watching(None));
+            }
             Acquiring::Watching(checked) => match availability(view) {
                 Some(Availability::Orphaned(holder)) if checked == Some(holder) => {}
                 Some(Availability::Orphaned(holder)) => {
                     self.command(UplinkCommand::WaitUntilRefused(holder.0));
                     self.step(Acquiring::Watching(Some(holder)));
+                }
+                Some(Availability::CutOff(holder)) => {
+                    self.commands
+                        .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);
+                    self.step(Acquiring::Comparing(holder, None));
                 }
                 Some(availability) => self.delay_claim(availability, now),
                 None if checked.is_some() => {
@@ -92,6 +109,14 @@ impl UplinkMachine {
             (Acquiring::Watching(Some(holder)), UplinkEvent::PortRefused) => {
                 self.delay_claim(Availability::Orphaned(holder), now);
             }
+            (Acquiring::Comparing(holder, since), UplinkEvent::Checked(outcome)) => {
+                let since = outcome.ok().map(|()| since.unwrap_or(now));
+                if since.is_some_and(|it| now - it >= CUT_OFF_AFTER) {
+                    return self.delay_claim(Availability::CutOff(holder), now);
+                }
+                self.command(UplinkCommand::Check(CHECK_PAUSE));
+                self.step(Acquiring::Comparing(holder, since));
+            }
             (Acquiring::Electing(predecessor, availability), UplinkEvent::Registered(Ok(()))) => {
                 // An earlier successor may have finished before this election was committed.
                 if !has_turn(view, predecessor) {
@@ -102,6 +127,13 @@ impl UplinkMachine {
                         self.dial(Acquiring::DiallingEarly(predecessor, epoch));
                     }
                     Availability::Offered(_, None) => self.request_close(predecessor, None),
+                    Availability::CutOff(_) if view.unreachable().is_none() => {
+                        self.fail(RowError::Taken.into(), now);
+                    }
+                    Availability::CutOff(_) => {
+                        self.suspects_stale = true;
+                        self.claim(Claim::TakeOver);
+                    }
                     _ => self.claim(Claim::TakeOver),
                 }
             }
@@ -160,7 +192,7 @@ impl UplinkMachine {
     fn delay_claim(&mut self, availability: Availability, now: Instant) {
         let max_delay = match availability {
             Availability::Free => MAX_CLAIM_DELAY,
-            Availability::Offered(..) | Availability::Orphaned(_) => MAX_CLAIM_DELAY / 10,
+            _ => MAX_CLAIM_DELAY / 10,
         };
         let until = now + max_delay.mul_f64(self.random.f64());
         self.command(UplinkCommand::Cancel);
@@ -175,7 +207,9 @@ impl UplinkMachine {
         match availability {
             Availability::Free if view.holder().is_some() => self.step(Acquiring::Watching(None)),
             Availability::Free => self.claim(Claim::Exclusive),
-            Availability::Offered(holder, _) | Availability::Orphaned(holder) => {
+            Availability::Offered(holder, _)
+            | Availability::Orphaned(holder)
+            | Availability::CutOff(holder) => {
                 self.command(UplinkCommand::Register(
                     UplinkRecord::Elected,
                     Claim::Exclusive,
@@ -259,6 +293,10 @@ impl UplinkMachine {
             is_lossy: false,
             closes_first: false,
             regrants_until: dialled.restores.then(|| now + REGRANT_WINDOW),
+            needs_queries: false,
+            silent: None,
+            listing: Listing::Open,
+            is_unreachable: false,
             end: None,
         });
     }
@@ -284,7 +322,8 @@ fn has_turn(view: &impl UplinkView, owner: RecordOwner) -> bool {
     view.holder().is_some_and(|it| it.owner == owner)
 }
 
-/// The holder's peer port must still confirm [`Availability::Orphaned`].
+/// The holder's peer port must still confirm [`Availability::Orphaned`], and checks of the server
+/// [`Availability::CutOff`].
 fn availability(view: &impl UplinkView) -> Option<Availability> {
     view.incarnation()?;
     let successor = view.successor();
@@ -297,6 +336,12 @@ fn availability(view: &impl UplinkView) -> Option<Availability> {
     }
     if !holder.is_reachable {
         return Some(Availability::Orphaned(holder.owner));
+    }
+    if view
+        .unreachable()
+        .is_some_and(|it| it.owner == holder.owner)
+    {
+        return Some(Availability::CutOff(holder.owner));
     }
     match view.offer().filter(|it| it.owner == holder.owner)?.record {
         UplinkRecord::Offer(epoch) => Some(Availability::Offered(holder.owner, epoch)),

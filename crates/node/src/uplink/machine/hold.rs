@@ -7,7 +7,7 @@ use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    ReplaceReason, Replacing, RowError, STEP_TIMEOUT, State, StatusChange, UplinkCommand,
+    Listing, ReplaceReason, Replacing, RowError, STEP_TIMEOUT, State, StatusChange, UplinkCommand,
     UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord, UplinkView,
 };
 
@@ -36,13 +36,19 @@ impl UplinkMachine {
         let incarnation = view.incarnation();
         let is_superseded = incarnation != self.incarnation
             && (incarnation.is_some() || !view.serves_without_lease());
+        let is_listed = connection.listing == Listing::Open;
         let failure = match self.stop {
-            Some(true) if view.supports_handover() && !view.is_last_node() => {
+            Some(true) if is_listed && view.supports_handover() && !view.is_last_node() => {
                 return self.replace(ReplaceReason::HandOver, view, now);
             }
             Some(_) => UplinkFailure::Stopped,
             None if is_superseded => UplinkFailure::Expired,
             None if view.holder().is_some_and(|it| !it.is_own) => RowError::Taken.into(),
+            // A second connection would discard what a silent server has written to this one.
+            None if !is_listed || connection.silent.is_some() => return self.poll_silence(now),
+            None if connection.needs_queries => {
+                return self.replace(ReplaceReason::RepeatQueries, view, now);
+            }
             None => {
                 let regrants = connection.regrants_until.is_some_and(|until| now < until);
                 if regrants && (connection.is_privileged || view.has_privileges()) {
@@ -61,11 +67,14 @@ impl UplinkMachine {
                 connection.is_privileged = true;
                 self.command(UplinkCommand::Flag(UplinkRecord::Privileged));
             }
-            (UplinkEvent::QueriesExpired, _) => {
-                self.replace(ReplaceReason::RepeatQueries, view, now)
+            (UplinkEvent::QueriesExpired, Some(connection)) => connection.needs_queries = true,
+            (UplinkEvent::Probed(report), Some(connection)) => {
+                connection.silent = None;
+                if connection.listing == Listing::Open {
+                    self.on_probes(report, view, now);
+                }
             }
-            (UplinkEvent::Probed(report), _) => self.on_probes(report, view, now),
-            _ => {}
+            (event, _) => self.on_silence(event, now),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use switchyard_listener::internal::Silence;
 use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType};
 use switchyard_registry::{Claim, Incarnation, NodeId};
 
@@ -33,6 +34,9 @@ pub(crate) enum UplinkRecord {
     Privileged,
     /// The server sends part of the domain's stanzas to a connection that nobody reads.
     Lossy,
+    /// The holder keeps a silent connection and cannot reach the server. A node that can may take
+    /// the turn.
+    Unreachable,
 }
 
 /// A record in this node's copy of the registry.
@@ -62,6 +66,8 @@ pub(crate) trait UplinkView {
     fn offer(&self) -> Option<ListedRecord>;
     /// [`UplinkRecord::Elected`] or [`UplinkRecord::Ready`].
     fn successor(&self) -> Option<ListedRecord>;
+    /// [`UplinkRecord::Unreachable`].
+    fn unreachable(&self) -> Option<ListedRecord>;
     /// Whether any uplink to this server has [`UplinkRecord::Privileged`].
     fn has_privileges(&self) -> bool;
     /// Whether the server has announced anything to this domain.
@@ -73,8 +79,8 @@ pub(crate) trait UplinkView {
     fn forwards_probes(&self) -> bool;
 }
 
-/// An action for the driver. At most one *operation* runs at a time: `Register`, `Dial` or
-/// `WaitUntilRefused`.
+/// An action for the driver. At most one *operation* runs at a time: `Register`, `Resume`,
+/// `Dial` or `WaitUntilRefused`. One `Check` can run beside it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum UplinkCommand {
     /// Results in [`UplinkEvent::Registered`]. After [`UplinkRecord::Ready`],
@@ -88,9 +94,15 @@ pub(crate) enum UplinkCommand {
     ReleaseAll,
     /// Results in [`UplinkEvent::Dialled`].
     Dial,
+    /// After this pause, opens a stream without a handshake. Results in [`UplinkEvent::Checked`].
+    Check(Duration),
+    /// Withdraws [`UplinkRecord::Open`], but keeps the connection and its outbox.
+    Suspend,
+    /// Undoes `Suspend`. Results in [`UplinkEvent::Registered`].
+    Resume(Epoch),
     /// Results in [`UplinkEvent::PortRefused`] when the node's peer port refuses a connection.
     WaitUntilRefused(NodeId),
-    /// Drops the running operation.
+    /// Drops the running operation and check.
     Cancel,
     /// Starts to read and write the dialled connection. `inherits`: first routes what its
     /// predecessor captured for it.
@@ -117,6 +129,8 @@ pub(crate) enum UplinkCommand {
 pub(crate) enum StatusChange {
     Standby,
     Opened,
+    Silent,
+    Resumed,
     /// This node closed the connection, for the given reason.
     Closed(String),
     Failed {
@@ -135,6 +149,7 @@ pub(crate) enum UplinkEvent {
     },
     Registered(Result<(), RowError>),
     Dialled(Result<ServerType, HostError>),
+    Checked(Result<(), HostError>),
     PortRefused,
     /// The predecessor has closed its connection.
     Reported,
@@ -145,6 +160,8 @@ pub(crate) enum UplinkEvent {
     /// The server must repeat its delegation queries (contract U5).
     QueriesExpired,
     Probed(ProbeReport),
+    /// `None` ends the silence.
+    Silence(Option<Silence>),
     Ended(HostEnd),
 }
 

@@ -7,12 +7,14 @@
 //!
 //! - `acquire`: from standby to an open connection
 //! - `hold`: the open connection, and its replacement by this node or another
+//! - `silence`: the open connection while the server does not respond
 
 mod acquire;
 mod hold;
 mod interface;
 #[cfg(test)]
 mod model_test;
+mod silence;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,6 +22,8 @@ use std::time::Duration;
 use switchyard_listener::{HostEnd, HostFault, ServerType};
 use switchyard_registry::Incarnation;
 use tokio::time::Instant;
+
+use self::silence::SilentServer;
 
 pub(super) use interface::{
     Epoch, ListedRecord, RecordOwner, RowError, StatusChange, UplinkCommand, UplinkEvent,
@@ -32,6 +36,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Leaves time for an election and a handshake within 2 seconds of the server's return.
 const SHORT_PAUSE: Duration = Duration::from_millis(700);
+/// The time between checks of a server that a node is waiting for.
+const CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// The first pause after a refusal that only an operator can fix.
 const LONG_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -72,6 +78,9 @@ enum Acquiring {
     /// Waits for the uplink to become available. Holds the unreachable holder whose peer port is
     /// being checked, if any.
     Watching(Option<RecordOwner>),
+    /// Checks the server that this holder cannot reach. All checks have succeeded since the given
+    /// time.
+    Comparing(RecordOwner, Option<Instant>),
     /// Waits a random time before it competes.
     Delaying(Availability),
     Electing(RecordOwner, Availability),
@@ -96,6 +105,8 @@ enum Availability {
     Offered(RecordOwner, Option<Epoch>),
     /// The holder's process is gone.
     Orphaned(RecordOwner),
+    /// The holder cannot reach the server.
+    CutOff(RecordOwner),
 }
 
 /// Why an open connection is replaced.
@@ -145,7 +156,21 @@ struct StartedConnection {
     closes_first: bool,
     /// Privileges that appear until then were revoked by the overlap with the previous connection.
     regrants_until: Option<Instant>,
+    /// The server must repeat its delegation queries.
+    needs_queries: bool,
+    silent: Option<SilentServer>,
+    listing: Listing,
+    /// [`UplinkRecord::Unreachable`] is flagged.
+    is_unreachable: bool,
     end: Option<HostEnd>,
+}
+
+/// Whether the registry lists a started connection as open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    Open,
+    Suspended,
+    Resuming,
 }
 
 impl UplinkMachine {
@@ -244,7 +269,13 @@ impl UplinkMachine {
 
     /// Closes the started connection, and then fails.
     fn close(&mut self, failure: UplinkFailure) {
-        let flushes = failure == UplinkFailure::Stopped;
+        let is_down = |it: &StartedConnection| it.listing != Listing::Open;
+        let flushes =
+            failure == UplinkFailure::Stopped && !self.connection.as_ref().is_some_and(is_down);
+        self.commands.extend([
+            UplinkCommand::Cancel,
+            UplinkCommand::Release(UplinkRecord::Unreachable),
+        ]);
         self.command(UplinkCommand::Close { flushes });
         self.enter(State::Closing(failure), None);
     }

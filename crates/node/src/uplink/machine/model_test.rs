@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::mem::discriminant;
 
+use switchyard_listener::internal::Silence;
 use switchyard_listener::{DialError, HostError, ProbeReport};
 use switchyard_registry::{Claim, NodeId};
 
@@ -13,6 +14,7 @@ const NODES: usize = 3;
 const TICK: Duration = Duration::from_millis(20);
 const SECOND: u64 = 50;
 const LEASE: u64 = 6 * SECOND;
+const DIAL_TIMEOUT: u64 = 10 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Server {
@@ -31,6 +33,7 @@ fn name(record: UplinkRecord) -> u8 {
         UplinkRecord::Elected | UplinkRecord::Ready => 2,
         UplinkRecord::Privileged => 3,
         UplinkRecord::Lossy => 4,
+        UplinkRecord::Unreachable => 5,
     }
 }
 
@@ -56,9 +59,33 @@ struct Node {
     started: Option<u32>,
     is_writing: bool,
     probes: Vec<bool>,
+    /// When its check starts.
+    check: Option<u64>,
+    /// When its connection last received something.
+    heard_at: u64,
+    /// When the server's TCP retransmits on its connection.
+    retransmits_at: u64,
+}
+
+/// What lies between a node and the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Path {
+    Working,
+    /// Drops all packets.
+    Cut,
+    /// A proxy acknowledges, and cannot reach the server.
+    CutBehindProxy,
+    /// New connections work, but this one is dead. `true`: a proxy still acknowledges.
+    Forgot(u32, bool),
 }
 
 impl Node {
+    fn is_open(&self) -> bool {
+        let connection = self.machine.connection.as_ref();
+        self.machine.state == State::Open
+            && connection.is_some_and(|it| it.listing == Listing::Open)
+    }
+
     fn forget_connection_events(&mut self) {
         self.inbox
             .retain(|(_, it)| matches!(it, UplinkEvent::Stop { .. }));
@@ -83,6 +110,7 @@ struct World {
     epochs: HashSet<Epoch>,
     loses_reports: bool,
     saw_loss: bool,
+    paths: [Path; NODES],
 }
 
 struct Seen<'a>(&'a World, usize);
@@ -127,6 +155,9 @@ impl UplinkView for Seen<'_> {
     fn successor(&self) -> Option<ListedRecord> {
         self.listed(UplinkRecord::Elected)
     }
+    fn unreachable(&self) -> Option<ListedRecord> {
+        self.listed(UplinkRecord::Unreachable)
+    }
     fn has_privileges(&self) -> bool {
         self.listed(UplinkRecord::Privileged).is_some()
     }
@@ -159,6 +190,7 @@ impl World {
             epochs: HashSet::new(),
             loses_reports: false,
             saw_loss: false,
+            paths: [Path::Working; NODES],
         };
         world.nodes = (0..NODES).map(|index| world.boot(index)).collect();
         world
@@ -178,6 +210,9 @@ impl World {
             started: None,
             is_writing: false,
             probes: Vec::new(),
+            check: None,
+            heard_at: 0,
+            retransmits_at: 0,
         }
     }
 
@@ -209,7 +244,7 @@ impl World {
         let refusal = |fault| Err(HostError::new(fault, DialError::TimedOut));
         let old = self.connections.first().copied();
         match self.server {
-            _ if !self.is_up => return refusal(HostFault::Unreachable),
+            _ if !self.is_up || self.is_cut(index) => return refusal(HostFault::Unreachable),
             Server::Refuse if old.is_some() => return refusal(HostFault::Conflict),
             _ => self.counter += 1,
         }
@@ -246,7 +281,7 @@ impl World {
             let is_connected = self
                 .connections
                 .iter()
-                .any(|it| Some(*it) == self.nodes[index].dialled);
+                .any(|it| Some(*it) == self.nodes[index].dialled.or(self.nodes[index].started));
             assert!(
                 !is_continued || !is_connected || self.continuous == Some(epoch),
                 "an epoch hides a gap"
@@ -273,7 +308,15 @@ impl World {
             | UplinkCommand::WaitUntilRefused(_) => {
                 node.operation = Some((at, command));
             }
-            UplinkCommand::Cancel => node.operation = None,
+            UplinkCommand::Check(pause) => {
+                node.check = Some(at + pause.div_duration_f64(TICK) as u64)
+            }
+            UplinkCommand::Suspend => self.release(owner, |it| matches!(it, UplinkRecord::Open(_))),
+            UplinkCommand::Resume(epoch) => {
+                let record = UplinkRecord::Open(Some(epoch));
+                node.operation = Some((at, UplinkCommand::Register(record, Claim::Exclusive)));
+            }
+            UplinkCommand::Cancel => (node.operation, node.check) = (None, None),
             UplinkCommand::Flag(record) => {
                 self.saw_loss |= record == UplinkRecord::Lossy;
                 self.register(index, record, Claim::TakeOver).unwrap();
@@ -296,6 +339,7 @@ impl World {
                 let connection = node.dialled.take().expect("nothing was dialled");
                 let old = node.started.replace(connection);
                 (node.is_writing, node.probes) = (true, Vec::new());
+                (node.heard_at, node.retransmits_at) = (self.now, 0);
                 node.forget_connection_events();
                 assert!(
                     old.is_none_or(|it| !self.connections.contains(&it)),
@@ -336,9 +380,17 @@ impl World {
     }
 
     fn next_event(&mut self, index: usize) -> Option<UplinkEvent> {
+        let is_cut = self.is_cut(index);
         let (now, node) = (self.now, &mut self.nodes[index]);
         if let Some(position) = node.inbox.iter().position(|(at, _)| *at <= now) {
             return Some(node.inbox.remove(position).1);
+        }
+        let timeout = if is_cut { DIAL_TIMEOUT } else { 0 };
+        if node.check.take_if(|at| *at + timeout <= now).is_some() {
+            let outcome = (self.is_up && !is_cut).then_some(());
+            return Some(UplinkEvent::Checked(
+                outcome.ok_or_else(|| DialError::TimedOut.into()),
+            ));
         }
         Some(match node.operation.take_if(|(at, _)| *at <= now)? {
             (_, UplinkCommand::Register(record, claim)) => {
@@ -351,7 +403,9 @@ impl World {
             {
                 UplinkEvent::PortRefused
             }
-            (_, UplinkCommand::Dial) => UplinkEvent::Dialled(self.dial(index)),
+            (at, UplinkCommand::Dial) if at + timeout <= now => {
+                UplinkEvent::Dialled(self.dial(index))
+            }
             waiting => {
                 self.nodes[index].operation = Some(waiting);
                 return None;
@@ -359,10 +413,44 @@ impl World {
         })
     }
 
+    fn is_cut(&self, index: usize) -> bool {
+        matches!(self.paths[index], Path::Cut | Path::CutBehindProxy)
+    }
+
+    fn instant(&self) -> Instant {
+        self.start + TICK * self.now as u32
+    }
+
+    /// Reports the silence of the node's connection. False if it has none.
+    fn report_silence(&mut self, index: usize) -> bool {
+        let (now, instant, node) = (self.now, self.instant(), &mut self.nodes[index]);
+        let (is_blocked, is_acknowledged) = match self.paths[index] {
+            Path::Cut => (true, false),
+            Path::CutBehindProxy => (true, true),
+            Path::Forgot(it, has_proxy) if node.started == Some(it) => (true, has_proxy),
+            _ => (false, true),
+        };
+        let silence = now - node.heard_at;
+        if is_blocked && node.retransmits_at <= now {
+            node.retransmits_at = now + silence.min(120 * SECOND);
+        } else if node.retransmits_at <= now {
+            node.heard_at = now;
+            return false;
+        }
+        if silence >= 5 * SECOND {
+            let report = Silence {
+                is_overdue: silence > 24 * SECOND,
+                unacknowledged: (!is_acknowledged).then_some(instant),
+            };
+            node.inbox.push((0, UplinkEvent::Silence(Some(report))));
+        }
+        true
+    }
+
     /// The server returns the probe on a random connection.
     fn probe(&mut self, index: usize) {
         let is_open = |it: &u32| self.nodes[index].is_writing && self.connections.contains(it);
-        if self.nodes[index].started.filter(is_open).is_none() {
+        if self.nodes[index].started.filter(is_open).is_none() || self.report_silence(index) {
             return;
         }
         let chosen = self.connections[self.random.usize(..self.connections.len())];
@@ -386,7 +474,7 @@ impl World {
         if self.now.is_multiple_of(SECOND) {
             self.probe(index);
         }
-        let (event, now) = (self.next_event(index), self.start + TICK * self.now as u32);
+        let (event, now) = (self.next_event(index), self.instant());
         let mut machine = std::mem::replace(&mut self.nodes[index].machine, UplinkMachine::new(0));
         match event {
             Some(event) => machine.handle(event, &Seen(self, index), now),
@@ -435,7 +523,7 @@ impl World {
                     }
                 }
             }
-            let is_open = |it: &&Node| it.is_writing && it.machine.state == State::Open;
+            let is_open = |it: &&Node| it.is_writing && it.is_open();
             assert!(
                 self.nodes.iter().filter(is_open).count() <= 1,
                 "two nodes write"
@@ -444,7 +532,7 @@ impl World {
     }
 
     fn holder(&self) -> Option<usize> {
-        let is_open = |it: &Node| it.process == Process::Running && it.machine.state == State::Open;
+        let is_open = |it: &Node| it.process == Process::Running && it.is_open();
         self.nodes.iter().position(is_open)
     }
 
@@ -504,10 +592,15 @@ fn contract_u1_the_uplink_settles_after_any_faults() {
                 .unwrap_or(other);
             let is_running = world.nodes[index].process == Process::Running;
             world.loses_reports = world.random.u8(..4) == 0;
-            match world.random.u8(..5) {
+            match world.random.u8(..6) {
                 0 | 1 if is_running => world.stop(index),
                 2 => world.end(index, Process::Exited, LEASE),
                 3 if is_running => world.end(index, Process::Frozen, LEASE),
+                5 => {
+                    world.paths =
+                        [(); NODES].map(|()| [Path::Cut, Path::Working][world.random.usize(..2)]);
+                    world.run(20 * SECOND + world.now % (15 * SECOND));
+                }
                 _ => world.restart_server(world.now % (3 * SECOND)),
             }
             let max_pause = [10, SECOND, 10 * SECOND][world.random.usize(..3)];
@@ -519,7 +612,8 @@ fn contract_u1_the_uplink_settles_after_any_faults() {
                 world.end(index, Process::Exited, LEASE);
             }
         }
-        world.run(60 * SECOND);
+        world.paths = [Path::Working; NODES];
+        world.run(150 * SECOND);
         world.assert_settled();
     });
 }
@@ -567,5 +661,62 @@ fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() 
         world.end(frozen, Process::Exited, 0);
         world.run(30 * SECOND);
         world.assert_settled();
+    });
+}
+
+#[test]
+fn contract_u7_a_connection_outlasts_a_cut_and_counts_as_down_meanwhile() {
+    for_seeds(6, |world| {
+        let (connections, epoch) = (world.connections.clone(), world.continuous);
+        let path = [Path::Cut, Path::CutBehindProxy][world.random.usize(..2)];
+        let longest = [30, 100, 400][world.random.usize(..3)];
+        let seconds = world.random.u64(10..longest);
+        world.paths = [path; NODES];
+        world.run(seconds * SECOND);
+        assert!(seconds < 27 || world.holder().is_none());
+        for index in 0..NODES {
+            world.paths[index] = Path::Working;
+            world.run(SECOND / 2);
+        }
+        world.run(SECOND);
+        assert!(path != Path::Cut || world.holder().is_some());
+        world.run(140 * SECOND);
+        world.assert_settled();
+        assert_eq!(
+            (&world.connections, world.continuous),
+            (&connections, epoch)
+        );
+    });
+}
+
+#[test]
+fn contract_u7_a_silent_connection_is_replaced_if_only_it_or_its_node_is_cut_off() {
+    for_seeds(8, |world| {
+        let (holder, old) = (world.holder().unwrap(), world.connections[0]);
+        let paths = [
+            (Path::Cut, 32),
+            (Path::Forgot(old, true), 28),
+            (Path::Forgot(old, false), 28),
+        ];
+        let (path, seconds) = paths[world.random.usize(..3)];
+        world.paths[holder] = path;
+        world.run(seconds * SECOND);
+        assert!(
+            world.holder().is_some() && !world.connections.contains(&old),
+            "{path:?}"
+        );
+    });
+}
+
+#[test]
+fn contract_u7_a_server_that_restarts_behind_a_proxy_gets_its_uplink_within_two_seconds() {
+    for_seeds(4, |world| {
+        let (holder, old) = (world.holder().unwrap(), world.connections[0]);
+        (world.paths[holder], world.is_up) = (Path::Forgot(old, true), false);
+        let down_for = world.random.u64(30 * SECOND..200 * SECOND);
+        world.run(down_for);
+        world.is_up = true;
+        world.run(2 * SECOND);
+        assert!(world.holder().is_some() && !world.connections.contains(&old));
     });
 }
