@@ -69,6 +69,12 @@ impl Undeliverable {
         )
     }
 
+    /// Whether the error tells the sender to try again later.
+    pub(crate) fn is_temporary(self) -> bool {
+        use StanzaCondition::{RemoteServerTimeout, ResourceConstraint};
+        matches!(self.error().0, RemoteServerTimeout | ResourceConstraint)
+    }
+
     /// The condition and the text of the error reply.
     pub(crate) fn error(self) -> (StanzaCondition, &'static str) {
         use StanzaCondition::{

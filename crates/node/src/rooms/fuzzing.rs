@@ -60,6 +60,7 @@ impl RoomsDriver {
 
     /// The service sends a valid `stanza` of `buffer`.
     pub fn room_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
+        self.rooms.replays.observe(buffer, stanza, self.now);
         if let Some(notice) = RoomNotice::parse(buffer, stanza) {
             self.rooms.notice(self.member().stream, notice, self.now);
         }
@@ -80,6 +81,7 @@ impl RoomsDriver {
             serving: &|_| Some(0),
             revision: self.connection,
             is_settled: true,
+            is_cut_off: false,
             node_rank: 0,
         };
         let domains: Vec<Domain> = self.rooms.domains().map(|it| it.0.clone()).collect();
@@ -93,6 +95,7 @@ impl RoomsDriver {
         }
         self.copy.trim(self.now);
         self.rooms.gates.take_released();
+        self.rooms.gates.take_rejected();
         let to_service = self.rooms.take_for_instances().into_iter().map(|it| it.2);
         to_service
             .chain(self.rooms.take_output().to_users)

@@ -4,35 +4,39 @@
 //! biboumi discards a message without an error if it arrives while the IRC connection is still
 //! opening.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
-use switchyard_listener::{Delivery, Domain};
+use memchr::memmem;
+use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
 
 use super::join::{Join, JoinId};
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
+use crate::stanzas::stanzas_in;
+use crate::undeliverable::{Rejections, Undeliverable};
 
-/// How long stanzas wait if the instance has sent their user nothing.
-const SILENT_WAIT: Duration = Duration::from_secs(3);
-/// How long they wait if it has sent the user something.
-const ADDRESSED_WAIT: Duration = Duration::from_secs(15);
-/// A connector starts its command only after the replay, and by default gives it a minute to
-/// connect.
-const COMMAND_WAIT: Duration = Duration::from_secs(60).saturating_add(ADDRESSED_WAIT);
+/// A self-ping that times out tells its client to try again later (XEP-0410).
+const PING_WAIT: Duration = Duration::from_secs(5);
+const REQUEST_WAIT: Duration = Duration::from_secs(75);
+const MESSAGE_WAIT: Duration = Duration::from_secs(300);
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 const DELIVERY_OVERHEAD: usize = 128;
-const MAX_ADDRESSED: usize = 64 * 1024;
 
 #[derive(Default)]
 pub(crate) struct Gates {
-    /// The closed gates, each with the time of its replay and the stanzas that it holds.
-    closed: HashMap<JoinId, (Instant, Vec<Delivery>)>,
-    /// The bare JIDs that instances have written to while any gate was closed.
-    addressed: HashSet<Box<str>>,
+    closed: HashMap<JoinId, Gate>,
     held: JoinUsage,
     released: Vec<ReleasedDelivery>,
+    rejected: Rejections,
+}
+
+#[derive(Default)]
+struct Gate {
+    /// Each with the time at which it bounces.
+    stanzas: Vec<(Option<Instant>, Delivery)>,
+    bytes: usize,
 }
 
 /// Stanzas that have left a gate.
@@ -44,66 +48,81 @@ pub(crate) struct ReleasedDelivery {
 }
 
 impl Gates {
-    pub(crate) fn is_any_closed(&self) -> bool {
-        !self.closed.is_empty()
-    }
-
     pub(super) fn is_closed(&self, id: JoinId) -> bool {
         self.closed.contains_key(&id)
     }
 
-    pub(super) fn close(&mut self, id: JoinId, now: Instant) {
-        self.closed.entry(id).or_insert((now, Vec::new()));
-    }
-
-    /// When the gate of `join` opens without the room's response, if it is closed.
-    pub(super) fn deadline(&self, join: &Join, is_command: bool) -> Option<Instant> {
-        let wait = match self.addressed.contains(join.occupant.bare_user()) {
-            _ if is_command => COMMAND_WAIT,
-            true => ADDRESSED_WAIT,
-            false => SILENT_WAIT,
-        };
-        Some(self.closed.get(&join.id)?.0 + wait)
+    pub(super) fn close(&mut self, id: JoinId) {
+        self.closed.entry(id).or_default();
     }
 
     /// Releases the stanzas of `join` to `stream`.
     pub(super) fn open(&mut self, join: &Join, stream: Option<InstanceStreamId>) {
-        let held = self.closed.remove(&join.id).into_iter().flat_map(|it| it.1);
-        self.held.remove(join.id);
-        for delivery in held {
+        for delivery in self.remove(join.id) {
             self.released.push(ReleasedDelivery {
                 domain: join.occupant.domain.clone(),
                 stream,
                 delivery,
             });
         }
-        if self.closed.is_empty() && !self.addressed.is_empty() {
-            self.addressed = HashSet::new();
-        }
     }
 
-    /// Keeps `delivery` behind the gate of `join`.
+    /// Bounces the stanzas of a join that has failed.
+    pub(super) fn reject(&mut self, id: JoinId) {
+        let stanzas = self.remove(id).map(|it| (it, Undeliverable::Away));
+        self.rejected.extend(stanzas);
+    }
+
+    fn remove(&mut self, id: JoinId) -> impl Iterator<Item = Delivery> + use<> {
+        self.held.remove(id);
+        let gate = self.closed.remove(&id).unwrap_or_default();
+        gate.stanzas.into_iter().map(|it| it.1)
+    }
+
+    /// Keeps one stanza behind the gate of `join`.
     pub(super) fn hold(&mut self, join: &Join, delivery: Delivery, now: Instant) {
         let was_closed = self.is_closed(join.id);
-        let size = delivery.bytes.len() + DELIVERY_OVERHEAD;
-        self.held.add(join.id, &join.occupant, size);
-        let gate = self.closed.entry(join.id).or_insert((now, Vec::new()));
-        gate.1.push(delivery);
+        self.held.add(join.id, &join.occupant, size(&delivery));
+        let gate = self.closed.entry(join.id).or_default();
+        gate.bytes += size(&delivery);
+        let deadline = longest_wait(&delivery.bytes).map(|it| now + it);
+        gate.stanzas.push((deadline, delivery));
         if !was_closed {
             self.open(join, Some(join.location.stream));
         }
     }
 
-    /// The gate to open next, while the gates are above their byte limit.
+    /// Bounces the stanzas of `join` that have waited too long.
+    pub(super) fn expire(&mut self, join: &Join, now: Instant) {
+        let is_over = |it: &mut (Option<Instant>, _)| it.0.is_some_and(|at| at <= now);
+        let gate = self.closed.get_mut(&join.id);
+        let over = gate.map(|it| Vec::from_iter(it.stanzas.extract_if(.., is_over)));
+        for (_, delivery) in over.into_iter().flatten() {
+            self.bounce(join, delivery, Undeliverable::Away);
+        }
+    }
+
+    /// The gate to shorten next, while the gates are above their byte limit.
     pub(super) fn excess(&self) -> Option<JoinId> {
         self.held.newest_over(MAX_BYTES)
     }
 
-    /// An instance has sent a stanza to `user`, so it is probably working on the join.
-    pub(crate) fn mark_addressed(&mut self, user: &str) {
-        if self.is_any_closed() && self.addressed.len() < MAX_ADDRESSED {
-            self.addressed.insert(user.into());
+    /// Bounces the newest stanza of `join`.
+    pub(super) fn shorten(&mut self, join: &Join) {
+        let gate = self.closed.get_mut(&join.id);
+        match gate.and_then(|it| it.stanzas.pop()) {
+            Some((_, delivery)) => self.bounce(join, delivery, Undeliverable::Overloaded),
+            None => self.held.remove(join.id),
         }
+    }
+
+    fn bounce(&mut self, join: &Join, delivery: Delivery, why: Undeliverable) {
+        self.held.remove(join.id);
+        if let Some(gate) = self.closed.get_mut(&join.id) {
+            gate.bytes -= size(&delivery);
+            self.held.add(join.id, &join.occupant, gate.bytes);
+        }
+        self.rejected.push((delivery, why));
     }
 
     /// Queues `released` behind the stanzas that were released before.
@@ -113,5 +132,23 @@ impl Gates {
 
     pub(crate) fn take_released(&mut self) -> Vec<ReleasedDelivery> {
         std::mem::take(&mut self.released)
+    }
+
+    pub(crate) fn take_rejected(&mut self) -> Rejections {
+        std::mem::take(&mut self.rejected)
+    }
+}
+
+fn size(delivery: &Delivery) -> usize {
+    delivery.bytes.len() + DELIVERY_OVERHEAD
+}
+
+/// `None` for a presence, whose bounce would tell the client that the join has failed.
+fn longest_wait(stanza: &[u8]) -> Option<Duration> {
+    match stanzas_in(stanza).first().map(|it| it.kind) {
+        Some(StanzaKind::Presence) => None,
+        Some(StanzaKind::Iq) if memmem::find(stanza, b"urn:xmpp:ping").is_some() => Some(PING_WAIT),
+        Some(StanzaKind::Iq) => Some(REQUEST_WAIT),
+        _ => Some(MESSAGE_WAIT),
     }
 }

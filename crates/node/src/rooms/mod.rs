@@ -7,19 +7,21 @@
 //!
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
 //! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` and
-//! `undelivered.rs` update the record from the stanzas that `watch.rs` picks, and
-//! `placement.rs` moves joins between instances.
+//! `undelivered.rs` update the record from the stanzas that `watch.rs` picks. `placement.rs` moves
+//! joins between instances, `replay.rs` follows them there, and `notices.rs` reports their ends.
 
 mod fuzzing;
 mod gates;
 mod join;
 #[cfg(test)]
 mod model_test;
+mod notices;
 mod placement;
 mod presence;
 mod proto;
 mod record;
 mod rejoin;
+mod replay;
 mod replication;
 mod restart;
 mod state;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use memchr::memmem;
 use switchyard_listener::{Delivery, Domain, Tree};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
@@ -28,6 +29,8 @@ struct Copy {
     node: usize,
     occupants: BTreeMap<Pair, String>,
     joins: Vec<Pair>,
+    /// Until then, the other network holds the nicknames of a lost copy.
+    names_held_until: Instant,
 }
 
 struct World {
@@ -52,6 +55,7 @@ struct World {
     expected: Vec<(Pair, String)>,
     /// The rooms that the clients think they are in, with their nicknames.
     client_view: BTreeMap<Pair, String>,
+    is_cut_off: bool,
 }
 
 fn serving(policy: Policy, table: &[(u64, usize)], (user, room): (&str, &str)) -> Option<usize> {
@@ -98,6 +102,7 @@ impl World {
             revisions: [0; NODES],
             expected: Vec::new(),
             client_view: BTreeMap::new(),
+            is_cut_off: false,
         }
     }
 
@@ -121,6 +126,7 @@ impl World {
             serving: &|it: &Occupant| serving(policy, table, (&it.user, &it.room)),
             revision: self.revisions[node] as u64,
             is_settled: true,
+            is_cut_off: self.is_cut_off,
             node_rank: node as u32,
         };
         act(&mut self.nodes[node], &view, self.now);
@@ -136,6 +142,8 @@ impl World {
     }
 
     fn flush(&mut self, node: usize) {
+        self.nodes[node].trim(self.now);
+        assert!(self.nodes[node].gates.take_rejected().is_empty());
         for (_, stream, stanza) in self.nodes[node].take_for_instances() {
             self.unhandled.push_back((stream.0, stanza));
         }
@@ -177,7 +185,7 @@ impl World {
                     .remove(&pair)
                     .map(|it| absent(&pair, &it, "")),
             )
-        } else if nick == "taken" {
+        } else if nick == "taken" || self.now < copy.names_held_until {
             vec![format!(
                 "<presence from='{to}' to='{}' type='error'><error><conflict/></error></presence>",
                 pair.0
@@ -208,8 +216,15 @@ impl World {
 
     fn deliver_to_client(&mut self, xml: &[u8]) {
         let stanza = Tree::read(xml).unwrap();
+        if stanza.name() == "message" {
+            return;
+        }
         let (room, nick) = stanza.attribute("from").unwrap().split_once('/').unwrap();
         let pair = (stanza.attribute("to").unwrap().to_owned(), room.to_owned());
+        if memmem::find(xml, b"'110'").is_none() && stanza.attribute("type") == Some("unavailable")
+        {
+            return assert_ne!(self.client_view.get(&pair).map(|it| &**it), Some(nick));
+        }
         match stanza.attribute("type") {
             None => self.client_view.insert(pair, nick.to_owned()),
             Some("unavailable") => self.client_view.remove(&pair),
@@ -336,6 +351,7 @@ impl World {
             node,
             occupants: BTreeMap::new(),
             joins: Vec::new(),
+            names_held_until: self.now,
         });
         self.publish(node);
     }
@@ -460,7 +476,13 @@ impl World {
             }
             _ => self.end_copy(),
         }
+        let mut delay = Duration::ZERO;
         if self.copies.is_empty() {
+            if self.rng.u8(..4) == 0 {
+                self.is_cut_off = true;
+                self.wait(4 * HOLD);
+                self.is_cut_off = false;
+            }
             if self.rng.bool() {
                 self.wait(HOLD - Duration::from_secs(1));
                 assert_eq!(
@@ -477,6 +499,8 @@ impl World {
                 self.replicate_all();
             }
             self.add_copy();
+            delay = Duration::from_secs(self.rng.u64(..2) * self.rng.u64(..40));
+            self.copies[0].names_held_until += delay;
         }
         let has_traffic = self.rng.bool();
         for _ in 0..20 {
@@ -488,13 +512,10 @@ impl World {
                 self.write(&pair);
             }
         }
-        self.wait(Duration::from_secs(3));
+        self.wait(delay + Duration::from_secs(4));
         self.check();
-        for copy in self
-            .copies
-            .iter()
-            .filter(|_| !has_traffic || self.policy == Policy::Standby)
-        {
+        let is_in_order = delay.is_zero() && (!has_traffic || self.policy == Policy::Standby);
+        for copy in self.copies.iter().filter(|_| is_in_order) {
             let position = |pair| self.expected.iter().position(|it| it.0 == pair);
             assert!(
                 copy.joins.iter().cloned().map(position).is_sorted(),
@@ -597,13 +618,13 @@ fn contract_j4_g3_a_full_record_keeps_and_takes_the_joins_of_others() {
 }
 
 #[test]
-fn contract_j2_g3_a_flood_behind_one_gate_opens_no_other() {
+fn contract_j2_g3_a_flood_behind_one_gate_bounces_only_its_own_stanzas() {
     let (mut rooms, now) = (Rooms::new(NodeId(0)), Instant::now());
     let [flooder, other] = ["evil", "ann"].map(|name| {
         let pair = (format!("{name}@a.test/r"), "room@muc.test".to_owned());
         let occupant = request_join(&mut rooms, &pair, 0, "");
         let id = rooms.record.find(&occupant).unwrap().id;
-        rooms.gates.close(id, now);
+        rooms.gates.close(id);
         occupant
     });
     for (occupant, size) in [(&flooder, (4 << 20) - 200), (&other, 1000)] {
@@ -611,7 +632,15 @@ fn contract_j2_g3_a_flood_behind_one_gate_opens_no_other() {
         rooms.trim(now);
     }
     let waits = [&flooder, &other].map(|it| rooms.must_wait(it, InstanceStreamId(1, 0)));
-    assert_eq!(waits, [false, true]);
+    assert_eq!(waits, [true, true]);
+    let rejected = rooms.gates.take_rejected();
+    assert!(
+        rejected
+            .iter()
+            .map(|it| it.0.bytes.len())
+            .eq([(4 << 20) - 200])
+    );
+    assert!(rooms.gates.take_released().is_empty());
 }
 
 #[test]

@@ -19,6 +19,9 @@ use crate::instances::InstanceStreamId;
 
 /// How long a join stays in the record without the room's confirmation.
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a replayed join is retried. IRC servers keep a lost client's nickname for up to five
+/// minutes.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(7 * 60);
 /// How long a node waits before it moves a join that another node placed at the same revision.
 const OVERRIDE_DELAY: Duration = Duration::from_secs(2);
 /// How long after a move the old instance can still receive stanzas that were routed before it.
@@ -26,8 +29,8 @@ const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(3);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay between nodes that report a lost join, so that a user normally gets one notice.
 const STAGGER: Duration = Duration::from_millis(500);
-/// After `hold` and this time, a join that a connected instance has not taken is dropped. Its node
-/// runs an older release.
+/// After `hold` and this time, a join that a connected instance has not taken ends. Its node runs
+/// an older release.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Rooms {
@@ -37,14 +40,16 @@ impl Rooms {
         let Some(state) = self.domains.get_mut(domain) else {
             return;
         };
-        let mut ids: Vec<JoinId> =
-            if (&state.members, state.is_settled) == (&view.members, view.is_settled) {
-                let due = state.due.iter().take_while(|(at, _)| *at <= now);
-                due.map(|(_, id)| *id).collect()
-            } else {
-                (state.members, state.is_settled) = (view.members.clone(), view.is_settled);
-                state.joins.iter().copied().collect()
-            };
+        let is_unchanged = state.members == view.members
+            && (state.is_settled, state.is_cut_off) == (view.is_settled, view.is_cut_off);
+        let mut ids: Vec<JoinId> = if is_unchanged {
+            let due = state.due.iter().take_while(|(at, _)| *at <= now);
+            due.map(|(_, id)| *id).collect()
+        } else {
+            state.members.clone_from(&view.members);
+            (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off);
+            state.joins.iter().copied().collect()
+        };
         ids.sort_unstable();
         for id in ids {
             if let Some(join) = self.record.get(id).cloned() {
@@ -112,43 +117,58 @@ impl Rooms {
 
     /// Acts on `join`, and returns when it needs the next check.
     fn check(&mut self, join: &Join, view: &DomainView<'_>, now: Instant) -> Option<Instant> {
-        let is_connected = view
-            .current_instance(&join.location)
-            .is_some_and(|it| it.is_connected);
+        let instance = view.current_instance(&join.location);
+        let is_connected = instance.is_some_and(|it| it.is_connected);
+        let is_here = is_connected && instance.is_some_and(|it| it.is_local);
+        let timeout = match join.phase {
+            JoinPhase::Joined => None,
+            JoinPhase::Replayed => is_connected.then_some(REPLAY_TIMEOUT),
+            JoinPhase::Requested | JoinPhase::Refused => Some(UNCONFIRMED_TIMEOUT),
+        };
+        // No instance can return without a quorum or a required uplink.
+        let is_overdue = !is_connected && view.is_settled && !view.is_cut_off;
         let (unconfirmed, withheld) = self.update_progress(join.id, |it| {
             let since = |known: Option<Instant>, holds: bool| holds.then(|| known.unwrap_or(now));
-            it.unconfirmed_since = since(it.unconfirmed_since, join.phase != JoinPhase::Joined);
-            it.orphaned_since = since(it.orphaned_since, !is_connected);
+            it.unconfirmed_since = since(it.unconfirmed_since, timeout.is_some());
+            it.orphaned_since = since(it.orphaned_since, is_overdue);
+            let outage = it.cut_off_since.map(|at| now.duration_since(at));
+            it.needs_session_check |= outage.is_some_and(|it| it >= join.location.hold);
+            it.cut_off_since = since(it.cut_off_since, view.is_cut_off);
             it.withheld.take_if(|(at, _)| *at <= now && !is_connected);
-            let unconfirmed = it.unconfirmed_since.map(|at| at + UNCONFIRMED_TIMEOUT);
+            let unconfirmed = it.unconfirmed_since.zip(timeout).map(|it| it.0 + it.1);
             (unconfirmed, it.withheld.as_ref().map(|(at, _)| *at))
         });
         let unconfirmed = unconfirmed.map(|at| at + self.stagger(join, view));
         if unconfirmed.is_some_and(|at| at <= now) && join.phase == JoinPhase::Replayed {
-            self.end_and_notify(join, now);
-            return None;
+            self.give_up(join, now);
+            return Some(now);
         }
         let deadline = unconfirmed.into_iter().chain(withheld).min();
         if deadline.is_some_and(|at| at <= now) {
             self.end(join, now);
             return None;
         }
-        let is_command = view
-            .current_instance(&join.location)
-            .is_some_and(|it| it.runs_command);
-        let gate = self.gates.deadline(join, is_command);
-        let is_here = is_connected
-            && view
-                .current_instance(&join.location)
-                .is_some_and(|it| it.is_local);
-        if gate.is_some_and(|at| at <= now || !is_here) {
+        if !is_here {
             self.gates.open(join, Some(join.location.stream));
+            self.replays.end(join);
         }
         let next = (view.is_settled && join.phase != JoinPhase::Refused)
             .then(|| self.check_location(join, view, now))
             .flatten();
-        let gate = self.gates.deadline(join, is_command);
-        deadline.into_iter().chain(next).chain(gate).min()
+        let join = self.record.get(join.id)?.clone();
+        let follow_up = match join.phase {
+            JoinPhase::Replayed => self.check_replay(&join, now),
+            JoinPhase::Joined if is_connected && !view.is_cut_off => {
+                let needs_check =
+                    self.update_progress(join.id, |it| std::mem::take(&mut it.needs_session_check));
+                if needs_check && is_here {
+                    self.output.to_users.push(join.occupant.session_check());
+                }
+                self.tell_departures(&join, now)
+            }
+            _ => None,
+        };
+        deadline.into_iter().chain(next).chain(follow_up).min()
     }
 
     fn check_location(
@@ -168,7 +188,13 @@ impl Rooms {
         let deferred = self.update_progress(join.id, |it| it.deferred_since.take());
         match wanted.filter(|it| it.is_local) {
             Some(member) if member.stream == join.location.stream => {
-                self.check_in_place(join, member, view, now)
+                // A replay can be lost with the connection of a stream that resumes.
+                let is_followed = member.connection == join.location.connection
+                    && (self.replays.contains(join.id) || !member.is_connected);
+                if member.rejoin.is_none() || join.phase == JoinPhase::Replayed && !is_followed {
+                    self.replay_to(join, member, view, now);
+                }
+                None
             }
             Some(member) => {
                 let (since, placed) = (deferred.unwrap_or(now), join.location.revision);
@@ -190,35 +216,12 @@ impl Rooms {
                     false => self.stagger(join, view),
                 };
                 let deadline = since + join.location.hold + grace;
-                match (deadline <= now, has_successor) {
-                    (false, _) => {}
-                    (true, true) => self.end(join, now),
-                    (true, false) => self.end_and_notify(join, now),
+                if deadline <= now {
+                    self.end_and_notify(join, now);
                 }
                 Some(deadline)
             }
         }
-    }
-
-    /// Checks a join that is at the right instance, on this node.
-    fn check_in_place(
-        &mut self,
-        join: &Join,
-        member: &RoomInstance,
-        view: &DomainView<'_>,
-        now: Instant,
-    ) -> Option<Instant> {
-        let (is_retry_due, retry) = self.update_progress(join.id, |it| {
-            let is_due = it.retry.at.take_if(|at| *at <= now).is_some();
-            it.retry.count += u8::from(is_due);
-            (is_due, it.retry.at)
-        });
-        // A replay can be lost with the connection of a stream that resumes.
-        let is_in_doubt = is_retry_due || member.connection != join.location.connection;
-        if member.rejoin.is_none() || join.phase == JoinPhase::Replayed && is_in_doubt {
-            self.replay_to(join, member, view, now);
-        }
-        retry
     }
 
     /// Replays `join` to an instance of this node.
@@ -231,11 +234,11 @@ impl Rooms {
     ) {
         let Some(hold) = member.rejoin else {
             // Without `rejoin`, the instance's traffic would not update the record.
-            return self.end(join, now);
+            return match member.stream == join.location.stream {
+                true => self.end(join, now),
+                false => self.end_and_notify(join, now),
+            };
         };
-        let is_contested = view
-            .current_instance(&join.location)
-            .is_some_and(|it| it != member);
         let moved = Join {
             phase: JoinPhase::Replayed,
             location: JoinLocation {
@@ -248,11 +251,8 @@ impl Rooms {
             ..join.clone()
         };
         self.edit(moved.clone(), now);
-        // The client of an unconfirmed join still waits for the room itself, so it needs no gate.
-        if join.phase != JoinPhase::Requested {
-            self.gates.close(join.id, now);
-        }
-        self.update_progress(join.id, |it| it.retry.is_contested |= is_contested);
+        self.gates.close(join.id);
+        self.replays.start(join, member, now);
         self.send_to_current(&moved, moved.presence.bytes().clone());
         self.output.replayed += 1;
     }
@@ -261,6 +261,7 @@ impl Rooms {
     pub(super) fn end_and_notify(&mut self, join: &Join, now: Instant) {
         self.update_progress(join.id, |it| it.withheld = None);
         self.end(join, now);
+        self.notices.left(&join.occupant, None);
         self.output.to_users.push(join.presence.removal());
         self.output.lost += 1;
     }

@@ -15,7 +15,12 @@ use crate::stanzas::{is_response, stanzas_in};
 const MUC: &str = "http://jabber.org/protocol/muc";
 const MUC_USER: &str = "http://jabber.org/protocol/muc#user";
 /// Of a longer presence, only the addresses and the password are kept.
-const MAX_STANZA: usize = 8 * 1024;
+pub(super) const MAX_STANZA: usize = 8 * 1024;
+/// The id of the requests and messages that the node sends in the name of a user or a room.
+const OWN_ID: &str = "switchyard-rejoin";
+/// The id of a removal is this, followed by how often it has bounced. Any node can then send it
+/// again.
+const REMOVAL_ID: &str = "switchyard-removal-";
 
 /// One client in one room. The addresses are prepared.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -37,6 +42,8 @@ pub(crate) enum UserRequest {
     /// A new status or nickname, without the join element.
     Update(Presence),
     Leave,
+    /// The bounce of an [`Occupant::session_check`].
+    Gone,
     /// A message or an iq request.
     Other,
 }
@@ -47,6 +54,11 @@ pub(crate) struct RoomNotice {
     pub(super) nick: Option<String>,
     /// It has status 110.
     pub(super) is_self: bool,
+    /// It has status 201.
+    pub(super) is_created: bool,
+    pub(super) is_owner: bool,
+    /// Present for a removal that a node has built.
+    pub(super) bounces: Option<u32>,
     pub(super) kind: RoomNoticeKind,
     pub(super) stanza: Bytes,
 }
@@ -64,11 +76,17 @@ pub(super) enum RoomNoticeKind {
     Fault,
     /// Unavailable for any other reason.
     Absent,
-    /// The nickname is taken.
-    Conflict,
-    /// A temporary error.
-    Deferred,
-    Refused,
+    Error(RoomError),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RoomError {
+    /// This includes a nickname conflict, because the old copy can hold the name for minutes.
+    Temporary,
+    NotFound,
+    /// The response to a self-ping from outside the room (XEP-0410).
+    NotJoined,
+    Other,
 }
 
 impl Occupant {
@@ -90,6 +108,74 @@ impl Occupant {
     pub(crate) fn bare_user(&self) -> &str {
         self.user.split('/').next().unwrap_or_default()
     }
+
+    /// The occupant to whom a room sends `stanza`.
+    pub(super) fn receiving(buffer: &[u8], stanza: &Stanza) -> Option<Arc<Self>> {
+        Self::new(stanza.recipient_in(buffer), stanza.sender_in(buffer))
+    }
+
+    /// The presence that tells this occupant that `nick` has left.
+    pub(super) fn departure(&self, nick: &str) -> Bytes {
+        let [room, user, nick] = [&*self.room, &*self.user, nick].map(escape);
+        format!(
+            "<presence type='unavailable' from='{room}/{nick}' to='{user}'><x xmlns='{MUC_USER}'>\
+             <item affiliation='none' role='none'/></x></presence>"
+        )
+        .into()
+    }
+
+    /// An empty message, which the user's server bounces if the session no longer exists.
+    pub(super) fn session_check(&self) -> Bytes {
+        let [room, user] = [&*self.room, &*self.user].map(escape);
+        format!("<message type='groupchat' id='{OWN_ID}' from='{room}' to='{user}'/>").into()
+    }
+}
+
+/// Whether `stanza` responds to a request that a node has sent in a user's name.
+pub(super) fn is_own_response(buffer: &[u8], stanza: &Stanza) -> bool {
+    has_own_id(buffer, stanza) && is_response(buffer, stanza)
+}
+
+/// Whether `stanza` is a removal that a node has built.
+pub(super) fn is_own_removal(buffer: &[u8], stanza: &Stanza) -> bool {
+    let id = stanza.id.map(|it| it.of(buffer));
+    id.is_some_and(|it| it.starts_with(REMOVAL_ID.as_bytes()))
+}
+
+fn has_own_id(buffer: &[u8], stanza: &Stanza) -> bool {
+    stanza
+        .id
+        .is_some_and(|it| it.of(buffer) == OWN_ID.as_bytes())
+}
+
+impl RoomError {
+    /// `None` unless `stanza` has the type `error`.
+    pub(super) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<Self> {
+        let tree = (stanza.type_in(buffer) == "error").then(|| Tree::read(stanza.span.of(buffer)));
+        Some(Self::of(&tree??))
+    }
+
+    fn of(stanza: &Tree) -> Self {
+        const TEMPORARY: [&str; 6] = [
+            "conflict",
+            "internal-server-error",
+            "recipient-unavailable",
+            "remote-server-not-found",
+            "remote-server-timeout",
+            "resource-constraint",
+        ];
+        let has = |name: &str| has_condition(stanza, name);
+        let says_wait = |it: &Tree| it.name() == "error" && it.attribute("type") == Some("wait");
+        if TEMPORARY.into_iter().any(has) || stanza.children.iter().any(says_wait) {
+            Self::Temporary
+        } else if has("item-not-found") {
+            Self::NotFound
+        } else if has("not-acceptable") {
+            Self::NotJoined
+        } else {
+            Self::Other
+        }
+    }
 }
 
 impl UserRequest {
@@ -103,7 +189,10 @@ impl UserRequest {
             }
             (StanzaKind::Presence, "unavailable" | "error") => Self::Leave,
             (StanzaKind::Message, "error") if is_session_gone(stanza.span.of(buffer)) => {
-                Self::Leave
+                match has_own_id(buffer, stanza) {
+                    true => Self::Gone,
+                    false => Self::Leave,
+                }
             }
             (StanzaKind::Presence, _) | (_, "error") => return None,
             _ => Self::Other,
@@ -138,7 +227,7 @@ impl RoomNotice {
             return None;
         }
         let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
-        let occupant = Occupant::new(stanza.recipient_in(buffer), from)?;
+        let occupant = Occupant::receiving(buffer, stanza)?;
         let tree = Tree::read(xml)?;
         let details = tree.children.iter().filter(|it| it.is("x", MUC_USER));
         let details = || details.clone().flat_map(|it| &it.children);
@@ -159,12 +248,17 @@ impl RoomNotice {
                 RoomNoticeKind::Removed
             }
             "unavailable" => RoomNoticeKind::Absent,
-            "error" => error_kind(&tree),
+            "error" => RoomNoticeKind::Error(RoomError::of(&tree)),
             _ => return None,
         };
         let notice = Self {
             nick: resource_of(from),
             is_self: has("110"),
+            is_created: has("201"),
+            is_owner: details().any(|it| it.attribute("affiliation") == Some("owner")),
+            bounces: tree
+                .attribute("id")
+                .and_then(|it| it.strip_prefix(REMOVAL_ID)?.parse().ok()),
             kind,
             stanza: Bytes::copy_from_slice(xml),
         };
@@ -184,8 +278,8 @@ impl RoomNotice {
     }
 
     /// See [`Presence::removal`].
-    pub(super) fn removal(&self) -> Bytes {
-        removal(&self.stanza, ["from", "to"])
+    pub(super) fn removal(&self, bounces: u32) -> Bytes {
+        removal(&self.stanza, ["from", "to"], bounces)
     }
 }
 
@@ -228,7 +322,31 @@ impl Presence {
 
     /// The presence that tells the user that a technical fault has ended the occupancy.
     pub(super) fn removal(&self) -> Bytes {
-        removal(&self.0, ["to", "from"])
+        removal(&self.0, ["to", "from"], 0)
+    }
+
+    /// The user's self-ping (XEP-0410).
+    pub(super) fn ping(&self) -> Bytes {
+        let addresses = addresses(&Tree::read(&self.0).unwrap_or_default(), ["from", "to"]);
+        format!("<iq type='get' id='{OWN_ID}' {addresses}><ping xmlns='urn:xmpp:ping'/></iq>")
+            .into()
+    }
+
+    /// The request that destroys a room which is still locked, and changes no other (XEP-0045
+    /// §10.1.3).
+    pub(super) fn cancel_creation(&self) -> Bytes {
+        let tree = Tree::read(&self.0).unwrap_or_default();
+        let [from, to] = ["from", "to"].map(|it| escape(tree.attribute(it).unwrap_or_default()));
+        let room = to.split('/').next().unwrap_or_default();
+        format!(
+            "<iq type='set' id='{OWN_ID}' from='{from}' to='{room}'><query xmlns='{MUC}#owner'>\
+             <x xmlns='jabber:x:data' type='cancel'/></query></iq>"
+        )
+        .into()
+    }
+
+    pub(super) fn has_password(&self) -> bool {
+        Tree::read(&self.0).is_some_and(|it| password(&it).is_some_and(|it| !it.is_empty()))
     }
 
     /// Without `<history/>`, a room would send its default history again.
@@ -255,10 +373,10 @@ impl Presence {
 }
 
 /// `names` are the attributes of `presence` that hold the occupant address and the user.
-fn removal(presence: &[u8], names: [&str; 2]) -> Bytes {
+fn removal(presence: &[u8], names: [&str; 2], bounces: u32) -> Bytes {
     let addresses = addresses(&Tree::read(presence).unwrap_or_default(), names);
     format!(
-        "<presence type='unavailable' {addresses}><x xmlns='{MUC_USER}'>\
+        "<presence type='unavailable' id='{REMOVAL_ID}{bounces}' {addresses}><x xmlns='{MUC_USER}'>\
          <item affiliation='none' role='none'/><status code='110'/><status code='333'/></x></presence>"
     )
     .into()
@@ -288,24 +406,6 @@ fn has_condition(stanza: &Tree, name: &str) -> bool {
 /// crash (RFC 6121 §8.5.3.2.1). Rooms then remove the occupant, and some do so without a presence.
 fn is_session_gone(message: &[u8]) -> bool {
     Tree::read(message).is_some_and(|it| has_condition(&it, "service-unavailable"))
-}
-
-fn error_kind(presence: &Tree) -> RoomNoticeKind {
-    let has = |name: &str| has_condition(presence, name);
-    if has("conflict") {
-        RoomNoticeKind::Conflict
-    } else if [
-        "internal-server-error",
-        "recipient-unavailable",
-        "remote-server-timeout",
-    ]
-    .into_iter()
-    .any(has)
-    {
-        RoomNoticeKind::Deferred
-    } else {
-        RoomNoticeKind::Refused
-    }
 }
 
 fn without_join_element(presence: &[u8]) -> Option<Vec<u8>> {

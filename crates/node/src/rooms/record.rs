@@ -1,7 +1,7 @@
 //! One node's copy of the joins. Copies that have merged the same changes are equal, in whatever
 //! order they got them.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use switchyard_registry::NodeId;
@@ -34,6 +34,8 @@ pub(super) struct JoinRecord {
     ended: HashMap<JoinId, (InstanceStreamId, u64)>,
     ended_order: VecDeque<JoinId>,
     by_occupant: HashMap<Arc<Occupant>, JoinId>,
+    /// The joins of each room, with their nicknames.
+    by_room: HashMap<Box<str>, BTreeSet<(Option<String>, JoinId)>>,
     /// The latest change of each join.
     log: BTreeMap<u64, JoinId>,
     head: u64,
@@ -53,6 +55,26 @@ impl JoinRecord {
 
     pub(super) fn find(&self, occupant: &Occupant) -> Option<&Join> {
         self.get(*self.by_occupant.get(occupant)?)
+    }
+
+    pub(super) fn in_room(&self, room: &str) -> impl Iterator<Item = &Join> {
+        let joins = self.by_room.get(room).into_iter().flatten();
+        joins.filter_map(|it| self.get(it.1))
+    }
+
+    /// Whether a confirmed join has `nick` in `room`.
+    pub(super) fn has_nick(&self, room: &str, nick: &str) -> bool {
+        let [first, last] = [0, u64::MAX].map(|time| {
+            let node = NodeId(time);
+            (Some(nick.to_owned()), JoinId { time, node })
+        });
+        let joins = self.by_room.get(room);
+        joins.is_some_and(|it| it.range(first..=last).any(|it| self.is_confirmed(it.1)))
+    }
+
+    /// Whether a room has accepted the join, and none has refused it since.
+    pub(super) fn is_confirmed(&self, id: JoinId) -> bool {
+        self.confirmed.contains(id)
     }
 
     /// The id for a join at wall-clock `time`.
@@ -132,6 +154,8 @@ impl JoinRecord {
             false => self.unconfirmed.add(join.id, &join.occupant, join.size()),
         }
         self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
+        let room = self.by_room.entry(join.occupant.room.clone()).or_default();
+        room.insert((join.presence.nick(), join.id));
         let position = self.append(join.id);
         self.joins.insert(join.id, (join, position));
         MergeResult::Stored(earlier)
@@ -158,6 +182,12 @@ impl JoinRecord {
         let (join, position) = self.joins.remove(&id)?;
         self.log.remove(&position);
         self.by_occupant.remove(&join.occupant);
+        if let Some(room) = self.by_room.get_mut(&join.occupant.room) {
+            room.remove(&(join.presence.nick(), id));
+            if room.is_empty() {
+                self.by_room.remove(&join.occupant.room);
+            }
+        }
         self.confirmed.remove(id);
         self.unconfirmed.remove(id);
         Some(join)

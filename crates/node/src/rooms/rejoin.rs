@@ -110,7 +110,9 @@ impl Rejoin {
             let (changes, routes) = (self.changes.count(), self.cluster.generation());
             let due = self.with_rooms(router, |joins| {
                 self.reconcile(router, joins);
-                joins.rooms.domains().filter_map(|(_, due)| due).min()
+                let removal = joins.rooms.resend_removals(Instant::now());
+                let checks = joins.rooms.domains().filter_map(|(_, due)| due);
+                checks.chain(removal).min()
             });
             tokio::select! {
                 () = self.changes.changed(changes) => {}
@@ -193,7 +195,7 @@ impl Rejoin {
 
     fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
         // Set this before the instance can respond.
-        let is_replaying = joins.rooms.gates.is_any_closed();
+        let is_replaying = !joins.rooms.replays.is_empty();
         self.is_replaying.store(is_replaying, Ordering::Release);
         let output = joins.rooms.take_for_instances();
         for run in output.chunk_by(|a, b| (&a.0, a.1) == (&b.0, b.1)) {
@@ -203,6 +205,7 @@ impl Rejoin {
                 .map(|it| concat(it.iter().map(|it| &it.2)));
             router.announce(domain, *stream, &mut batches);
         }
+        joins.rejected.extend(joins.rooms.gates.take_rejected());
         for released in joins.rooms.gates.take_released() {
             joins
                 .unsent
@@ -272,6 +275,7 @@ impl Rejoin {
             }
             let rooms = &mut joins.rooms;
             for (occupant, request) in &requests {
+                rooms.resume_wait(occupant, &location);
                 if !matches!(request, UserRequest::Join(_))
                     && rooms.is_on_other_stream(occupant, location.stream)
                 {
@@ -321,11 +325,13 @@ fn hold(
     let bytes = delivery.bytes.clone();
     let parts = split(delivery, |stanza| {
         let (occupant, _) = UserRequest::parse(&bytes, stanza)?;
-        rooms.must_wait(&occupant, stream).then_some(occupant)
+        // Each waits for its own time.
+        let key = (Arc::clone(&occupant), stanza.span.start);
+        rooms.must_wait(&occupant, stream).then_some(key)
     });
     for (occupant, mut delivery) in parts {
         match occupant {
-            Some(occupant) => {
+            Some((occupant, _)) => {
                 // A slice would keep its whole read buffer.
                 delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
                 rooms.hold(&occupant, delivery, Instant::now());

@@ -11,8 +11,10 @@ use tokio::time::Instant;
 
 use super::gates::Gates;
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
+use super::notices::Notices;
 use super::presence::{Occupant, Presence};
 use super::record::{JoinRecord, MergeResult};
+use super::replay::Replays;
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::instances::InstanceStreamId;
@@ -28,6 +30,8 @@ pub(crate) struct Rooms {
     pub(super) own: NodeId,
     pub(super) record: JoinRecord,
     pub(crate) gates: Gates,
+    pub(crate) replays: Replays,
+    pub(super) notices: Notices,
     pub(super) progress: HashMap<JoinId, JoinProgress>,
     pub(super) domains: HashMap<Domain, DomainState>,
     /// The `unavailable` presence sent to this node's streams for joins that have moved away.
@@ -59,6 +63,9 @@ pub(super) struct DomainState {
     /// From the last view.
     pub(super) members: Vec<RoomInstance>,
     pub(super) is_settled: bool,
+    pub(super) is_cut_off: bool,
+    /// A stream that has sent status 201 for a room that was not locked.
+    pub(super) creates_open_rooms: Option<InstanceStreamId>,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -77,26 +84,27 @@ pub(super) struct JoinProgress {
     pub(super) orphaned_since: Option<Instant>,
     /// When this node first wanted to move it, but had no newer revision.
     pub(super) deferred_since: Option<Instant>,
-    pub(super) retry: JoinRetry,
+    /// When its domain lost its uplinks.
+    pub(super) cut_off_since: Option<Instant>,
+    /// Its user may have gone offline during an outage.
+    pub(super) needs_session_check: bool,
+    /// The nicknames whose departure its user has missed, and when the user is told.
+    pub(super) missed: Vec<Arc<str>>,
+    pub(super) missed_due: Option<Instant>,
     /// A new presence, which replaces the recorded one when the room accepts it.
     pub(super) update: Option<Presence>,
     /// A shutdown notice, and when the user gets it if the stream is still open.
     pub(super) withheld: Option<(Instant, Option<Bytes>)>,
 }
 
-#[derive(Default)]
-pub(super) struct JoinRetry {
-    pub(super) count: u8,
-    pub(super) at: Option<Instant>,
-    /// The old instance was still connected, so it may keep the nickname for a moment.
-    pub(super) is_contested: bool,
-}
-
 impl JoinProgress {
     fn waiting_bytes(&self) -> usize {
         let withheld = self.withheld.as_ref().and_then(|it| it.1.as_ref());
         let update = self.update.as_ref().map(Presence::bytes);
-        withheld.into_iter().chain(update).map(Bytes::len).sum()
+        let stanzas = withheld.into_iter().chain(update).map(Bytes::len);
+        stanzas
+            .chain(self.missed.iter().map(|it| size_of_val(it) + it.len()))
+            .sum()
     }
 }
 
@@ -106,6 +114,8 @@ impl Rooms {
             own,
             record: JoinRecord::default(),
             gates: Gates::default(),
+            replays: Replays::default(),
+            notices: Notices::default(),
             progress: HashMap::new(),
             domains: HashMap::new(),
             injected_leaves: HashMap::new(),
@@ -162,14 +172,15 @@ impl Rooms {
             self.end(&join, now);
             self.output.unrecorded += 1;
         }
+        self.share_departures(now);
         while let Some(id) = self.waiting.newest_over(MAX_WAITING_BYTES) {
             self.update_progress(id, |it| {
-                it.update = None;
+                (it.update, it.missed) = Default::default();
                 it.withheld = it.withheld.take().map(|(at, _)| (at, None));
             });
         }
         while let Some(join) = self.gates.excess().and_then(|id| self.record.get(id)) {
-            self.gates.open(join, Some(join.location.stream));
+            self.gates.shorten(join);
         }
     }
 
@@ -179,10 +190,12 @@ impl Rooms {
             JoinChange::Put(join) => (join.id, None),
             JoinChange::End(id, stream) => (*id, Some(*stream)),
         };
+        let was_confirmed = self.record.is_confirmed(id);
         match self.record.merge(change) {
             MergeResult::Unchanged => {}
             MergeResult::Stored(earlier) => self.stored(id, earlier, now),
             MergeResult::Ended(join) => {
+                self.notices.ended(&join, was_confirmed);
                 // It was replayed here before this node knew of its end.
                 if exempt != Some(join.location.stream) && self.is_local(&join) {
                     self.send_to_current(&join, join.presence.leave());
@@ -204,27 +217,37 @@ impl Rooms {
         if let Some(earlier) = earlier {
             if earlier.location.stream != join.location.stream {
                 self.gates.open(&earlier, None);
+                self.replays.end(&earlier);
                 self.inject_leave(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,
-                        unconfirmed_since: it.unconfirmed_since,
+                        cut_off_since: it.cut_off_since,
+                        needs_session_check: it.needs_session_check,
+                        missed: std::mem::take(&mut it.missed),
                         ..JoinProgress::default()
                     };
                 });
             }
             if earlier.id != id {
                 self.forget(&earlier);
+            } else if earlier.phase != join.phase {
+                self.update_progress(id, |it| it.unconfirmed_since = None);
             }
         }
-        if matches!(join.phase, JoinPhase::Joined | JoinPhase::Refused) {
-            self.gates.open(&join, Some(join.location.stream));
+        match join.phase {
+            JoinPhase::Replayed => {}
+            JoinPhase::Refused => self.gates.reject(id),
+            _ => self.gates.open(&join, Some(join.location.stream)),
+        }
+        if join.phase != JoinPhase::Replayed {
+            self.replays.end(&join);
         }
         self.check_soon(&join, now);
     }
 
     /// Makes the user leave the room at the instance that had `join`, if that is on this node.
-    fn inject_leave(&mut self, join: &Join, now: Instant) {
+    pub(super) fn inject_leave(&mut self, join: &Join, now: Instant) {
         if !self.is_local(join) || join.phase == JoinPhase::Refused {
             return;
         }
@@ -260,7 +283,8 @@ impl Rooms {
 
     fn forget(&mut self, join: &Join) -> JoinProgress {
         self.schedule(join, None);
-        self.gates.open(join, Some(join.location.stream));
+        self.gates.reject(join.id);
+        self.replays.end(join);
         let domain = &join.occupant.domain;
         if let Some(state) = self.domains.get_mut(domain) {
             state.joins.remove(&join.id);

@@ -8,17 +8,14 @@ use tokio::time::Instant;
 
 use super::gates::ReleasedDelivery;
 use super::join::{Join, JoinChange, JoinLocation, JoinPhase};
-use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
+use super::presence::{Occupant, Presence, RoomError, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
+use super::undelivered::NO_STREAM;
 use crate::instances::InstanceStreamId;
 
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this
 /// time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// slidge refuses joins until it has logged the user in to the other network.
-const LOGIN_RETRIES: u8 = 30;
-const CONFLICT_RETRIES: u8 = 5;
 
 impl Rooms {
     /// Ends the join of a user who has sent `unavailable`. Every node on the stanza's path calls
@@ -65,7 +62,16 @@ impl Rooms {
         let known = known
             .filter(|it| it.location.stream == location.stream && it.phase != JoinPhase::Refused);
         match (request, known) {
-            (UserRequest::Leave, _) => self.leave(&occupant, now),
+            (UserRequest::Leave, _) => {
+                self.leave(&occupant, now);
+                self.notices.left(&occupant, Some(location.stream));
+            }
+            (UserRequest::Gone, Some(join)) => self.merge(JoinChange::End(join.id, NO_STREAM), now),
+            // The attempts continue, with the new nickname and password.
+            (UserRequest::Join(presence), Some(join)) if join.phase == JoinPhase::Replayed => {
+                self.update_progress(join.id, |it| it.withheld = None);
+                self.set(join, JoinPhase::Replayed, Some(presence), now);
+            }
             (UserRequest::Join(presence), Some(join)) => {
                 let was_out = self.update_progress(join.id, |it| it.withheld.take().is_some());
                 if join.phase == JoinPhase::Joined && !was_out {
@@ -88,7 +94,7 @@ impl Rooms {
             (UserRequest::Update(presence), Some(join)) => {
                 self.update_progress(join.id, |it| it.update = presence.rejoining(&join.presence));
             }
-            (UserRequest::Update(_) | UserRequest::Other, _) => {}
+            (UserRequest::Gone | UserRequest::Update(_) | UserRequest::Other, _) => {}
         }
     }
 
@@ -101,6 +107,11 @@ impl Rooms {
     ) -> bool {
         self.expire_injected_leaves(now);
         let join = self.record.find(&occupant).cloned();
+        if let (None, RoomNoticeKind::Error(error)) = (&join, &notice.kind)
+            && *occupant.user == *occupant.bare_user()
+        {
+            return self.refused_to_bare_jid(stream, &occupant, *error, now);
+        }
         let is_self = notice.is_about_user(join.as_ref().map(|it| &it.presence));
         let is_leave = is_self
             && matches!(
@@ -139,13 +150,12 @@ impl Rooms {
         now: Instant,
     ) -> bool {
         match notice.kind {
-            RoomNoticeKind::Conflict | RoomNoticeKind::Deferred | RoomNoticeKind::Refused => {
-                return self.refused(join, &notice, now);
-            }
+            RoomNoticeKind::Error(error) => return self.refused(join, &notice, error, now),
             _ if !is_self => {}
+            RoomNoticeKind::Present if !self.is_admitted(&join, &notice, now) => return false,
             RoomNoticeKind::Present => {
                 let update = self.update_progress(join.id, |it| {
-                    (it.withheld, it.retry) = Default::default();
+                    it.withheld = None;
                     it.update.take()
                 });
                 let mut presence = update.unwrap_or_else(|| join.presence.clone());
@@ -180,33 +190,47 @@ impl Rooms {
         true
     }
 
-    fn refused(&mut self, join: Join, notice: &RoomNotice, now: Instant) -> bool {
-        let update = self.update_progress(join.id, |it| it.update.take());
+    fn refused(&mut self, join: Join, notice: &RoomNotice, error: RoomError, now: Instant) -> bool {
+        let is_replayed = join.phase == JoinPhase::Replayed;
         let is_nick_change =
-            update.is_some_and(|it| it.nick() == notice.nick && it.nick() != join.presence.nick());
-        if is_nick_change || matches!(join.phase, JoinPhase::Joined | JoinPhase::Refused) {
+            |it: &Presence| it.nick() == notice.nick && it.nick() != join.presence.nick();
+        let update = self.update_progress(join.id, |it| {
+            it.update.take_if(|it| !is_replayed || is_nick_change(it))
+        });
+        if update.as_ref().is_some_and(is_nick_change)
+            || matches!(join.phase, JoinPhase::Joined | JoinPhase::Refused)
+        {
             return true;
         }
-        if join.phase == JoinPhase::Replayed {
-            let is_retried = self.update_progress(join.id, |it| {
-                let limit = match notice.kind {
-                    RoomNoticeKind::Deferred => LOGIN_RETRIES,
-                    RoomNoticeKind::Conflict if it.retry.is_contested => CONFLICT_RETRIES,
-                    _ => 0,
-                };
-                it.retry.at = (it.retry.count < limit).then(|| now + RETRY_INTERVAL);
-                it.retry.at.is_some()
-            });
-            if is_retried {
-                self.check_soon(&join, now);
-                return false;
-            }
-            // The client did not ask to join, so it may ignore the error.
-            self.output.to_users.push(join.presence.removal());
-            self.output.lost += 1;
+        // This is how a locked room refuses others.
+        if let (RoomError::NotFound, Some(creator)) = (error, self.creator_of(&join)) {
+            self.withdraw(&creator, now);
+        } else if is_replayed {
+            return self.replay_failed(&join, error, now);
         }
-        self.set(join, JoinPhase::Refused, None, now);
-        true
+        if !is_replayed {
+            self.set(join, JoinPhase::Refused, None, now);
+        }
+        !is_replayed
+    }
+
+    /// biboumi addresses some errors to the user, and not to the clients that are joining.
+    fn refused_to_bare_jid(
+        &mut self,
+        stream: InstanceStreamId,
+        user: &Occupant,
+        error: RoomError,
+        now: Instant,
+    ) -> bool {
+        let joins = self.record.in_room(&user.room).filter(|it| {
+            (it.phase, it.location.stream) == (JoinPhase::Replayed, stream)
+                && it.occupant.bare_user() == user.bare_user()
+        });
+        let mut is_passed = true;
+        for join in Vec::from_iter(joins.cloned()) {
+            is_passed &= self.replay_failed(&join, error, now);
+        }
+        is_passed
     }
 
     pub(super) fn set(
@@ -216,6 +240,12 @@ impl Rooms {
         presence: Option<Presence>,
         now: Instant,
     ) {
+        if (join.phase, phase) == (JoinPhase::Replayed, JoinPhase::Refused)
+            && self.record.is_confirmed(join.id)
+            && let Some(nick) = join.presence.nick()
+        {
+            self.notices.departed(&join.occupant, &nick);
+        }
         join.phase = phase;
         join.presence = presence.unwrap_or(join.presence);
         self.edit(join, now);

@@ -4,7 +4,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::join::{JoinChange, JoinId, JoinPhase};
@@ -13,7 +12,7 @@ use super::state::Rooms;
 use crate::instances::InstanceStreamId;
 
 /// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
-const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
+pub(super) const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
 
 /// The joins that a run of uncertain stanzas ends, each with the stream whose room has ended it, or
 /// `None` if the user has left.
@@ -105,20 +104,5 @@ impl Rooms {
         {
             self.set(join, JoinPhase::Requested, None, now);
         }
-    }
-
-    /// What the user must get in place of a `notice` that may not have arrived. `rejoins` is true
-    /// if its sender is known to have `rejoin`.
-    pub(super) fn replace_lost_notice(
-        &self,
-        (occupant, notice): (Arc<Occupant>, RoomNotice),
-        rejoins: bool,
-    ) -> Option<Bytes> {
-        // A fault from an unknown sender can be a replacement itself.
-        let is_ours = rejoins
-            || notice.kind != RoomNoticeKind::Fault && self.domains.contains_key(&occupant.domain);
-        let join = self.record.find(&occupant);
-        let is_out = join.is_none_or(|it| it.phase == JoinPhase::Refused);
-        (is_ours && is_out && notice.is_exit()).then(|| notice.removal())
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct DomainView<'a> {
     /// This node has a lease, and its table lists exactly its connections. Otherwise only traffic
     /// moves a join.
     pub(crate) is_settled: bool,
+    /// The domain has uplinks, and none is open.
+    pub(crate) is_cut_off: bool,
     /// The number of live nodes with a lower id than this one.
     pub(crate) node_rank: u32,
 }

@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use switchyard_listener::{Delivery, Outbox, Stanza, StanzaCondition, StanzaKind, jid};
+use memchr::memmem;
+use parking_lot::MutexGuard;
+use switchyard_listener::{Delivery, Outbox, Stanza, StanzaCondition, StanzaKind};
 use tokio::time::Instant;
 
-use super::presence::{Occupant, RoomNotice, UserRequest};
+use super::presence::{
+    Occupant, RoomError, RoomNotice, UserRequest, is_own_removal, is_own_response,
+};
 use super::rejoin::{Rejoin, RoomRouter, concat};
 use super::undelivered::UncertainEnds;
 use crate::instances::{InstanceStreamId, LocalInstance};
@@ -54,14 +58,13 @@ impl Rejoin {
         bytes: &Bytes,
         stanzas: &[Stanza],
     ) -> Option<Bytes> {
-        if self.is_replaying.load(Ordering::Acquire) && source.rejoining().is_some() {
-            let users = stanzas
-                .iter()
-                .filter_map(|it| jid::bare_prepared(it.recipient_in(bytes)).ok());
-            let gates = &mut self.state.lock().rooms.gates;
-            users.for_each(|it| gates.mark_addressed(&it));
-        }
-        if stanzas.iter().all(|it| it.kind != StanzaKind::Presence) {
+        let (rejoins, is_replaying) = match source.rejoining() {
+            Some(_) => (true, self.is_replaying.load(Ordering::Acquire)),
+            None => (false, false),
+        };
+        let is_watched =
+            |it: &Stanza| it.kind == StanzaKind::Presence || rejoins && is_own_response(bytes, it);
+        if !is_replaying && !stanzas.iter().any(is_watched) {
             return None;
         }
         if self.recorded_joins() > 0 {
@@ -80,8 +83,19 @@ impl Rejoin {
         let notices = stanzas.iter().map(|it| self.notice_of(source, bytes, it));
         let (notices, now): (Vec<_>, _) = (notices.collect(), Instant::now());
         let (routed, withheld): (Vec<_>, Vec<_>) = self.with_rooms(router, |joins| {
-            let decisions = notices.into_iter().map(|it| {
-                it.is_none_or(|(stream, notice)| joins.rooms.notice(stream, notice, now))
+            let rooms = &mut joins.rooms;
+            let decisions = stanzas.iter().zip(notices).map(|(stanza, notice)| {
+                if is_own_response(bytes, stanza) {
+                    if let Some(occupant) = Occupant::receiving(bytes, stanza)
+                        && let Some(stream) = self.stream_of(source, &occupant)
+                    {
+                        let error = RoomError::parse(bytes, stanza);
+                        rooms.ping_response(stream, (&occupant, error), now);
+                    }
+                    return false;
+                }
+                rooms.replays.observe(bytes, stanza, now)
+                    && notice.is_none_or(|(stream, notice)| rooms.notice(stream, notice, now))
             });
             let stanzas = stanzas.iter().map(|it| bytes.slice_ref(it.span.of(bytes)));
             stanzas
@@ -156,30 +170,43 @@ impl Rejoin {
         delivery: &Delivery,
         stanzas: &[Stanza],
         why: Undeliverable,
+        is_remote: impl Fn(&[u8]) -> bool,
     ) -> Option<Delivery> {
         use StanzaCondition::{NotAllowed, RemoteServerNotFound};
         let (bytes, origin) = (&delivery.bytes, delivery.origin.as_ref());
         let rejoins = origin.is_some_and(|it| it.sender.outbox.instance_options().rejoin);
-        if self.recorded_joins() == 0 && !rejoins {
-            return None;
-        }
         let is_reachable = !matches!(why.error().0, NotAllowed | RemoteServerNotFound);
-        let mut removals = Vec::new();
+        let (mut removals, now) = (Vec::new(), Instant::now());
         for stanza in stanzas.iter().filter(|it| it.kind == StanzaKind::Presence) {
-            if let Some((occupant, UserRequest::Join(_))) = UserRequest::parse(bytes, stanza) {
-                let mut joins = self.state.lock();
-                joins.rooms.join_bounced(&occupant, Instant::now());
-                // Wakes [`Self::run`], which sends any output.
-                self.changes.raise();
-            } else if is_reachable
+            let may_be_exit = is_reachable
                 && stanza.type_in(bytes) == "unavailable"
-                && let Some(notice) = RoomNotice::parse(bytes, stanza)
-            {
-                removals.extend(self.state.lock().rooms.replace_lost_notice(notice, rejoins));
+                && memmem::find(stanza.span.of(bytes), b"110").is_some()
+                && (rejoins || !is_remote(stanza.sender_in(bytes)));
+            let notice = may_be_exit.then(|| RoomNotice::parse(bytes, stanza));
+            let notice = notice.flatten();
+            let notice = notice.filter(|it| it.1.bounces.is_none() || why.is_temporary());
+            let request = (self.recorded_joins() > 0).then(|| UserRequest::parse(bytes, stanza));
+            let rooms = || MutexGuard::map(self.state.lock(), |it| &mut it.rooms);
+            match (notice, request.flatten()) {
+                (Some(it), _) => removals.extend(rooms().replace_lost_notice(it, rejoins, now)),
+                (_, Some((user, UserRequest::Join(_)))) => rooms().join_bounced(&user, now),
+                (_, Some((user, UserRequest::Leave))) => rooms().notices.left(&user, None),
+                _ => continue,
             }
+            // Wakes [`Self::run`], which sends any output.
+            self.changes.raise();
         }
         let (bytes, count) = concat(removals.iter());
         (count > 0).then(|| Delivery::reply(bytes, count))
+    }
+
+    /// Whether a room's presence or groupchat message must be dropped, because its bounce could
+    /// make the room remove an occupant (contract C6). `is_outage` is true if an uplink has failed
+    /// to take it.
+    pub(crate) fn spares(&self, bytes: &[u8], stanza: &Stanza, is_outage: bool) -> bool {
+        let is_own = is_own_removal(bytes, stanza);
+        let is_in_room = |it: Arc<Occupant>| self.state.lock().rooms.is_in_room(&it);
+        is_own || is_outage && Occupant::receiving(bytes, stanza).is_some_and(is_in_room)
     }
 
     /// `stanza` as the presence of a room that `source` serves with `rejoin`, and its stream.
@@ -189,13 +216,20 @@ impl Rejoin {
         bytes: &[u8],
         stanza: &Stanza,
     ) -> Option<(InstanceStreamId, (Arc<Occupant>, RoomNotice))> {
-        let (outbox, notice) = (source.rejoining()?, RoomNotice::parse(bytes, stanza)?);
-        let (cluster, domain) = (&self.cluster, &notice.0.domain);
+        let notice = source
+            .rejoining()
+            .and_then(|_| RoomNotice::parse(bytes, stanza))?;
+        Some((self.stream_of(source, &notice.0)?, notice))
+    }
+
+    /// The stream of `source`, if it serves the room of `occupant` with `rejoin`.
+    fn stream_of(&self, source: &PresenceSource, occupant: &Occupant) -> Option<InstanceStreamId> {
+        let (outbox, cluster, domain) = (source.rejoining()?, &self.cluster, &occupant.domain);
         let serves = |it: &Arc<LocalInstance>| cluster.domains_of(&it.name).any(|it| it == *domain);
         let instance = cluster.locals.with_outbox(domain.as_str(), outbox);
         let instance = instance
             .or_else(|| cluster.locals.leaving_with(domain.as_str(), outbox))
             .or_else(|| source.instance.clone().filter(serves))?;
-        Some((instance.stream().id(cluster.topology.own_node()), notice))
+        Some(instance.stream().id(cluster.topology.own_node()))
     }
 }

@@ -21,12 +21,14 @@ pub(super) struct BounceErrors {
     pub(super) substitutes: Delivery,
 }
 
-/// `is_remote` tells whether an address is outside the cluster.
+/// `is_remote` tells whether an address is outside the cluster, and `is_spared` whether a room's
+/// stanza must not bounce.
 pub(super) fn errors(
     delivery: &Delivery,
     stanzas: &[Stanza],
     why: Undeliverable,
     is_remote: impl Fn(&[u8]) -> bool,
+    is_spared: impl Fn(&Stanza) -> bool,
     tracer: &Tracer,
 ) -> BounceErrors {
     let (buffer, (condition, reason)) = (&delivery.bytes, why.error());
@@ -53,7 +55,7 @@ pub(super) fn errors(
             }
             _ => false,
         };
-        if would_kick {
+        if would_kick || is_room_broadcast(buffer, stanza) && is_spared(stanza) {
             tracer.record_framed(buffer, traced, || {
                 TraceEvent::new(TraceAction::Dropped, &*text)
             });

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use memchr::memmem;
 use switchyard_listener::xml::{Framer, Limits};
-use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, Timestamp, jid};
+use switchyard_listener::{
+    Delivery, Domain, Origin, Outbox, Receipt, Sender, Stanza, Timestamp, jid,
+};
 use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
@@ -396,7 +398,12 @@ impl Dispatcher {
             framer = framer.lenient();
         }
         framer.read_elements(&delivery.bytes, usize::MAX, &mut stanzas);
-        let removals = self.rejoin.watch_bounces(delivery, &stanzas, why);
+        let is_remote = |address: &[u8]| {
+            jid::prepared_domain(address).is_ok_and(|it| !self.resolver.domains.contains(&it))
+        };
+        let removals = self
+            .rejoin
+            .watch_bounces(delivery, &stanzas, why, is_remote);
         replies.extend(removals.map(|it| (None, it)));
         if delivery.is_fenced() {
             let why = "the sender's connection broke before the stanza was acknowledged";
@@ -406,13 +413,24 @@ impl Dispatcher {
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());
         self.meters.count_refused(delivery, to.clone(), why.into());
-        let is_remote = |address: &[u8]| {
-            jid::prepared_domain(address).is_ok_and(|it| !self.resolver.domains.contains(&it))
+        let is_spared = |stanza: &Stanza| {
+            let from = jid::prepared_domain(stanza.sender_in(&delivery.bytes));
+            let is_outage = why.is_temporary()
+                && is_remote(stanza.recipient_in(&delivery.bytes))
+                && from.is_ok_and(|it| self.resolver.uplinks.group_of(&it).is_some());
+            self.rejoin.spares(&delivery.bytes, stanza, is_outage)
         };
         let BounceErrors {
             mut bounces,
             substitutes,
-        } = bounce::errors(delivery, &stanzas, why, is_remote, &self.egress.tracer);
+        } = bounce::errors(
+            delivery,
+            &stanzas,
+            why,
+            is_remote,
+            is_spared,
+            &self.egress.tracer,
+        );
         self.egress.metrics.bounced(why, bounces.count.into());
         self.egress
             .metrics

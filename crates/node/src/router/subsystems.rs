@@ -18,7 +18,7 @@ use super::switch::Switch;
 use crate::instances::{InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
 use crate::rooms::{DomainView, Occupant, ReleasedDelivery, RoomInstance, RoomRouter};
 use crate::undeliverable::{Rejections, Undeliverable};
-use crate::uplink::UplinkRouter;
+use crate::uplink::{Uplink, UplinkRouter};
 
 impl InstanceRouter for Switch {
     fn is_reserved(&self, domain: &str) -> bool {
@@ -114,12 +114,18 @@ impl RoomRouter for Arc<Dispatcher> {
             let found = targets.serving(domain, it.bare_user().as_bytes(), it.room.as_bytes())?;
             targets.components().position(|it| std::ptr::eq(it, found))
         };
+        let is_open = |it: &Arc<Uplink>| {
+            let rows = topology.lookup(it.name.domain.as_str());
+            rows.is_some_and(|rows| rows.iter().any(|row| !row.hidden))
+        };
+        let uplinks = self.resolver.uplinks.group_of(domain);
         read(&DomainView {
             members,
             policy: targets.selector.policy,
             serving: &serving,
             revision,
             is_settled: topology.has_lease() && listed == connected && !is_closing,
+            is_cut_off: uplinks.is_some_and(|it| !it.all.iter().any(is_open)),
             node_rank: topology.node_rank(),
         });
     }

@@ -1,0 +1,387 @@
+//! Follows a replayed join until the room accepts it or its user is told (contract J2, J3).
+//!
+//! biboumi reports most failures only in chat messages. It ignores a join while it waits for the
+//! IRC server's welcome, which after a nickname conflict lasts until that server hangs up. So a
+//! join is also repeated without a response, and a ping tells a refusal from a slow or lost
+//! connection.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use bytes::Bytes;
+use switchyard_listener::{Domain, Stanza, StanzaKind, jid};
+use tokio::time::Instant;
+
+use super::join::{Join, JoinId, JoinLocation, JoinPhase};
+use super::presence::{MAX_STANZA, Occupant, RoomError, RoomNotice};
+use super::state::Rooms;
+use super::view::RoomInstance;
+use crate::instances::InstanceStreamId;
+
+const TICK: Duration = Duration::from_secs(1);
+/// How long stanzas wait if the instance has sent their user nothing.
+const SILENT_WAIT: Duration = Duration::from_secs(3);
+/// How long a connected component has to respond.
+const RESPONSE_WAIT: Duration = Duration::from_secs(16);
+/// A connector starts its command only after the replay, and by default gives it a minute to
+/// connect.
+const COMMAND_WAIT: Duration = Duration::from_secs(75);
+/// When a join that is not repeated gets a ping.
+const PING_DELAY: Duration = Duration::from_secs(8);
+/// How long the response to a ping extends the wait.
+const PING_EXTENSION: Duration = Duration::from_secs(10);
+/// The limit of those extensions.
+const SLOW_WAIT: Duration = Duration::from_secs(120);
+/// For this long, a join that fails without a message is repeated at each tick. slidge refuses
+/// joins until it has logged the user in.
+const LOGIN_TIME: Duration = Duration::from_secs(30);
+/// The time between attempts is this, times the number of consecutive ones that caused messages.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(18);
+/// How long a new room has to show that it is not locked.
+const CREATED_WAIT: Duration = Duration::from_secs(5);
+const MAX_ADDRESSED: usize = 64 * 1024;
+const MAX_SEEN: usize = 16;
+
+/// The replays under way at this node's instances.
+#[derive(Default)]
+pub(crate) struct Replays {
+    joins: HashMap<JoinId, Replay>,
+    /// What each domain has sent to each bare JID while there were replays.
+    addressed: HashMap<(Domain, Box<str>), Addressed>,
+    /// By room.
+    created: HashMap<Box<str>, CreatedRoom>,
+    hasher: RandomState,
+}
+
+struct Replay {
+    started: Instant,
+    /// The last attempt.
+    sent: Instant,
+    /// The consecutive attempts before the last that caused messages.
+    noisy: u32,
+    /// When the user is told, unless it is deferred. `None` until a command has connected.
+    deadline: Option<Instant>,
+    /// The last temporary error.
+    deferred: Option<Instant>,
+    /// The instance is known to have had it without accepting it.
+    is_repeated: bool,
+    is_pinged: bool,
+    /// The client itself still waits for the room.
+    is_awaited: bool,
+}
+
+#[derive(Default)]
+struct Addressed {
+    /// The last stanza.
+    at: Option<Instant>,
+    /// The last message, other than a groupchat message.
+    messaged: Option<Instant>,
+    /// Hashes of such messages from bare JIDs.
+    seen: Vec<u64>,
+    /// The addresses from which the gateway reports on the attempts.
+    reporters: Vec<String>,
+}
+
+/// A room that a replayed join has created, and that may be locked (XEP-0045 §10.1.1).
+struct CreatedRoom {
+    creator: JoinId,
+    deadline: Instant,
+    /// The room's response, which would make a client configure the room.
+    response: Option<Bytes>,
+}
+
+impl Replays {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.joins.is_empty()
+    }
+
+    pub(super) fn contains(&self, id: JoinId) -> bool {
+        self.joins.contains_key(&id)
+    }
+
+    /// `join` has gone to `member`. `earlier` is its former version.
+    pub(super) fn start(&mut self, earlier: &Join, member: &RoomInstance, now: Instant) {
+        let replay = self.joins.entry(earlier.id).or_insert(Replay {
+            started: now,
+            sent: now,
+            noisy: 0,
+            deadline: (!member.runs_command).then(|| now + RESPONSE_WAIT),
+            deferred: None,
+            is_repeated: false,
+            is_pinged: false,
+            is_awaited: earlier.phase == JoinPhase::Requested,
+        });
+        replay.is_repeated |= earlier.location.stream == member.stream;
+    }
+
+    pub(super) fn end(&mut self, join: &Join) {
+        if self.joins.remove(&join.id).is_none() {
+            return;
+        }
+        if self.created_by(join).is_some() {
+            self.created.remove(&join.occupant.room);
+        }
+        if let Some(addressed) = self.addressed.get_mut(&pair(join)) {
+            addressed.reporters.clear();
+        }
+        if self.joins.is_empty() {
+            *self = Self::default();
+        }
+    }
+
+    /// An instance sends `stanza`. False if it only repeats a report on an earlier attempt.
+    pub(crate) fn observe(&mut self, buffer: &[u8], stanza: &Stanza, now: Instant) -> bool {
+        let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
+        let user = jid::bare_prepared(stanza.recipient_in(buffer));
+        let (false, Ok(domain), Ok(user)) = (self.is_empty(), jid::prepared_domain(from), user)
+        else {
+            return true;
+        };
+        let pair = (domain, user.into());
+        if self.addressed.len() >= MAX_ADDRESSED && !self.addressed.contains_key(&pair) {
+            return true;
+        }
+        let addressed = self.addressed.entry(pair).or_default();
+        addressed.at = Some(now);
+        if stanza.kind != StanzaKind::Message || stanza.type_in(buffer) == "groupchat" {
+            return true;
+        }
+        addressed.messaged = Some(now);
+        let hash = self.hasher.hash_one(xml);
+        if addressed.seen.contains(&hash) {
+            return addressed.reporters.iter().all(|it| it.as_bytes() != from);
+        }
+        if !from.contains(&b'/') {
+            addressed.seen.insert(0, hash);
+            addressed.seen.truncate(MAX_SEEN);
+        }
+        true
+    }
+
+    fn created_by(&self, join: &Join) -> Option<&CreatedRoom> {
+        let created = self.created.get(&join.occupant.room);
+        created.filter(|it| it.creator == join.id)
+    }
+}
+
+impl Replay {
+    /// Whether the next attempt is due. `messaged` is when the user last got a message.
+    fn repeats(&mut self, messaged: Option<Instant>, now: Instant) -> bool {
+        let since = |time: Instant, event: Option<Instant>| event.is_some_and(|it| it >= time);
+        self.is_repeated |= since(self.started, messaged) || self.deferred.is_some();
+        let noisy = (self.noisy + 1) * u32::from(since(self.sent, messaged));
+        let interval = match noisy {
+            0 if since(self.sent, self.deferred) && now < self.started + LOGIN_TIME => TICK,
+            _ => (RETRY_INTERVAL * noisy.max(1)).min(MAX_RETRY_INTERVAL),
+        };
+        let is_due = self.is_repeated && self.deadline.is_some() && self.sent + interval <= now;
+        if is_due {
+            (self.sent, self.noisy) = (now, noisy);
+        }
+        is_due
+    }
+}
+
+impl Rooms {
+    /// Acts on a replay at an instance of this node, and returns when it needs the next check.
+    pub(super) fn check_replay(&mut self, join: &Join, now: Instant) -> Option<Instant> {
+        self.gates.expire(join, now);
+        if let Some(deadline) = self.replays.created_by(join).map(|it| it.deadline) {
+            if self.creates_open_rooms(join) {
+                self.accept_created(join, now);
+            } else if deadline <= now {
+                self.withdraw(join, now);
+            }
+            return Some(now + TICK);
+        }
+        let replay = self.replays.joins.get_mut(&join.id)?;
+        let addressed = self.replays.addressed.get_mut(&pair(join));
+        let addressed = addressed.filter(|it| it.at >= Some(replay.started));
+        if addressed.is_some() {
+            replay.deadline.get_or_insert(now + RESPONSE_WAIT);
+        }
+        let deadline = replay.deadline.unwrap_or(replay.started + COMMAND_WAIT);
+        if replay.deferred.is_none() && deadline <= now {
+            self.give_up(join, now);
+            return Some(now + TICK);
+        }
+        let repeats = replay.repeats(addressed.as_ref().and_then(|it| it.messaged), now);
+        let is_ping_due = repeats || !replay.is_pinged && replay.started + PING_DELAY <= now;
+        let pings = is_ping_due && replay.deferred.is_none();
+        replay.is_pinged |= pings;
+        let is_silent = addressed.is_none() && !replay.is_repeated && replay.deadline.is_some();
+        match is_silent && !replay.is_pinged && replay.started + SILENT_WAIT <= now {
+            true => self.gates.open(join, Some(join.location.stream)),
+            false => self.gates.close(join.id),
+        }
+        if let Some(addressed) = addressed.filter(|_| repeats) {
+            let reporter = reporter(&join.occupant);
+            if !addressed.reporters.contains(&reporter) && addressed.reporters.len() < MAX_SEEN {
+                addressed.reporters.push(reporter);
+            }
+        }
+        // The ping goes first, so that it reports on the previous attempt.
+        if pings {
+            self.send_to_current(join, join.presence.ping());
+        }
+        if repeats {
+            self.send_to_current(join, join.presence.bytes().clone());
+            self.output.replayed += 1;
+        }
+        Some(now + TICK)
+    }
+
+    /// Makes the stanzas of `occupant` wait if its stream has resumed at `location` during a
+    /// replay.
+    pub(crate) fn resume_wait(&mut self, occupant: &Occupant, location: &JoinLocation) {
+        if let Some(join) = self.record.find(occupant)
+            && (join.phase, join.location.stream) == (JoinPhase::Replayed, location.stream)
+            && join.location.connection != location.connection
+        {
+            self.gates.close(join.id);
+        }
+    }
+
+    /// The instance with `stream` has responded to a ping of [`Self::check_replay`].
+    pub(crate) fn ping_response(
+        &mut self,
+        stream: InstanceStreamId,
+        (occupant, error): (&Occupant, Option<RoomError>),
+        now: Instant,
+    ) {
+        let join = self.record.find(occupant);
+        let join = join.filter(|it| it.location.stream == stream);
+        let Some(replay) = join.and_then(|it| self.replays.joins.get_mut(&it.id)) else {
+            return;
+        };
+        let deadline = replay.deadline.get_or_insert(now + PING_EXTENSION);
+        match error {
+            Some(RoomError::Temporary) => replay.deferred = Some(now),
+            // A gateway that refuses the join would have said so again.
+            Some(RoomError::NotJoined) if replay.is_repeated && replay.noisy == 0 => {
+                *deadline = (now + PING_EXTENSION)
+                    .min(replay.started + SLOW_WAIT)
+                    .max(*deadline);
+            }
+            _ => {}
+        }
+    }
+
+    /// The room has responded to the replay of `join` with `error`. False if the user must not get
+    /// that.
+    pub(super) fn replay_failed(&mut self, join: &Join, error: RoomError, now: Instant) -> bool {
+        let addressed = self.replays.addressed.get(&pair(join));
+        let messaged = addressed.and_then(|it| it.messaged);
+        let replay = self.replays.joins.get_mut(&join.id);
+        let is_temporary = match error {
+            RoomError::Temporary => true,
+            // biboumi reports an unreachable IRC server like this, after a message.
+            RoomError::NotFound => replay
+                .as_ref()
+                .is_some_and(|it| messaged >= Some(it.started)),
+            RoomError::NotJoined | RoomError::Other => false,
+        };
+        if !is_temporary {
+            // The client did not ask to join, so it may ignore the error.
+            self.give_up(join, now);
+        } else if let Some(replay) = replay {
+            replay.deferred = Some(now);
+            replay.deadline.get_or_insert(now);
+            self.gates.close(join.id);
+        }
+        !is_temporary
+    }
+
+    /// Tells the user that the replay has failed. The room can still accept it.
+    pub(super) fn give_up(&mut self, join: &Join, now: Instant) {
+        self.set(join.clone(), JoinPhase::Refused, None, now);
+        self.output.to_users.push(join.presence.removal());
+        self.output.lost += 1;
+    }
+
+    /// The room has accepted `join` with `notice`. False if that cannot count yet, because the room
+    /// may be locked.
+    pub(super) fn is_admitted(&mut self, join: &Join, notice: &RoomNotice, now: Instant) -> bool {
+        if let Some(creator) = self.creator_of(join) {
+            if creator.id == join.id {
+                return false;
+            }
+            // A locked room admits only its owners.
+            if !notice.is_owner && creator.occupant.bare_user() != join.occupant.bare_user() {
+                if let Some(domain) = self.domains.get_mut(&join.occupant.domain) {
+                    domain.creates_open_rooms = Some(join.location.stream);
+                }
+                self.accept_created(&creator, now);
+            }
+        }
+        let replay = self.replays.joins.get(&join.id);
+        if !notice.is_created || replay.is_none_or(|it| it.is_awaited) {
+            return true;
+        }
+        if join.presence.has_password() {
+            self.withdraw(join, now);
+            return false;
+        }
+        if self.creates_open_rooms(join) {
+            return true;
+        }
+        let created = CreatedRoom {
+            creator: join.id,
+            deadline: now + CREATED_WAIT,
+            response: Some(notice.stanza.clone()).filter(|it| it.len() <= MAX_STANZA),
+        };
+        let room = join.occupant.room.clone();
+        self.replays.created.insert(room, created);
+        false
+    }
+
+    /// The replayed join that has just created the room of `join`, at the same instance.
+    pub(super) fn creator_of(&self, join: &Join) -> Option<Join> {
+        let created = self.replays.created.get(&join.occupant.room)?;
+        let creator = self.record.get(created.creator)?;
+        (creator.location.stream == join.location.stream).then(|| creator.clone())
+    }
+
+    fn creates_open_rooms(&self, join: &Join) -> bool {
+        let domain = self.domains.get(&join.occupant.domain);
+        domain.is_some_and(|it| it.creates_open_rooms == Some(join.location.stream))
+    }
+
+    fn accept_created(&mut self, creator: &Join, now: Instant) {
+        let created = self.replays.created.remove(&creator.occupant.room);
+        let response = created.and_then(|it| it.response);
+        self.output.to_users.extend(response);
+        self.set(creator.clone(), JoinPhase::Joined, None, now);
+    }
+
+    /// Removes the room that `creator` has created, and tells its occupants. The first to join
+    /// again then configures it, as without `rejoin`.
+    pub(super) fn withdraw(&mut self, creator: &Join, now: Instant) {
+        // jabber-muc keeps an empty room locked for minutes.
+        self.send_to_current(creator, creator.presence.cancel_creation());
+        let joins = self.record.in_room(&creator.occupant.room).filter(|it| {
+            it.location.stream == creator.location.stream
+                && matches!(it.phase, JoinPhase::Replayed | JoinPhase::Joined)
+        });
+        for join in Vec::from_iter(joins.cloned()) {
+            self.inject_leave(&join, now);
+            self.end_and_notify(&join, now);
+        }
+    }
+}
+
+fn pair(join: &Join) -> (Domain, Box<str>) {
+    let occupant = &join.occupant;
+    (occupant.domain.clone(), occupant.bare_user().into())
+}
+
+/// The address of the network that has the room `CHANNEL%NETWORK@DOMAIN`, or else of the gateway.
+fn reporter(occupant: &Occupant) -> String {
+    let network = occupant.room.rsplit_once('%').map(|it| it.1);
+    network.unwrap_or(occupant.domain.as_str()).to_owned()
+}

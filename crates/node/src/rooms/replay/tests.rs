@@ -1,0 +1,443 @@
+//! Takeovers on one node, with simulated time and a gateway that behaves like biboumi 9.0.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use switchyard_listener::{Delivery, Domain, Tree};
+use switchyard_registry::{NodeId, Policy, RegistrationId};
+use tokio::time::Instant;
+
+use crate::instances::InstanceStreamId;
+use crate::rooms::presence::{RoomError, is_own_response};
+use crate::rooms::{
+    DomainView, JoinLocation, Occupant, RoomInstance, RoomNotice, Rooms, UserRequest,
+};
+use crate::stanzas::stanzas_in;
+
+const MUC: &str = "http://jabber.org/protocol/muc";
+const ROOM: &str = "#a%irc@muc.test";
+const HOLD: Duration = Duration::from_secs(15);
+const STEP: Duration = Duration::from_millis(250);
+
+/// What the IRC server does with the gateway's connections.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Network {
+    Open,
+    HoldsName,
+    Unreachable,
+    Throttles,
+    InviteOnly,
+    /// It takes 30 seconds to welcome.
+    Slow,
+}
+
+struct Takeover {
+    rooms: Rooms,
+    now: Instant,
+    stream: Option<u64>,
+    runs_command: bool,
+    is_cut_off: bool,
+    /// What the instance has yet to handle, what users have got, and what has bounced.
+    inbox: Vec<String>,
+    to_users: Vec<String>,
+    bounced: Vec<String>,
+    /// When the gateway's IRC connection opened.
+    connected: Option<Instant>,
+    connections: u32,
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn join(user: &str, password: &str) -> String {
+    format!(
+        "<presence from='{user}@a.test/r' to='{ROOM}/{user}'><x xmlns='{MUC}'>{password}</x></presence>"
+    )
+}
+
+fn present(user: &str, details: &str) -> String {
+    format!(
+        "<presence from='{ROOM}/{user}' to='{user}@a.test/r'><x xmlns='{MUC}#user'>{details}\
+         <status code='110'/></x></presence>"
+    )
+}
+
+fn error(user: &str, resource: &str, condition: &str) -> String {
+    format!(
+        "<presence type='error' from='{ROOM}/{user}' to='{user}@a.test{resource}'>\
+         <error type='cancel'><{condition}/></error></presence>"
+    )
+}
+
+fn message(body: &str) -> String {
+    format!("<message type='groupchat' from='amy@a.test/r' to='{ROOM}'>{body}</message>")
+}
+
+impl Takeover {
+    /// `users` are in the room when its instance is lost.
+    fn of(users: &[&str], password: &str) -> Self {
+        let mut this = Self {
+            rooms: Rooms::new(NodeId(0)),
+            now: Instant::now(),
+            stream: Some(1),
+            runs_command: false,
+            is_cut_off: false,
+            inbox: Vec::new(),
+            to_users: Vec::new(),
+            bounced: Vec::new(),
+            connected: None,
+            connections: 0,
+        };
+        for user in users {
+            this.user_sends(&join(user, password));
+            this.room_sends(&present(user, ""));
+        }
+        this.stream = None;
+        this.wait(1);
+        (this.inbox, this.to_users) = Default::default();
+        this
+    }
+
+    fn started(mut self) -> Self {
+        self.stream = Some(2);
+        self.step();
+        self
+    }
+
+    fn location(&self) -> JoinLocation {
+        let id = self.stream.unwrap();
+        JoinLocation {
+            moves: 0,
+            stream: InstanceStreamId(id, 0),
+            connection: (NodeId(0), RegistrationId(id)),
+            revision: id,
+            hold: HOLD,
+        }
+    }
+
+    fn user_sends(&mut self, xml: &str) {
+        let request = UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+        let location = self.location();
+        if matches!(request.1, UserRequest::Leave) {
+            self.rooms.leave(&request.0, self.now);
+        }
+        if self.rooms.must_wait(&request.0, location.stream) {
+            let delivery = Delivery::reply(Bytes::from(xml.to_owned()), 1);
+            self.rooms.hold(&request.0, delivery, self.now);
+        } else {
+            self.inbox.push(xml.to_owned());
+        }
+        self.rooms.delivered(location, request, (self.now, 0));
+    }
+
+    fn room_sends(&mut self, xml: &str) {
+        let (bytes, stream, now) = (xml.as_bytes(), self.location().stream, self.now);
+        let (stanza, rooms) = (&stanzas_in(bytes)[0], &mut self.rooms);
+        if is_own_response(bytes, stanza) {
+            let occupant = Occupant::receiving(bytes, stanza).unwrap();
+            rooms.ping_response(stream, (&occupant, RoomError::parse(bytes, stanza)), now);
+        } else if rooms.replays.observe(bytes, stanza, now)
+            && RoomNotice::parse(bytes, stanza).is_none_or(|it| rooms.notice(stream, it, now))
+        {
+            self.to_users.push(xml.to_owned());
+        }
+    }
+
+    fn step(&mut self) {
+        self.now += STEP;
+        let member = self.stream.map(|_| RoomInstance {
+            stream: self.location().stream,
+            connection: self.location().connection,
+            is_connected: true,
+            is_active: true,
+            is_local: true,
+            runs_command: self.runs_command,
+            rejoin: Some(HOLD),
+        });
+        let view = DomainView {
+            members: Vec::from_iter(member),
+            policy: Policy::Standby,
+            serving: &|_| Some(0),
+            revision: self.stream.unwrap_or(1),
+            is_settled: true,
+            is_cut_off: self.is_cut_off,
+            node_rank: 0,
+        };
+        let rooms = &mut self.rooms;
+        rooms.reconcile(&Domain::prepare("muc.test").unwrap(), &view, self.now);
+        rooms.resend_removals(self.now);
+        rooms.trim(self.now);
+        let (inbox, gates) = (&mut self.inbox, &mut rooms.gates);
+        self.bounced
+            .extend(gates.take_rejected().iter().map(|it| text(&it.0.bytes)));
+        inbox.extend(
+            gates
+                .take_released()
+                .iter()
+                .map(|it| text(&it.delivery.bytes)),
+        );
+        inbox.extend(rooms.take_for_instances().iter().map(|it| text(&it.2)));
+        self.to_users
+            .extend(rooms.take_output().to_users.iter().map(|it| text(it)));
+    }
+
+    fn wait(&mut self, seconds: u32) {
+        (0..4 * seconds).for_each(|_| self.step());
+    }
+
+    fn report(&mut self, body: &str) {
+        self.room_sends(&format!(
+            "<message type='chat' from='irc@muc.test' to='amy@a.test/r'><body>{body}</body></message>"
+        ));
+    }
+
+    /// Runs the gateway for Amy, and leaves her messages in the inbox.
+    fn run(&mut self, network: Network, seconds: u32) {
+        for _ in 0..4 * seconds {
+            let age = self.connected.map(|at| (self.now - at).as_millis());
+            match (network, age) {
+                (Network::Slow, Some(30_000)) => self.room_sends(&present("amy", "")),
+                (Network::HoldsName | Network::Open, Some(21_000)) => {
+                    self.connected = None;
+                    self.report("Connection closed");
+                }
+                _ => {}
+            }
+            let is_request = |it: &mut String| !it.starts_with("<message");
+            for stanza in Vec::from_iter(self.inbox.extract_if(.., is_request)) {
+                self.handle(network, &stanza);
+            }
+            self.step();
+        }
+    }
+
+    fn handle(&mut self, network: Network, stanza: &str) {
+        if stanza.starts_with("<iq") {
+            let condition = self
+                .connected
+                .map_or("remote-server-not-found", |_| "not-acceptable");
+            let tree = Tree::read(stanza.as_bytes()).unwrap();
+            let id = tree.attribute("id").unwrap();
+            return self.room_sends(&format!(
+                "<iq type='error' id='{id}' from='{ROOM}/amy' to='amy@a.test/r'><error><{condition}/></error></iq>"
+            ));
+        }
+        let is_new = self.connected.is_none();
+        if is_new {
+            self.connections += 1;
+            self.report("Connecting");
+            let is_open = !matches!(network, Network::Unreachable | Network::Throttles);
+            self.connected = is_open.then_some(self.now);
+        }
+        match network {
+            Network::Open if is_new => self.room_sends(&present("amy", "")),
+            Network::HoldsName if is_new => self.room_sends(&error("amy", "/r", "conflict")),
+            Network::Unreachable => self.room_sends(&error("amy", "", "item-not-found")),
+            Network::InviteOnly => self.report("Cannot join channel"),
+            _ => {}
+        }
+    }
+
+    /// What `user` was told about the room.
+    fn presence(&self, user: &str) -> Vec<&'static str> {
+        let kinds = [
+            ("'333'", "removed"),
+            ("'error'", "error"),
+            ("'unavailable'", "departure"),
+            ("", "present"),
+        ];
+        let to = format!("to='{user}@a.test");
+        let is_meant = |it: &&String| it.starts_with("<presence") && it.contains(&to);
+        let kind = |xml: &String| kinds.into_iter().find(|it| xml.contains(it.0)).unwrap().1;
+        self.to_users.iter().filter(is_meant).map(kind).collect()
+    }
+}
+
+#[test]
+fn contract_j2_a_replay_outlasts_a_temporary_failure_without_flooding_anybody() {
+    for network in [Network::HoldsName, Network::Unreachable, Network::Throttles] {
+        let mut it = Takeover::of(&["amy"], "").started();
+        it.user_sends(&message("too old"));
+        it.run(network, 200);
+        it.user_sends(&message("waits"));
+        it.user_sends(&format!(
+            "<iq type='get' id='1' from='amy@a.test/r' to='{ROOM}/amy'><ping xmlns='urn:xmpp:ping'/></iq>"
+        ));
+        it.user_sends(&join("amy", ""));
+        it.run(network, 6);
+        assert!(it.bounced.pop().unwrap().contains("<ping"));
+        it.run(network, 154);
+        assert!(it.presence("amy").is_empty(), "{network:?}");
+        assert!(it.connections <= 24, "{network:?}: {}", it.connections);
+        assert!(it.to_users.len() <= 2, "{:?}", it.to_users);
+        it.run(Network::Open, 25);
+        assert_eq!(it.presence("amy")[..1], ["present"], "{network:?}");
+        assert_eq!(it.inbox, [message("waits")]);
+        assert_eq!(it.bounced, [message("too old")]);
+    }
+}
+
+#[test]
+fn contract_j3_a_name_that_stays_taken_ends_the_join_and_bounces_what_waits() {
+    let mut it = Takeover::of(&["amy"], "").started();
+    it.run(Network::HoldsName, 415);
+    it.user_sends(&message("waits"));
+    it.user_sends(&join("amy", ""));
+    assert!(it.presence("amy").is_empty());
+    it.run(Network::HoldsName, 10);
+    assert_eq!(it.presence("amy"), ["removed"]);
+    assert_eq!(it.bounced, [message("waits"), join("amy", "")]);
+    assert!(it.inbox.is_empty());
+}
+
+#[test]
+fn contract_j3_a_join_without_a_response_ends_within_20_seconds_of_the_command_connecting() {
+    for (start, is_silent) in [(0, false), (40, false), (0, true), (40, true)] {
+        let mut it = Takeover::of(&["amy"], "");
+        it.runs_command = true;
+        it = it.started();
+        it.user_sends(&message("waits"));
+        it.wait(start);
+        assert!(it.presence("amy").is_empty());
+        // A silent gateway ignores the join, and responds only to the ping.
+        it.connected = is_silent.then_some(it.now);
+        it.run(
+            if is_silent {
+                Network::Slow
+            } else {
+                Network::InviteOnly
+            },
+            20,
+        );
+        assert_eq!(it.presence("amy"), ["removed"], "{start} {is_silent}");
+        assert_eq!(it.bounced, [message("waits")]);
+    }
+}
+
+#[test]
+fn contract_j2_a_slow_join_succeeds_also_after_its_user_was_told() {
+    let mut it = Takeover::of(&["amy"], "").started();
+    it.user_sends(&message("waits"));
+    it.run(Network::Slow, 31);
+    assert_eq!(it.presence("amy"), ["present"]);
+    assert_eq!(it.inbox, [message("waits")]);
+
+    let mut it = Takeover::of(&["amy"], "").started();
+    it.wait(30);
+    it.room_sends(&present("amy", ""));
+    assert_eq!(it.presence("amy"), ["removed", "present"]);
+    (it.stream, it.inbox) = (Some(3), Vec::new());
+    it.step();
+    assert_eq!(it.inbox.len(), 1, "it is recorded again");
+}
+
+const CREATED: &str = "<item affiliation='owner'/><status code='201'/>";
+
+#[test]
+fn contract_j6_a_created_room_is_withdrawn_unless_it_admits_another_user() {
+    let (locked, admitted) = (error("bob", "/r", "item-not-found"), present("bob", ""));
+    let owner = present("bob", "<item affiliation='owner'/>");
+    for (password, response, outcome) in [
+        ("", Some(&locked), &["removed"][..]),
+        ("", None, &["removed"]),
+        ("", Some(&owner), &["removed"]),
+        ("<password>p</password>", None, &["removed"]),
+        ("", Some(&admitted), &["present"]),
+    ] {
+        let mut it = Takeover::of(&["amy", "bob"], password).started();
+        it.room_sends(&present("amy", CREATED));
+        response.into_iter().for_each(|xml| it.room_sends(xml));
+        it.wait(6);
+        assert_eq!(it.presence("amy"), outcome, "{response:?}");
+        assert_eq!(it.presence("bob").last(), outcome.last());
+        let sent = |part| it.inbox.iter().filter(|it| it.contains(part)).count();
+        let is_withdrawn = usize::from(outcome == ["removed"]);
+        assert_eq!(
+            [sent("'cancel'"), sent("'unavailable'")],
+            [is_withdrawn, 2 * is_withdrawn]
+        );
+    }
+}
+
+#[test]
+fn contract_j3_joins_outlast_an_outage_of_the_uplink_and_then_get_their_hold() {
+    for (delay, is_back) in [(14, true), (16, false)] {
+        let mut it = Takeover::of(&["amy"], "");
+        it.is_cut_off = true;
+        it.wait(900);
+        it.is_cut_off = false;
+        it.wait(delay);
+        assert_eq!(it.presence("amy").is_empty(), is_back);
+        it = it.started();
+        assert_eq!(it.inbox.drain(..).count(), usize::from(is_back));
+        if is_back {
+            // Amy has gone offline meanwhile.
+            it.room_sends(&present("amy", ""));
+            it.step();
+            let check = Tree::read(it.to_users[1].as_bytes()).unwrap();
+            it.user_sends(&format!(
+                "<message type='error' id='{}' from='amy@a.test/r' to='{ROOM}'><error><service-unavailable/></error></message>",
+                check.attribute("id").unwrap()
+            ));
+            it.step();
+            assert!(it.inbox[1].contains("type='unavailable'") && it.rooms.len() == 0);
+        }
+    }
+}
+
+#[test]
+fn contract_j3_a_removal_that_bounces_is_sent_again_by_any_node_until_its_user_is_back() {
+    let mut expired = Takeover::of(&["amy"], "");
+    expired.wait(16);
+    let mut other = Takeover::of(&[], "").started();
+    let mut removal = expired.to_users.remove(0);
+    for round in 0..100 {
+        let notice = RoomNotice::parse(removal.as_bytes(), &stanzas_in(removal.as_bytes())[0]);
+        let now = other.now;
+        assert!(
+            other
+                .rooms
+                .replace_lost_notice(notice.unwrap(), false, now)
+                .is_none()
+        );
+        if round < 99 {
+            other.wait(5);
+            assert_eq!(other.presence("amy"), ["removed"]);
+            removal = other.to_users.remove(0);
+        }
+    }
+    other.user_sends(&join("amy", ""));
+    other.wait(60);
+    assert!(other.to_users.is_empty());
+}
+
+#[test]
+fn contract_j5_occupants_learn_of_departures_that_no_room_announces() {
+    let leave =
+        |user| format!("<presence type='unavailable' from='{user}@a.test/r' to='{ROOM}/{user}'/>");
+    let mut it = Takeover::of(&["amy", "before", "during", "refused", "after"], "");
+    let early = leave("before");
+    let occupant =
+        UserRequest::leaving_occupant(early.as_bytes(), &stanzas_in(early.as_bytes())[0]);
+    it.rooms.leave(&occupant.unwrap(), it.now);
+    it = it.started();
+    it.user_sends(&early);
+    it.user_sends(&leave("during"));
+    it.room_sends(&error("refused", "/r", "forbidden"));
+    it.room_sends(&present("amy", ""));
+    it.room_sends(&present("after", ""));
+    it.user_sends(&leave("after"));
+    it.wait(2);
+    assert_eq!(
+        it.presence("amy"),
+        ["present", "departure", "departure", "departure"]
+    );
+    for nick in ["before", "during", "refused"] {
+        let addresses = format!("from='{ROOM}/{nick}' to='amy@");
+        assert!(
+            it.to_users.iter().any(|it| it.contains(&addresses)),
+            "{nick}"
+        );
+    }
+}
