@@ -20,6 +20,8 @@ const REGRANT_WINDOW: Duration = Duration::from_secs(3);
 /// How long a node must reach a server before it takes the turn from a holder that cannot. The
 /// holder notices a healed network sooner.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
+/// For this long, a refused node leaves the turn to a holder that cannot connect either.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(300);
 
 impl UplinkMachine {
     pub(super) fn poll_acquiring(
@@ -31,6 +33,7 @@ impl UplinkMachine {
     ) {
         match step {
             Acquiring::Paused
+            | Acquiring::AwaitingServer
             | Acquiring::Watching(_)
             | Acquiring::Comparing(..)
             | Acquiring::Delaying(_) => {
@@ -51,6 +54,12 @@ impl UplinkMachine {
             _ => {
                 if let Some(failure) = self.interruption(view) {
                     self.fail(failure, now);
+                } else if step == Acquiring::Refused {
+                    if view.holder().is_some_and(|it| !it.is_own) {
+                        self.fail(RowError::Taken.into(), now);
+                    } else if is_due {
+                        self.dial(Acquiring::Dialling);
+                    }
                 }
             }
         }
@@ -65,7 +74,12 @@ impl UplinkMachine {
             && !holder.is_own
         {
             (self.last_holder, self.suspects_stale) = (Some(holder.owner), false);
+            self.refused_at = None;
             self.notify(StatusChange::Standby);
+            if step == Acquiring::AwaitingServer {
+                self.command(UplinkCommand::Cancel);
+                self.step(Acquiring::Watching(None));
+            }
         }
         match step {
             Acquiring::Paused if is_due => self.step(Acquiring::Watching(None)),
@@ -83,6 +97,10 @@ impl UplinkMachine {
                     self.step(Acquiring::Watching(Some(holder)));
                 }
                 Some(Availability::CutOff(holder)) => {
+                    self.deadline = self.refused_at.map(|at| at + REFUSAL_LIFETIME);
+                    if self.deadline.is_some_and(|at| now < at) {
+                        return;
+                    }
                     self.commands
                         .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);
                     self.step(Acquiring::Comparing(holder, None));
@@ -92,7 +110,7 @@ impl UplinkMachine {
                     self.command(UplinkCommand::Cancel);
                     self.step(Acquiring::Watching(None));
                 }
-                None => {}
+                None => self.deadline = None,
             },
             _ => {}
         }
@@ -109,6 +127,12 @@ impl UplinkMachine {
             (Acquiring::Watching(Some(holder)), UplinkEvent::PortRefused) => {
                 self.delay_claim(Availability::Orphaned(holder), now);
             }
+            (Acquiring::AwaitingServer, UplinkEvent::Checked(outcome)) => match outcome {
+                Err(error) if error.fault == HostFault::Unreachable => {
+                    self.await_server(error.into());
+                }
+                _ => self.step(Acquiring::Watching(None)),
+            },
             (Acquiring::Comparing(holder, since), UplinkEvent::Checked(outcome)) => {
                 let since = outcome.ok().map(|()| since.unwrap_or(now));
                 if since.is_some_and(|it| now - it >= CUT_OFF_AFTER) {
@@ -168,7 +192,15 @@ impl UplinkMachine {
                     None => self.dial(Acquiring::Dialling),
                 }
             }
+            (Acquiring::Dialling, UplinkEvent::Dialled(Err(error)))
+                if error.fault != HostFault::Unreachable && self.refused_at.is_some() =>
+            {
+                self.refused_at = Some(now);
+                self.command(UplinkCommand::Flag(UplinkRecord::Unreachable));
+                self.pause_in(Acquiring::Refused, error.into(), now);
+            }
             (Acquiring::Dialling, UplinkEvent::Dialled(Ok(server))) => {
+                self.command(UplinkCommand::Release(UplinkRecord::Unreachable));
                 self.accept(server);
                 self.publish();
             }
@@ -309,6 +341,7 @@ impl UplinkMachine {
         self.suspects_stale &= self
             .dialled
             .is_some_and(|it| it.server.shares_connections());
+        self.refused_at = None;
         self.start(now);
         if self.suspects_stale {
             self.command(UplinkCommand::Verify);

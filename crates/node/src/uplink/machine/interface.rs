@@ -34,8 +34,8 @@ pub(crate) enum UplinkRecord {
     Privileged,
     /// The server sends part of the domain's stanzas to a connection that nobody reads.
     Lossy,
-    /// The holder keeps a silent connection and cannot reach the server. A node that can may take
-    /// the turn.
+    /// The holder cannot reach its silent server, or is refused. A node that has better prospects
+    /// may take the turn.
     Unreachable,
 }
 

@@ -59,6 +59,8 @@ pub(super) struct UplinkMachine {
     last_holder: Option<RecordOwner>,
     /// An earlier connection ended without the server's knowledge, so the server may still use it.
     suspects_stale: bool,
+    /// When the server last refused this node's handshake, unless a node has connected since.
+    refused_at: Option<Instant>,
     pause: Duration,
 }
 
@@ -75,6 +77,10 @@ enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Acquiring {
     Paused,
+    /// Checks an unreachable server, which needs no turn and so no write to the registry.
+    AwaitingServer,
+    /// Keeps the turn until its next dial, because the server refuses it again and again.
+    Refused,
     /// Waits for the uplink to become available. Holds the unreachable holder whose peer port is
     /// being checked, if any.
     Watching(Option<RecordOwner>),
@@ -186,6 +192,7 @@ impl UplinkMachine {
             connection: None,
             last_holder: None,
             suspects_stale: false,
+            refused_at: None,
             pause: Duration::ZERO,
         }
     }
@@ -290,10 +297,28 @@ impl UplinkMachine {
             self.notify(StatusChange::Standby);
             return self.enter(State::Stopped, None);
         }
+        match &failure {
+            UplinkFailure::Dial(error) if error.fault == HostFault::Unreachable => {
+                return self.await_server(failure);
+            }
+            UplinkFailure::Dial(_) => self.refused_at = Some(now),
+            _ => {}
+        }
+        self.pause_in(Acquiring::Paused, failure, now);
+    }
+
+    fn await_server(&mut self, failure: UplinkFailure) {
+        let pause = CHECK_PAUSE;
+        self.notify(StatusChange::Failed { failure, pause });
+        self.command(UplinkCommand::Check(pause));
+        self.enter(State::Acquiring(Acquiring::AwaitingServer), None);
+    }
+
+    fn pause_in(&mut self, step: Acquiring, failure: UplinkFailure, now: Instant) {
         self.pause = pause_after(&failure, self.pause);
         let pause = self.pause;
         self.notify(StatusChange::Failed { failure, pause });
-        self.enter(State::Acquiring(Acquiring::Paused), Some(now + pause));
+        self.enter(State::Acquiring(step), Some(now + pause));
     }
 }
 

@@ -111,6 +111,8 @@ struct World {
     loses_reports: bool,
     saw_loss: bool,
     paths: [Path; NODES],
+    has_wrong_secret: [bool; NODES],
+    writes: u32,
 }
 
 struct Seen<'a>(&'a World, usize);
@@ -191,6 +193,8 @@ impl World {
             loses_reports: false,
             saw_loss: false,
             paths: [Path::Working; NODES],
+            has_wrong_secret: [false; NODES],
+            writes: 0,
         };
         world.nodes = (0..NODES).map(|index| world.boot(index)).collect();
         world
@@ -245,6 +249,7 @@ impl World {
         let old = self.connections.first().copied();
         match self.server {
             _ if !self.is_up || self.is_cut(index) => return refusal(HostFault::Unreachable),
+            _ if self.has_wrong_secret[index] => return refusal(HostFault::Credentials),
             Server::Refuse if old.is_some() => return refusal(HostFault::Conflict),
             _ => self.counter += 1,
         }
@@ -274,6 +279,7 @@ impl World {
         if std::mem::replace(owner, own) != own {
             records.clear();
         }
+        self.writes += u32::from(!records.contains(&record));
         records.push(record);
         if let UplinkRecord::Open(Some(epoch)) = record {
             let is_continued = !self.epochs.insert(epoch);
@@ -718,5 +724,36 @@ fn contract_u7_a_server_that_restarts_behind_a_proxy_gets_its_uplink_within_two_
         world.is_up = true;
         world.run(2 * SECOND);
         assert!(world.holder().is_some() && !world.connections.contains(&old));
+    });
+}
+
+#[test]
+fn contract_u1_a_dead_uplink_stops_writing_to_the_registry() {
+    for_seeds(5, |world| {
+        let refuses = world.random.bool();
+        world.has_wrong_secret = [refuses; NODES];
+        world.restart_server(0);
+        world.is_up = refuses;
+        world.run(20 * SECOND);
+        let writes = world.writes;
+        world.run(100 * SECOND);
+        assert_eq!(world.writes, writes);
+        (world.has_wrong_secret, world.is_up) = ([false; NODES], true);
+        world.run(11 * SECOND);
+        world.assert_settled();
+    });
+}
+
+#[test]
+fn contract_u1_a_node_with_a_new_secret_takes_the_turn_from_a_refused_one() {
+    for_seeds(5, |world| {
+        world.has_wrong_secret = [true; NODES];
+        world.restart_server(0);
+        world.run(20 * SECOND);
+        let fixed = world.random.usize(..NODES);
+        world.has_wrong_secret[fixed] = false;
+        world.stop(fixed);
+        world.run(16 * SECOND);
+        assert_eq!(world.holder(), Some(fixed));
     });
 }
