@@ -37,6 +37,8 @@ pub(super) struct Notices {
     /// The latest ended joins.
     ended: HashMap<Arc<Occupant>, EndedJoin>,
     ended_order: VecDeque<(JoinId, Arc<Occupant>)>,
+    /// The latest leaves that have reached the room that knew the user, newest first.
+    unanswered: VecDeque<(InstanceStreamId, Arc<Occupant>)>,
     /// By room: the nicknames that have gone since the last [`Rooms::trim`].
     departures: HashMap<Box<str>, Vec<Arc<str>>>,
 }
@@ -69,12 +71,32 @@ impl Notices {
     }
 
     /// The join of `occupant` has ended, and the leave has reached `stream` or no instance.
-    pub(super) fn left(&mut self, occupant: &Occupant, stream: Option<InstanceStreamId>) {
-        if let Some(ended) = self.ended.get_mut(occupant)
-            && let Some(nick) = ended.nick.take()
-            && (stream.is_none() || ended.stream != stream)
-        {
+    pub(super) fn left(&mut self, occupant: &Arc<Occupant>, stream: Option<InstanceStreamId>) {
+        let Some(ended) = self.ended.get_mut(occupant) else {
+            return;
+        };
+        if let Some(stream) = stream.filter(|it| ended.stream == Some(*it)) {
+            self.unanswered.truncate(MAX_MISSED - 1);
+            self.unanswered.push_front((stream, Arc::clone(occupant)));
+        } else if let Some(nick) = ended.nick.take() {
             self.departed(occupant, &nick);
+        }
+    }
+
+    /// The room has responded to the leave of `occupant`.
+    pub(super) fn announced(&mut self, occupant: &Occupant) {
+        if let Some(ended) = self.ended.get_mut(occupant) {
+            ended.nick = None;
+        }
+    }
+
+    /// A join has moved away from `stream`, which may have hung or died with leaves in its input.
+    pub(super) fn replaced(&mut self, stream: InstanceStreamId) {
+        for (reached, occupant) in std::mem::take(&mut self.unanswered) {
+            match reached == stream {
+                true => self.left(&occupant, None),
+                false => self.unanswered.push_back((reached, occupant)),
+            }
         }
     }
 

@@ -218,6 +218,7 @@ impl Rooms {
             if earlier.location.stream != join.location.stream {
                 self.gates.open(&earlier, None);
                 self.replays.end(&earlier);
+                self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {

@@ -113,6 +113,9 @@ impl Rooms {
             return self.refused_to_bare_jid(stream, &occupant, *error, now);
         }
         let is_self = notice.is_about_user(join.as_ref().map(|it| &it.presence));
+        if join.is_none() && notice.is_exit() {
+            self.notices.announced(&occupant);
+        }
         let is_leave = is_self
             && matches!(
                 notice.kind,

@@ -48,6 +48,7 @@ fn outdate_the_first_node(host: &Host, cluster: &mut Cluster) -> Result<()> {
     ensure!(cluster[0].terminate()?.success());
     wait_for_uplink(host)?;
     host.send(ROOMS, &presence("bob", "room/bob", "type='unavailable'/>"))?;
+    service.receive()?;
     wait_for_record(cluster, 1)?;
     service.close()
 }

@@ -441,3 +441,20 @@ fn contract_j5_occupants_learn_of_departures_that_no_room_announces() {
         );
     }
 }
+
+#[test]
+fn contract_j5_a_leave_that_a_lost_instance_never_answered_is_announced() {
+    let mut it = Takeover::of(&["amy", "answered", "lost"], "");
+    it.stream = Some(1);
+    for user in ["answered", "lost"] {
+        it.user_sends(&format!(
+            "<presence type='unavailable' from='{user}@a.test/r' to='{ROOM}/{user}'/>"
+        ));
+    }
+    it.room_sends(&present("answered", "").replace("<presence", "<presence type='unavailable'"));
+    it = it.started();
+    it.room_sends(&present("amy", ""));
+    it.wait(2);
+    assert_eq!(it.presence("amy"), ["present", "departure"]);
+    assert!(it.to_users.last().unwrap().contains("/lost'"));
+}

@@ -50,11 +50,12 @@ fn contract_u9_only_a_command_that_started_during_a_hashing_servers_loss_restart
         }
         for (domain, host) in [(BOT, &host), (OLD, &old_host)] {
             let lossy = format!(
-                "switchyard_domain_uplink_lossy{{domain=\"{domain}\",server=\"{}\"}}",
+                "switchyard_domain_uplink_lossy{{domain=\"{domain}\",server=\"{}\"}} 1",
                 host.address()
             );
             eventually("a report of the loss", TIMEOUT * 2, || {
-                ensure!(http::metric(cluster[others[0]].config().http, &lossy)? == 1);
+                let (_, metrics) = http::get(cluster[others[0]].config().http, "/metrics")?;
+                ensure!(metrics.contains(&lossy));
                 Ok(())
             })?;
             host.fail(HostFailure::None);
