@@ -24,6 +24,7 @@ use self::api::joins_client::JoinsClient;
 use self::api::link_client::LinkClient;
 use self::api::membership_client::MembershipClient;
 use self::api::raft_client::RaftClient;
+use self::api::records_client::RecordsClient;
 use self::api::traffic_client::TrafficClient;
 use crate::Node;
 
@@ -44,7 +45,7 @@ pub(crate) mod api {
 
 /// The calls on the peer port. `Hello` is open to any certificate, so it counts as refused if its
 /// response omits the membership.
-pub const CALLS: [&str; 27] = [
+pub const CALLS: [&str; 29] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -72,6 +73,8 @@ pub const CALLS: [&str; 27] = [
     "Test",
     "Read",
     "Merge",
+    "Offer",
+    "Copy",
 ];
 
 /// A client with a certificate that makes calls which only other nodes may make.
@@ -540,6 +543,17 @@ impl ForgedIdentity {
                     changes: Vec::new(),
                 };
                 JoinsClient::new(channel).merge(request).await.map(drop)
+            }
+            "Offer" => {
+                let request = api::OfferRequest { node: self.id };
+                RecordsClient::new(channel).offer(request).await.map(drop)
+            }
+            "Copy" => {
+                let request = api::CopyRequest {
+                    node: self.id,
+                    after: 0,
+                };
+                RecordsClient::new(channel).copy(request).await.map(drop)
             }
             "Waiting" => {
                 let request = api::WaitingRequest {

@@ -18,7 +18,7 @@ use crate::peer::{LinkEvents, LinkPeer, PeerLink, Peers};
 pub(crate) trait Topology: Send + Sync {
     fn own_node(&self) -> NodeId;
 
-    /// Whether components have no other node to go to.
+    /// Whether components have no other node to go to, or too few are left for a quorum.
     fn is_last_node(&self) -> bool;
 
     /// While this holds, no other node can promote a standby in place of an instance on this node.
@@ -86,6 +86,7 @@ pub(crate) struct LiveTopology {
 impl Topology for LiveTopology {
     fn is_last_node(&self) -> bool {
         self.peers.get().is_none_or(|peers| !peers.reaches_any())
+            || !self.registry.has_joined_majority()
     }
 
     fn own_node(&self) -> NodeId {

@@ -17,7 +17,7 @@ from driver.report import expect
 from replication import connectors, deployment
 from replication.deployment import CLUSTER, GATEWAY, GUIDE, HOST, SECRET
 
-DEBIAN = ["prosody", "lua-sec", "lua-unbound", "biboumi", "ngircd", "openssl", *machines.DEBIAN]
+DEBIAN = ["prosody", "lua-sec", "lua-unbound", "biboumi", "jabber-muc", "ngircd", "openssl", *machines.DEBIAN]
 DOMAIN = f"irc.{HOST}"
 NODES = {"node1": "10.0.0.11", "node2": "10.0.0.12", "node3": "10.0.0.13"}
 GATEWAYS = {"gateway1": "10.0.0.31", "gateway2": "10.0.0.32"}

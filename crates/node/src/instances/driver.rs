@@ -142,23 +142,40 @@ impl Instances {
         Ok(drained.transpose()?.is_some())
     }
 
-    /// Lets commands run for their `hold` if the quorum ends with this node (contract C7). Call it
-    /// before the node begins to stop.
+    /// Lets commands run for their `hold` if the quorum ends with this node (contract C7), and
+    /// waits for the nodes that are already stopping. Call it before the node begins to stop.
     pub(crate) async fn announce_stop(&self) {
-        let (this, registry) = (&self.0, &self.0.registry);
-        let Some(row) = this.read(|_, cx| restart::announcement(cx)) else {
+        let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
+        let has_peers = topology.supports_continuity() && !topology.is_last_node();
+        let Some(row) = self.0.read(|_, cx| restart::announcement(cx, has_peers)) else {
             return;
         };
         let prepared = async {
             registry.register(row).await.ok()?;
-            while let seen = registry.routes().generation()
-                && !registry.view(restart::is_prepared)
-            {
-                registry.routes().changed(seen).await;
-            }
+            self.wait_until(|| registry.view(restart::is_prepared))
+                .await;
             Some(())
         };
         let _best_effort = timeout(restart::ANNOUNCEMENT_TIMEOUT, prepared).await;
+        let own = registry.node_id();
+        let has_turn = || topology.is_last_node() || registry.view(|it| restart::has_turn(it, own));
+        let _best_effort = timeout(restart::TURN_TIMEOUT, self.wait_until(has_turn)).await;
+    }
+
+    /// Returns when components have no node to come back to, because all are stopping.
+    pub(crate) async fn until_all_stop(&self) {
+        let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
+        let all_stop = || registry.view(restart::announcements) >= registry.routes().nodes().len();
+        self.wait_until(|| topology.is_last_node() || all_stop())
+            .await;
+    }
+
+    async fn wait_until(&self, is_done: impl Fn() -> bool) {
+        while let seen = self.0.cluster.generation()
+            && !is_done()
+        {
+            self.0.cluster.changed(seen).await;
+        }
     }
 
     /// Ends the connections of this node's instances of `domain`. False: there is none.

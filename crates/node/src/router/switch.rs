@@ -161,11 +161,17 @@ impl Switch {
         self.topology.is_last_node()
     }
 
-    /// Waits until the pending queues are empty. At `deadline`, bounces what is left.
-    pub(crate) async fn drain_queues(&self, deadline: Instant) {
+    /// Waits until the pending queues are empty. When `limit` returns, bounces what is left.
+    pub(crate) async fn drain_queues(&self, limit: impl Future) {
         let is_empty = || self.dispatcher.pending.total().domains == 0;
-        while !is_empty() && Instant::now() < deadline {
-            sleep(DRAIN_POLL_INTERVAL).await;
+        let emptied = async {
+            while !is_empty() {
+                sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = emptied => {}
+            _ = limit => {}
         }
         self.close_queues();
         // Wait while there is progress, so that every sender gets its bounce even under load.

@@ -1,5 +1,6 @@
 //! Builds a node from its subsystems, runs its tasks, and shuts it down in order.
 
+use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -14,7 +15,7 @@ use switchyard_registry::{
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
 
@@ -48,6 +49,8 @@ const COMPONENT_DRAIN: Duration = Duration::from_secs(25);
 /// How long a stopping node keeps queued stanzas for components that are away: slightly longer than
 /// the default `hold`.
 const WAITING_DRAIN: Duration = Duration::from_secs(6);
+/// The same while all nodes are stopping. Bounces must leave before the last uplink closes.
+const FINAL_WAITING_DRAIN: Duration = Duration::from_millis(500);
 /// How long the links of a stopping node may take to flush.
 const LINK_DRAIN: Duration = Duration::from_secs(3);
 /// How long a stopping node keeps its components while its uplinks move. Part of `COMPONENT_DRAIN`.
@@ -385,7 +388,9 @@ impl RunningNode {
     pub(super) async fn drain(mut self) {
         self.state.stop();
         self.instances.announce_stop().await;
-        self.registry.transfer_leadership().await;
+        if self.registry.has_joined_majority() {
+            self.registry.transfer_leadership().await;
+        }
         self.switch.stop();
         let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
         let closed = timeout(COMPONENT_DRAIN, closed);
@@ -406,16 +411,23 @@ impl RunningNode {
                 "Components did not close in time"
             );
         }
-        self.switch
-            .drain_queues(Instant::now() + WAITING_DRAIN)
-            .await;
+        let no_return = async {
+            self.instances.until_all_stop().await;
+            sleep(FINAL_WAITING_DRAIN).await;
+        };
+        let limit = timeout(WAITING_DRAIN, no_return);
+        self.switch.drain_queues(limit).await;
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
         let links = self.peers.shutdown(Instant::now() + LINK_DRAIN);
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         self.record.save().await;
-        // It may have been elected meanwhile.
-        self.registry.transfer_leadership().await;
-        self.registry.leave().await;
+        if self.registry.has_joined_majority() {
+            // It may have been elected meanwhile.
+            self.registry.transfer_leadership().await;
+            self.registry.leave().await;
+        } else {
+            self.registry.shutdown().await;
+        }
         self.tasks.stop_servers.cancel();
         self.tasks.servers.shutdown().await;
         tracing::info!(event = "stopped", "Stopped");
@@ -450,10 +462,11 @@ async fn follow_drain(
 
 /// Closes components and uplinks. Uplinks move first, so that only one node queues the server's
 /// stanzas while a component reconnects. The last node closes components first, so that its uplinks
-/// carry their final stanzas.
+/// carry their final stanzas and the bounces of its queues.
 async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks: &UplinkManager) {
     if switch.is_last_node() {
         components.stop().await;
+        switch.drain_queues(ready(())).await;
     } else {
         let _ = timeout(UPLINK_HEAD_START, uplinks.stop()).await;
     }

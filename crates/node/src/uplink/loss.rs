@@ -76,7 +76,7 @@ impl<T: Copy + Eq + Hash> LossTracker<T> {
         if let Some(age) = seen.loss_age.filter(|_| self.loss.is_none()) {
             let since = now.checked_sub(age).unwrap_or(now);
             let suspicion = self.suspicion.take().filter(|it| since < it.until);
-            self.loss = Some(suspicion.map_or(Loss::new(since, SETTLE_TIME), |it| it.loss));
+            self.loss = Some(suspicion.map_or_else(|| Loss::new(since, SETTLE_TIME), |it| it.loss));
         }
         let Some(loss) = &mut self.loss else {
             return;

@@ -1,4 +1,4 @@
-//! The methods of [`Registry`] for state that a node keeps across a restart, outside the registry.
+//! The methods of [`Registry`] for stopping a node, and for state that it keeps across a restart.
 
 use std::io;
 
@@ -40,6 +40,15 @@ impl Registry {
             }
         });
         members.collect()
+    }
+
+    /// Whether a majority of the voters has joined and not left, as far as this node knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_joined_majority(&self) -> bool {
+        let stored = self.core.replica.read(|state| state.membership.clone());
+        let is_up = |id: &u64| self.routes().node(NodeId(*id)).is_some();
+        stored.voter_ids().filter(is_up).count() * 2 > stored.voter_ids().count()
     }
 
     /// What [`Self::latest_boot`] was when the data directory was opened.

@@ -124,7 +124,7 @@ impl Lease {
             let soonest = cx.now + EXTENSION_PERIOD;
             self.until.map_or(soonest, |it| it.max(soonest))
         });
-        self.shorten_at = (!restart::is_announced(cx.table)).then_some(at);
+        self.shorten_at = (restart::announcements(cx.table) == 0).then_some(at);
         // One change at a time, so that no lease relies on a hold that is about to be replaced.
         let id = self.row.filter(|_| self.is_listed(cx))?;
         let wanted = match self.shorten_at {
@@ -146,11 +146,12 @@ impl Lease {
         is_moving: bool,
         cx: Context<'_>,
     ) -> Option<Duration> {
-        cx.table.own_row(&self.name, self.row?)?;
-        let is_extended = self.row_hold > self.hold && self.is_listed(cx);
+        let row = cx.table.own_row(&self.name, self.row?)?;
+        // A change of its hold may be on its way.
+        let row_hold = Duration::from_millis(row.registration.hold_ms.into()).min(self.row_hold);
         // The client may find no other node.
-        let until = if is_extended && (is_moving || !cx.table.has_quorum) {
-            let until = cx.table.keeps_rows_until(self.row_hold)?;
+        let until = if row_hold > self.hold && (is_moving || !cx.table.has_quorum) {
+            let until = cx.table.keeps_rows_until(row_hold)?;
             self.rely_until(until);
             until
         } else {
@@ -221,6 +222,9 @@ impl Lease {
 
     fn request_row(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) {
         let mut record = self.record;
+        if restart::announcements(cx.table) > 0 {
+            self.row_hold = self.row_hold.max(self.hold + EXTENSION);
+        }
         if let Some(previous) = self.own_row(cx) {
             // An earlier connection may have had a longer hold.
             let hold = Duration::from_millis(previous.registration.hold_ms.into());

@@ -3,11 +3,14 @@
 //! A node without a quorum can grant only what the table has already promised, and any node that
 //! stops may take the quorum with it. It therefore announces its stop with a row, and waits until
 //! each lease row has a longer hold. A crash announces nothing, so takeovers stay fast.
+//!
+//! Nodes that stop together also take turns, in the order of these rows (contract S12). Each then
+//! finds a successor for its uplinks, and the last one bounces what waits before it closes them.
 
 use std::time::Duration;
 
 use switchyard_registry::internal::NodeView;
-use switchyard_registry::{Claim, DomainKey, Name, NewRegistration};
+use switchyard_registry::{Claim, DomainKey, Name, NewRegistration, NodeId};
 
 use super::action::{Context, millis};
 
@@ -18,15 +21,17 @@ pub(super) const LEASE_PREFIX: &str = "lease/";
 pub(super) const EXTENSION: Duration = Duration::from_secs(10);
 /// How long a stopping node waits for the other nodes, which may be dead.
 pub(crate) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping node waits for those that began before it.
+pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn row_name() -> Name {
     Name::of_domain(DomainKey::prepared("stopping/node"))
 }
 
-/// The row of a node that is about to stop. `None` if no command has a lease.
-pub(crate) fn announcement(cx: Context<'_>) -> Option<NewRegistration> {
-    cx.table.names_with(LEASE_PREFIX).next()?;
-    Some(NewRegistration {
+/// The row of a node that is about to stop. `None` if nobody would use it.
+pub(crate) fn announcement(cx: Context<'_>, has_peers: bool) -> Option<NewRegistration> {
+    let has_leases = cx.table.names_with(LEASE_PREFIX).next().is_some();
+    (has_peers || has_leases).then(|| NewRegistration {
         name: row_name(),
         id: cx.locals.next_registration(),
         hidden: true,
@@ -36,8 +41,18 @@ pub(crate) fn announcement(cx: Context<'_>) -> Option<NewRegistration> {
     })
 }
 
-pub(super) fn is_announced(table: NodeView<'_>) -> bool {
-    !table.rows(&row_name()).is_empty()
+/// Whether every node that announced its stop before `own` has left.
+pub(crate) fn has_turn(table: NodeView<'_>, own: NodeId) -> bool {
+    let rows = table.rows(&row_name()).into_iter();
+    let first = rows
+        .map(|it| it.registration)
+        .min_by_key(|it| it.rank.order);
+    first.is_none_or(|it| it.node == own)
+}
+
+/// How many nodes have announced their stop.
+pub(crate) fn announcements(table: NodeView<'_>) -> usize {
+    table.rows(&row_name()).len()
 }
 
 /// Whether each lease row has its [`EXTENSION`] beyond the hold of its instance.

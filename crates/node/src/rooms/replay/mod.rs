@@ -106,7 +106,7 @@ impl Replays {
 
     /// `join` has gone to `member`. `earlier` is its former version.
     pub(super) fn start(&mut self, earlier: &Join, member: &RoomInstance, now: Instant) {
-        let replay = self.joins.entry(earlier.id).or_insert(Replay {
+        let replay = self.joins.entry(earlier.id).or_insert_with(|| Replay {
             started: now,
             sent: now,
             noisy: 0,

@@ -103,8 +103,7 @@ impl RecordKeeper {
                 Source::Member(id, head) => {
                     let member = members.iter().find(|it| it.id == id);
                     if self.copy_from(member, head).await.is_some() {
-                        self.finish(false);
-                        return;
+                        break;
                     }
                 }
                 // Notices need routes.
@@ -203,11 +202,10 @@ impl RecordKeeper {
             let (rooms, now) = (&mut joins.rooms, Instant::now());
             for change in saved.changes.into_iter().filter_map(decode) {
                 match change {
-                    JoinChange::Put(join) if restores && is_too_old => {
-                        if join.phase != JoinPhase::Refused {
-                            rooms.merge(JoinChange::Put(join.clone()), now);
-                            rooms.end_and_notify(&join, now);
-                        }
+                    JoinChange::Put(join) if is_too_old && join.phase == JoinPhase::Refused => {}
+                    JoinChange::Put(join) if is_too_old && restores => {
+                        rooms.merge(JoinChange::Put(join.clone()), now);
+                        rooms.end_and_notify(&join, now);
                     }
                     JoinChange::End(id, _) if rooms.record.get(id).is_some() => {
                         rooms.merge(change, now);

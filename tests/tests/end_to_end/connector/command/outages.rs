@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, TIMEOUT};
 
 use super::super::fixture::{Connector, replicas, start, wait_for};
 use super::{BOT, Copy};
@@ -138,4 +138,29 @@ fn contract_c3_a_command_resumes_with_the_file_or_with_the_last_secret_that_work
         }
         copy.has_not_started_again()
     })
+}
+
+#[test]
+fn contract_s12_nodes_that_stop_together_deliver_or_bounce_what_the_server_has_sent() -> Result<()>
+{
+    for count in [3, 5] {
+        let host = Host::start("")?;
+        start_with_uplink(count, &host, 60_000)?.run(|cluster| {
+            crate::uplinks::holder(cluster)?;
+            let mut bot = Component::connect(cluster[0].config().spare, BOT)?;
+            talk(&host, &mut bot, "before")?;
+            bot.close()?;
+            cluster[1].wait_until_forgotten(BOT, TIMEOUT)?;
+            host.send_message(USER, BOT, "waits")?;
+            host.wait_for_probes()?;
+            cluster.iter().try_for_each(|it| it.signal(Signal::TERM))?;
+            let bounce = host.receive()?;
+            ensure!(bounce.attribute("type") == "error", "{bounce:?}");
+            for node in &mut cluster[..] {
+                ensure!(node.wait_exit()?.success());
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
 }

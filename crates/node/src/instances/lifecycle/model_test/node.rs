@@ -70,7 +70,10 @@ impl Node {
 
     /// SIGTERM.
     pub(super) fn stop(&mut self, env: &mut Env) {
-        if let Some(new) = self.driver.update(env, |_, cx| restart::announcement(cx)) {
+        if let Some(new) = self
+            .driver
+            .update(env, |_, cx| restart::announcement(cx, true))
+        {
             drop((self.driver.member.replica).request(new, Placement::default(), None));
         }
         self.stop_by = Some(env.now + restart::ANNOUNCEMENT_TIMEOUT.as_micros() as Time);
