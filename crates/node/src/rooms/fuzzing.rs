@@ -60,9 +60,12 @@ impl RoomsDriver {
 
     /// The service sends a valid `stanza` of `buffer`.
     pub fn room_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
-        self.rooms.replays.observe(buffer, stanza, self.now);
+        let stream = self.member().stream;
+        self.rooms
+            .replays
+            .observe(stream, (buffer, stanza), self.now);
         if let Some(notice) = RoomNotice::parse(buffer, stanza) {
-            self.rooms.notice(self.member().stream, notice, self.now);
+            self.rooms.notice(stream, notice, self.now);
         }
     }
 

@@ -81,8 +81,9 @@ pub(super) enum RoomNoticeKind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RoomError {
-    /// This includes a nickname conflict, because the old copy can hold the name for minutes.
     Temporary,
+    /// The old copy can hold the nickname for minutes.
+    Conflict,
     NotFound,
     /// The response to a self-ping from outside the room (XEP-0410).
     NotJoined,
@@ -156,8 +157,7 @@ impl RoomError {
     }
 
     fn of(stanza: &Tree) -> Self {
-        const TEMPORARY: [&str; 6] = [
-            "conflict",
+        const TEMPORARY: [&str; 5] = [
             "internal-server-error",
             "recipient-unavailable",
             "remote-server-not-found",
@@ -166,7 +166,9 @@ impl RoomError {
         ];
         let has = |name: &str| has_condition(stanza, name);
         let says_wait = |it: &Tree| it.name() == "error" && it.attribute("type") == Some("wait");
-        if TEMPORARY.into_iter().any(has) || stanza.children.iter().any(says_wait) {
+        if has("conflict") {
+            Self::Conflict
+        } else if TEMPORARY.into_iter().any(has) || stanza.children.iter().any(says_wait) {
             Self::Temporary
         } else if has("item-not-found") {
             Self::NotFound

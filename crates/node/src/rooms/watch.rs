@@ -82,6 +82,8 @@ impl Rejoin {
         source.rejoining()?;
         let notices = stanzas.iter().map(|it| self.notice_of(source, bytes, it));
         let (notices, now): (Vec<_>, _) = (notices.collect(), Instant::now());
+        let own = self.cluster.topology.own_node();
+        let stream = source.instance.as_ref().map(|it| it.stream().id(own));
         let (routed, withheld): (Vec<_>, Vec<_>) = self.with_rooms(router, |joins| {
             let rooms = &mut joins.rooms;
             let decisions = stanzas.iter().zip(notices).map(|(stanza, notice)| {
@@ -94,7 +96,7 @@ impl Rejoin {
                     }
                     return false;
                 }
-                rooms.replays.observe(bytes, stanza, now)
+                stream.is_none_or(|it| rooms.replays.observe(it, (bytes, stanza), now))
                     && notice.is_none_or(|(stream, notice)| rooms.notice(stream, notice, now))
             });
             let stanzas = stanzas.iter().map(|it| bytes.slice_ref(it.span.of(bytes)));

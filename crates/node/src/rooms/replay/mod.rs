@@ -13,7 +13,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::{Domain, Stanza, StanzaKind, jid};
+use memchr::memmem;
+use switchyard_listener::{Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
 use super::join::{Join, JoinId, JoinLocation, JoinPhase};
@@ -27,12 +28,9 @@ const TICK: Duration = Duration::from_secs(1);
 const SILENT_WAIT: Duration = Duration::from_secs(3);
 /// How long a connected component has to respond.
 const RESPONSE_WAIT: Duration = Duration::from_secs(16);
-/// A connector starts its command only after the replay, and by default gives it a minute to
-/// connect.
-const COMMAND_WAIT: Duration = Duration::from_secs(75);
 /// When a join that is not repeated gets a ping.
 const PING_DELAY: Duration = Duration::from_secs(8);
-/// How long the response to a ping extends the wait.
+/// How long a sign of progress extends the wait.
 const PING_EXTENSION: Duration = Duration::from_secs(10);
 /// The limit of those extensions.
 const SLOW_WAIT: Duration = Duration::from_secs(120);
@@ -51,8 +49,10 @@ const MAX_SEEN: usize = 16;
 #[derive(Default)]
 pub(crate) struct Replays {
     joins: HashMap<JoinId, Replay>,
-    /// What each domain has sent to each bare JID while there were replays.
-    addressed: HashMap<(Domain, Box<str>), Addressed>,
+    /// What each stream has sent to each bare JID while there were replays.
+    addressed: HashMap<(InstanceStreamId, Box<str>), Addressed>,
+    /// The streams that have sent anything meanwhile, and when each last accepted a replay.
+    streams: HashMap<InstanceStreamId, Option<Instant>>,
     /// By room.
     created: HashMap<Box<str>, CreatedRoom>,
     hasher: RandomState,
@@ -64,7 +64,10 @@ struct Replay {
     sent: Instant,
     /// The consecutive attempts before the last that caused messages.
     noisy: u32,
-    /// When the user is told, unless it is deferred. `None` until a command has connected.
+    /// Those of them that caused a report again, but no temporary error.
+    refusals: u32,
+    /// When the user is told, unless it is deferred. `None` until a command has connected, which
+    /// only its connector limits.
     deadline: Option<Instant>,
     /// The last temporary error.
     deferred: Option<Instant>,
@@ -81,6 +84,8 @@ struct Addressed {
     at: Option<Instant>,
     /// The last message, other than a groupchat message.
     messaged: Option<Instant>,
+    /// The last such message that repeated an earlier one.
+    repeated: Option<Instant>,
     /// Hashes of such messages from bare JIDs.
     seen: Vec<u64>,
     /// The addresses from which the gateway reports on the attempts.
@@ -110,6 +115,7 @@ impl Replays {
             started: now,
             sent: now,
             noisy: 0,
+            refusals: 0,
             deadline: (!member.runs_command).then(|| now + RESPONSE_WAIT),
             deferred: None,
             is_repeated: false,
@@ -134,15 +140,20 @@ impl Replays {
         }
     }
 
-    /// An instance sends `stanza`. False if it only repeats a report on an earlier attempt.
-    pub(crate) fn observe(&mut self, buffer: &[u8], stanza: &Stanza, now: Instant) -> bool {
+    /// `stream` sends `stanza`. False if it only repeats a report on an earlier attempt.
+    pub(crate) fn observe(
+        &mut self,
+        stream: InstanceStreamId,
+        (buffer, stanza): (&[u8], &Stanza),
+        now: Instant,
+    ) -> bool {
         let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
         let user = jid::bare_prepared(stanza.recipient_in(buffer));
-        let (false, Ok(domain), Ok(user)) = (self.is_empty(), jid::prepared_domain(from), user)
-        else {
+        let (false, Ok(user)) = (self.is_empty(), user) else {
             return true;
         };
-        let pair = (domain, user.into());
+        self.streams.entry(stream).or_default();
+        let pair = (stream, user.into());
         if self.addressed.len() >= MAX_ADDRESSED && !self.addressed.contains_key(&pair) {
             return true;
         }
@@ -152,8 +163,9 @@ impl Replays {
             return true;
         }
         addressed.messaged = Some(now);
-        let hash = self.hasher.hash_one(xml);
+        let hash = self.hasher.hash_one((from, body_of(xml).unwrap_or(xml)));
         if addressed.seen.contains(&hash) {
+            addressed.repeated = Some(now);
             return addressed.reporters.iter().all(|it| it.as_bytes() != from);
         }
         if !from.contains(&b'/') {
@@ -170,8 +182,9 @@ impl Replays {
 }
 
 impl Replay {
-    /// Whether the next attempt is due. `messaged` is when the user last got a message.
-    fn repeats(&mut self, messaged: Option<Instant>, now: Instant) -> bool {
+    /// Whether the next attempt is due.
+    fn repeats(&mut self, addressed: Option<&Addressed>, now: Instant) -> bool {
+        let (messaged, repeated) = addressed.map_or((None, None), |it| (it.messaged, it.repeated));
         let since = |time: Instant, event: Option<Instant>| event.is_some_and(|it| it >= time);
         self.is_repeated |= since(self.started, messaged) || self.deferred.is_some();
         let noisy = (self.noisy + 1) * u32::from(since(self.sent, messaged));
@@ -181,6 +194,8 @@ impl Replay {
         };
         let is_due = self.is_repeated && self.deadline.is_some() && self.sent + interval <= now;
         if is_due {
+            let is_refused = since(self.sent, repeated) && !since(self.sent, self.deferred);
+            self.refusals = (self.refusals + 1) * u32::from(is_refused);
             (self.sent, self.noisy) = (now, noisy);
         }
         is_due
@@ -202,17 +217,22 @@ impl Rooms {
         let replay = self.replays.joins.get_mut(&join.id)?;
         let addressed = self.replays.addressed.get_mut(&pair(join));
         let addressed = addressed.filter(|it| it.at >= Some(replay.started));
-        if addressed.is_some() {
-            replay.deadline.get_or_insert(now + RESPONSE_WAIT);
+        if let Some(accepted) = self.replays.streams.get(&join.location.stream) {
+            let deadline = replay.deadline.get_or_insert(now + RESPONSE_WAIT);
+            // The instance may still be working through the joins before this one.
+            if let Some(at) = accepted.filter(|_| addressed.is_none()) {
+                *deadline = (at + PING_EXTENSION).max(*deadline);
+            }
         }
-        let deadline = replay.deadline.unwrap_or(replay.started + COMMAND_WAIT);
-        if replay.deferred.is_none() && deadline <= now {
+        if replay.deferred.is_none() && replay.deadline.is_some_and(|at| at <= now) {
             self.give_up(join, now);
             return Some(now + TICK);
         }
-        let repeats = replay.repeats(addressed.as_ref().and_then(|it| it.messaged), now);
-        let is_ping_due = repeats || !replay.is_pinged && replay.started + PING_DELAY <= now;
-        let pings = is_ping_due && replay.deferred.is_none();
+        let repeats = replay.repeats(addressed.as_deref(), now);
+        let pings = match replay.deferred {
+            None => repeats || !replay.is_pinged && replay.started + PING_DELAY <= now,
+            Some(_) => repeats && replay.refusals > 0,
+        };
         replay.is_pinged |= pings;
         let is_silent = addressed.is_none() && !replay.is_repeated && replay.deadline.is_some();
         match is_silent && !replay.is_pinged && replay.started + SILENT_WAIT <= now {
@@ -261,13 +281,17 @@ impl Rooms {
         };
         let deadline = replay.deadline.get_or_insert(now + PING_EXTENSION);
         match error {
-            Some(RoomError::Temporary) => replay.deferred = Some(now),
+            Some(RoomError::Temporary | RoomError::Conflict) => replay.deferred = Some(now),
+            // The gateway has reached its network, which refuses the join.
+            Some(RoomError::NotJoined) if replay.refusals > 1 => replay.deferred = None,
             // A gateway that refuses the join would have said so again.
-            Some(RoomError::NotJoined) if replay.is_repeated && replay.noisy == 0 => {
+            Some(RoomError::NotJoined) if replay.is_repeated && replay.refusals == 0 => {
                 *deadline = (now + PING_EXTENSION)
                     .min(replay.started + SLOW_WAIT)
                     .max(*deadline);
             }
+            // slidge has the user in the room before it has fetched the other occupants.
+            None => *deadline = (replay.started + SLOW_WAIT).max(*deadline),
             _ => {}
         }
     }
@@ -279,7 +303,9 @@ impl Rooms {
         let messaged = addressed.and_then(|it| it.messaged);
         let replay = self.replays.joins.get_mut(&join.id);
         let is_temporary = match error {
-            RoomError::Temporary => true,
+            // The client has never had this nickname, and can ask for another.
+            RoomError::Conflict if replay.as_ref().is_some_and(|it| it.is_awaited) => false,
+            RoomError::Temporary | RoomError::Conflict => true,
             // biboumi reports an unreachable IRC server like this, after a message.
             RoomError::NotFound => replay
                 .as_ref()
@@ -320,6 +346,9 @@ impl Rooms {
             }
         }
         let replay = self.replays.joins.get(&join.id);
+        if replay.is_some() {
+            self.replays.streams.insert(join.location.stream, Some(now));
+        }
         if !notice.is_created || replay.is_none_or(|it| it.is_awaited) {
             return true;
         }
@@ -375,9 +404,13 @@ impl Rooms {
     }
 }
 
-fn pair(join: &Join) -> (Domain, Box<str>) {
-    let occupant = &join.occupant;
-    (occupant.domain.clone(), occupant.bare_user().into())
+fn pair(join: &Join) -> (InstanceStreamId, Box<str>) {
+    (join.location.stream, join.occupant.bare_user().into())
+}
+
+/// Reports can differ in their ids and timestamps.
+fn body_of(message: &[u8]) -> Option<&[u8]> {
+    message.get(memmem::find(message, b"<body")?..memmem::find(message, b"</body>")?)
 }
 
 /// The address of the network that has the room `CHANNEL%NETWORK@DOMAIN`, or else of the gateway.

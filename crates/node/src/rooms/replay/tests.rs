@@ -137,7 +137,7 @@ impl Takeover {
         if is_own_response(bytes, stanza) {
             let occupant = Occupant::receiving(bytes, stanza).unwrap();
             rooms.ping_response(stream, (&occupant, RoomError::parse(bytes, stanza)), now);
-        } else if rooms.replays.observe(bytes, stanza, now)
+        } else if rooms.replays.observe(stream, (bytes, stanza), now)
             && RoomNotice::parse(bytes, stanza).is_none_or(|it| rooms.notice(stream, it, now))
         {
             self.to_users.push(xml.to_owned());
@@ -293,7 +293,7 @@ fn contract_j3_a_name_that_stays_taken_ends_the_join_and_bounces_what_waits() {
 
 #[test]
 fn contract_j3_a_join_without_a_response_ends_within_20_seconds_of_the_command_connecting() {
-    for (start, is_silent) in [(0, false), (40, false), (0, true), (40, true)] {
+    for (start, is_silent) in [(0, false), (100, false), (0, true), (100, true)] {
         let mut it = Takeover::of(&["amy"], "");
         it.runs_command = true;
         it = it.started();
@@ -457,4 +457,35 @@ fn contract_j5_a_leave_that_a_lost_instance_never_answered_is_announced() {
     it.wait(2);
     assert_eq!(it.presence("amy"), ["present", "departure"]);
     assert!(it.to_users.last().unwrap().contains("/lost'"));
+}
+
+#[test]
+fn contract_j3_a_channel_that_refuses_after_a_conflict_ends_the_join() {
+    let mut it = Takeover::of(&["amy"], "").started();
+    it.run(Network::HoldsName, 30);
+    it.run(Network::InviteOnly, 45);
+    assert_eq!(it.presence("amy"), ["removed"]);
+}
+
+#[test]
+fn contract_j2_joins_wait_while_the_instance_works_through_earlier_ones() {
+    let users = Vec::from_iter((0..20).map(|it| format!("user{it}")));
+    let mut it = Takeover::of(&Vec::from_iter(users.iter().map(String::as_str)), "").started();
+    for user in &users {
+        it.wait(5);
+        it.room_sends(&present(user, ""));
+        assert_eq!(it.presence(user), ["present"]);
+    }
+}
+
+#[test]
+fn contract_j3_the_old_copys_last_stanzas_do_not_count_as_the_new_commands() {
+    let mut it = Takeover::of(&["amy"], "");
+    it.runs_command = true;
+    it = it.started();
+    it.stream = Some(1);
+    it.report("Goodbye");
+    it.stream = Some(2);
+    it.wait(60);
+    assert!(it.presence("amy").is_empty());
 }
