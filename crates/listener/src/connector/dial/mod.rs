@@ -44,8 +44,10 @@ pub(super) struct NodeDialer {
     secret: Secret,
     /// For a command, whose session follows a rotation of the password file.
     password_file: Option<Arc<Authenticator>>,
-    /// A node has refused this content of the file since the last connection.
-    refused_secret: Option<Secret>,
+    /// The secret before `secret`, which some nodes may still have.
+    former_secret: Option<Secret>,
+    /// The secrets that nodes have refused since the last connection.
+    refusals: Vec<(SocketAddr, Secret)>,
     state: State,
     /// Why the current search began.
     need: DialReason,
@@ -90,7 +92,8 @@ impl NodeDialer {
             header: Arc::new(header),
             secret,
             password_file,
-            refused_secret: None,
+            former_secret: None,
+            refusals: Vec::new(),
             state: State::Idle,
             need: DialReason::Disconnected,
             last_node: None,
@@ -168,12 +171,26 @@ impl NodeDialer {
         NodeSearch::new(nodes, header, avoid, start_at)
     }
 
+    /// The secret that the node at `address` has refused least often. `None` if it has refused each
+    /// twice, because its own may have changed once meanwhile.
+    fn next_secret(&self, address: SocketAddr) -> Option<Secret> {
+        let current = self.password_file.as_ref()?.secret();
+        let known = [current, self.secret.clone()].into_iter();
+        let count = |secret: &Secret| {
+            let refusals = self.refusals.iter();
+            refusals
+                .filter(|it| (it.0, &it.1) == (address, secret))
+                .count()
+        };
+        let known = known.chain(self.former_secret.clone());
+        known.min_by_key(count).filter(|it| count(it) < 2)
+    }
+
     fn join(&self, search: NodeSearch, opened: OpenedStream, token: Option<String>) -> State {
-        let current = self.password_file.as_ref().map(|it| it.secret());
-        let current = current.filter(|it| Some(it) != self.refused_secret.as_ref());
+        let secret = self.next_secret(opened.address);
         let attempt = HandshakeAttempt {
             search,
-            secret: current.unwrap_or_else(|| self.secret.clone()),
+            secret: secret.unwrap_or_else(|| self.secret.clone()),
             node: Arc::clone(&opened.node),
             address: opened.address,
             had_predecessor: self.dial_context.is_closing(&self.domain),
@@ -195,12 +212,15 @@ impl NodeDialer {
             {
                 return AttemptError::Failed(failure.to_string());
             }
-            // The nodes may not have the new secret yet.
-            AttemptError::Refused(failure)
-                if failure.is_wrong_secret() && attempt.secret != self.secret =>
+            // A rotation reaches the file and each node at different times.
+            AttemptError::Refused(ref failure)
+                if failure.is_wrong_secret() && self.last_node.is_some() =>
             {
-                self.refused_secret = Some(attempt.secret.clone());
-                return AttemptError::Failed(failure.to_string());
+                self.refusals
+                    .push((attempt.address, attempt.secret.clone()));
+                if self.next_secret(attempt.address).is_some() {
+                    return AttemptError::Failed(failure.to_string());
+                }
             }
             AttemptError::TimedOut => {
                 self.handshake_timeout = (self.handshake_timeout * 2).min(MAX_HANDSHAKE_TIMEOUT);
@@ -245,7 +265,10 @@ impl NodeDialer {
             address: attempt.address,
             accepted_at: now,
         });
-        (self.secret, self.refused_secret) = (attempt.secret, None);
+        if attempt.secret != self.secret {
+            self.former_secret = Some(std::mem::replace(&mut self.secret, attempt.secret));
+        }
+        self.refusals.clear();
         self.handshake_timeout = HANDSHAKE_TIMEOUT;
         self.state = State::Idle;
     }
