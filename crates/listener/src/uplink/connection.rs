@@ -117,7 +117,8 @@ impl HostStream {
             check.await?;
         }
         conversation.write(&joining.header(&header)?).await?;
-        let reply = conversation.element().await?;
+        let reply = conversation.element().await;
+        let reply = reply.map_err(|error| HostError::new(HostFault::Closed, error))?;
         joining
             .accepted(&reply)
             .map_err(|error| HostError::new(HostFault::of(&reply), error))?;
@@ -235,6 +236,7 @@ impl HostStream {
         stop: CancellationToken,
         abandon: CancellationToken,
     ) -> HostEnd {
+        let is_shared = self.server_type.is_none_or(ServerType::shares_connections);
         self.conversation.transport.note_dialled(outbox.meter());
         let Initiator {
             transport: Transport { reading, writing },
@@ -310,7 +312,7 @@ impl HostStream {
                 finished = &mut finishing => (None, Some(finished)),
             },
         };
-        let (reader, end) = match ended {
+        let (mut reader, end) = match ended {
             Some(ended) => ended,
             None => {
                 stop_reading.cancel();
@@ -340,8 +342,19 @@ impl HostStream {
             bounce_unacknowledged(stanzas, &**router)
         };
         if is_silent {
-            tokio::spawn(read_remainder(reader, finished.socket));
-            bounce(finished.outstanding.finish()).await;
+            let unacknowledged = finished.outstanding.finish();
+            reader.handler.session.replaced();
+            match finished.socket {
+                // Such a server would handle the bounced stanzas after newer ones.
+                Some(socket) if is_shared && !unacknowledged.is_empty() => {
+                    let _already_closed = with_tcp(&socket, |tcp| {
+                        SockRef::from(tcp).set_linger(Some(Duration::ZERO))
+                    });
+                    drop(reader);
+                }
+                socket => drop(tokio::spawn(read_remainder(reader, socket))),
+            }
+            bounce(unacknowledged).await;
             return reason;
         }
         let close_frame = CloseFrame {
@@ -454,6 +467,10 @@ pub trait HostRouter: RouteSession {
     /// Takes a probe of `domain` that another connection sent, and that the server returned on this
     /// one.
     fn pass_probe(&self, _domain: &Domain, _probe: Bytes) {}
+
+    /// The connection was given up as silent. Stanzas may still arrive on it, but they are old.
+    #[doc(hidden)]
+    fn replaced(&mut self) {}
 }
 
 /// The reader's handler for an uplink. The server sends for its own users and for those of the

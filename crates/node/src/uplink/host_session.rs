@@ -36,6 +36,8 @@ pub(super) struct HostSession<R: UplinkRouter> {
     hosts: ServerHosts,
     probes: Arc<Probes>,
     announced: HashMap<Domain, Arc<Announcements>>,
+    /// Its late input is only routed.
+    is_replaced: bool,
     overlap: Arc<ConnectionOverlap>,
     queries: QueryGate,
     log: LogLimit,
@@ -74,6 +76,7 @@ impl<R: UplinkRouter> HostSession<R> {
             hosts: ServerHosts::new(Instant::now()),
             probes: Arc::clone(probes),
             announced: HashMap::new(),
+            is_replaced: false,
             overlap: Arc::clone(overlap),
             queries: QueryGate::new(cx),
             log: LogLimit::default(),
@@ -123,6 +126,9 @@ impl<R: UplinkRouter> HostSession<R> {
             self.router.mark_remote(&remote);
             *checked = from;
         }
+        if self.is_replaced {
+            return StanzaAction::Route;
+        }
         if stanza.kind != StanzaKind::Presence {
             return Announcement::parse(bytes, stanza).map_or(StanzaAction::Route, |it| {
                 StanzaAction::Announce(domain.clone(), it)
@@ -160,7 +166,8 @@ impl<R: UplinkRouter> HostSession<R> {
     fn is_from_host(&mut self, from: &[u8], domain: &Domain) -> bool {
         let (cx, own, now) = (&self.cx, &self.uplink, Instant::now());
         let is_connecting = |it: &Arc<Uplink>| {
-            let is_dialling = rows::find(cx, &it.name).is_some_and(|row| row.hidden);
+            let is_dialling = rows::find(cx, &it.name).is_some_and(|row| row.hidden)
+                && rows::find(cx, &it.unreachable_name()).is_none();
             let group = cx.table.group_of(&it.domain);
             let opened_at = group.and_then(|it| cx.observe_uplinks(&it, now).opened_at);
             it.name != own.name
@@ -374,11 +381,16 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
         self.warn_if_mixed(domain);
         self.cx.pass_probe(&*self.router, domain, probe);
     }
+
+    fn replaced(&mut self) {
+        self.is_replaced = true;
+        self.announced.values().for_each(|it| it.close());
+    }
 }
 
 impl<R: UplinkRouter> Drop for HostSession<R> {
     fn drop(&mut self) {
-        self.announced.values().for_each(|it| it.close());
+        self.replaced();
     }
 }
 

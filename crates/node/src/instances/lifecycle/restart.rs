@@ -41,13 +41,13 @@ pub(crate) fn announcement(cx: Context<'_>, has_peers: bool) -> Option<NewRegist
     })
 }
 
-/// Whether every node that announced its stop before `own` has left.
+/// Whether every node that announced its stop before `own` has left, or cannot.
 pub(crate) fn has_turn(table: NodeView<'_>, own: NodeId) -> bool {
     let rows = table.rows(&row_name()).into_iter();
     let first = rows
         .map(|it| it.registration)
         .min_by_key(|it| it.rank.order);
-    first.is_none_or(|it| it.node == own)
+    !table.has_quorum || first.is_some_and(|it| it.node == own)
 }
 
 /// How many nodes have announced their stop.

@@ -20,8 +20,8 @@ const REGRANT_WINDOW: Duration = Duration::from_secs(3);
 /// How long a node must reach a server before it takes the turn from a holder that cannot. The
 /// holder notices a healed network sooner.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
-/// For this long, a refused node leaves the turn to a holder that cannot connect either.
-const REFUSAL_LIFETIME: Duration = Duration::from_secs(300);
+/// How long a refused node keeps the turn. Then the others try again, also those of release 0.2.0.
+const REFUSED_TURN: Duration = Duration::from_secs(300);
 
 impl UplinkMachine {
     pub(super) fn poll_acquiring(
@@ -96,11 +96,8 @@ impl UplinkMachine {
                     self.command(UplinkCommand::WaitUntilRefused(holder.0));
                     self.step(Acquiring::Watching(Some(holder)));
                 }
+                Some(Availability::CutOff(_)) if self.refused_at.is_some() => {}
                 Some(Availability::CutOff(holder)) => {
-                    self.deadline = self.refused_at.map(|at| at + REFUSAL_LIFETIME);
-                    if self.deadline.is_some_and(|at| now < at) {
-                        return;
-                    }
                     self.commands
                         .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);
                     self.step(Acquiring::Comparing(holder, None));
@@ -110,7 +107,7 @@ impl UplinkMachine {
                     self.command(UplinkCommand::Cancel);
                     self.step(Acquiring::Watching(None));
                 }
-                None => self.deadline = None,
+                None => {}
             },
             _ => {}
         }
@@ -155,7 +152,7 @@ impl UplinkMachine {
                         self.fail(RowError::Taken.into(), now);
                     }
                     Availability::CutOff(_) => {
-                        self.suspects_stale = true;
+                        self.suspects_stale |= self.last_holder == Some(predecessor);
                         self.claim(Claim::TakeOver);
                     }
                     _ => self.claim(Claim::TakeOver),
@@ -193,9 +190,9 @@ impl UplinkMachine {
                 }
             }
             (Acquiring::Dialling, UplinkEvent::Dialled(Err(error)))
-                if error.fault != HostFault::Unreachable && self.refused_at.is_some() =>
+                if error.fault != HostFault::Unreachable
+                    && self.refused_at.is_some_and(|at| now < at + REFUSED_TURN) =>
             {
-                self.refused_at = Some(now);
                 self.command(UplinkCommand::Flag(UplinkRecord::Unreachable));
                 self.pause_in(Acquiring::Refused, error.into(), now);
             }

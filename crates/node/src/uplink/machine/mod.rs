@@ -59,7 +59,7 @@ pub(super) struct UplinkMachine {
     last_holder: Option<RecordOwner>,
     /// An earlier connection ended without the server's knowledge, so the server may still use it.
     suspects_stale: bool,
-    /// When the server last refused this node's handshake, unless a node has connected since.
+    /// When this node last released the turn after a refusal, unless a node has connected since.
     refused_at: Option<Instant>,
     pause: Duration,
 }
