@@ -56,7 +56,7 @@ class Deployment(deployment.Deployment):
         machines.create_network()
         hosts = "".join(f"{NODES[name]} {name}.internal\n" for name in self.node_names)
         servers.run("mount", "--bind", self.write("hosts", f"127.0.0.1 localhost\n{hosts}"), "/etc/hosts")
-        self.install_prosody()
+        self.install_server()
         self.ircd = irc.Server(self.add_machine("irc", IRC), IRC)
         ircd = self.spawn_on("irc", "ngircd", "/usr/sbin/ngircd", "--nodaemon", "--config", self.ircd.config)
         servers.wait_for_port(IRC, irc.PORT, ircd)
@@ -74,7 +74,7 @@ class Deployment(deployment.Deployment):
             shutil.chown(home / "var/lib/biboumi", "_biboumi")
         self.install_secret(SECRET)
 
-    def install_prosody(self) -> None:
+    def install_server(self) -> None:
         home = self.add_machine("server", PROSODY)
         servers.Authority(home).issue(HOST)
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'
