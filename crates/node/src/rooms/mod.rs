@@ -8,8 +8,10 @@
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
 //! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` and
 //! `undelivered.rs` update the record from the stanzas that `watch.rs` picks. `placement.rs` moves
-//! joins between instances, `replay.rs` follows them there, and `notices.rs` reports their ends.
+//! joins between instances, `replay/` follows them there, and `endings.rs` reports their ends.
 
+mod attempts;
+mod endings;
 mod fuzzing;
 mod gates;
 mod join;

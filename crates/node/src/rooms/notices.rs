@@ -1,16 +1,15 @@
-//! Tells users of ended joins: their own, once they can be reached (contract J3), and those of
-//! others that no room announces (J5).
+//! Remembers ended joins until the users concerned have been told (contract J3, J5).
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::join::{Join, JoinId, JoinPhase};
 use super::presence::{Occupant, RoomNotice};
-use super::state::Rooms;
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
 
@@ -22,10 +21,7 @@ const RESEND_DELAYS: [(u32, Duration); 2] = [
 const MAX_KEPT_BYTES: usize = 8 * 1024 * 1024;
 const KEPT_OVERHEAD: usize = 256;
 const MAX_ENDED: usize = 4096;
-/// The departures that one occupant can be told of.
-const MAX_MISSED: usize = 256;
-/// Lets the room's response to a replay reach the user before the departures.
-const MISSED_DELAY: Duration = Duration::from_millis(500);
+const MAX_UNANSWERED: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Notices {
@@ -76,7 +72,7 @@ impl Notices {
             return;
         };
         if let Some(stream) = stream.filter(|it| ended.stream == Some(*it)) {
-            self.unanswered.truncate(MAX_MISSED - 1);
+            self.unanswered.truncate(MAX_UNANSWERED - 1);
             self.unanswered.push_front((stream, Arc::clone(occupant)));
         } else if let Some(nick) = ended.nick.take() {
             self.departed(occupant, &nick);
@@ -106,105 +102,50 @@ impl Notices {
         nicks.push(nick.into());
     }
 
+    pub(super) fn take_departures(&mut self) -> HashMap<Box<str>, Vec<Arc<str>>> {
+        std::mem::take(&mut self.departures)
+    }
+
+    pub(super) fn has_ended(&self, occupant: &Occupant) -> bool {
+        self.ended.contains_key(occupant)
+    }
+
+    /// Keeps the removal for `notice`, which has bounced that often. `node` is this node.
+    pub(super) fn keep(
+        &mut self,
+        node: NodeId,
+        occupant: Arc<Occupant>,
+        notice: &RoomNotice,
+        bounces: u32,
+        now: Instant,
+    ) {
+        let Some((_, delay)) = RESEND_DELAYS.into_iter().find(|it| bounces <= it.0) else {
+            return;
+        };
+        self.count += 1;
+        let (time, removal) = (self.count, notice.removal(bounces));
+        let (id, size) = (JoinId { time, node }, 2 * removal.len() + KEPT_OVERHEAD);
+        self.usage.add(id, &occupant, size);
+        self.due.insert((now + delay, id));
+        self.kept.insert(id, (now + delay, occupant, removal));
+        while let Some(id) = self.usage.newest_over(MAX_KEPT_BYTES) {
+            self.take(id);
+        }
+    }
+
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        self.due.first().map(|it| it.0)
+    }
+
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<(Arc<Occupant>, Bytes)> {
+        let (_, id) = *self.due.first().filter(|it| it.0 <= now)?;
+        self.take(id)
+    }
+
     fn take(&mut self, id: JoinId) -> Option<(Arc<Occupant>, Bytes)> {
         self.usage.remove(id);
         let (due, occupant, removal) = self.kept.remove(&id)?;
         self.due.remove(&(due, id));
         Some((occupant, removal))
-    }
-}
-
-impl Rooms {
-    /// What the user must get at once in place of a `notice` that may not have arrived. `rejoins`
-    /// is true if its sender is known to have `rejoin`.
-    pub(super) fn replace_lost_notice(
-        &mut self,
-        (occupant, notice): (Arc<Occupant>, RoomNotice),
-        rejoins: bool,
-        now: Instant,
-    ) -> Option<Bytes> {
-        let is_known = self.domains.contains_key(&occupant.domain)
-            || self.notices.ended.contains_key(&occupant);
-        match notice.bounces {
-            _ if !notice.is_exit() => {}
-            Some(bounces) => self.keep(occupant, &notice, bounces.saturating_add(1), now),
-            None if !rejoins && !is_known => {}
-            None if !self.is_in_room(&occupant) => return Some(notice.removal(0)),
-            // The room's node may have yet to report the end.
-            None if !rejoins => self.keep(occupant, &notice, 0, now),
-            None => {}
-        }
-        None
-    }
-
-    fn keep(&mut self, occupant: Arc<Occupant>, notice: &RoomNotice, bounces: u32, now: Instant) {
-        let Some((_, delay)) = RESEND_DELAYS.into_iter().find(|it| bounces <= it.0) else {
-            return;
-        };
-        let (notices, removal) = (&mut self.notices, notice.removal(bounces));
-        notices.count += 1;
-        let (time, node) = (notices.count, self.own);
-        let (id, size) = (JoinId { time, node }, 2 * removal.len() + KEPT_OVERHEAD);
-        notices.usage.add(id, &occupant, size);
-        notices.due.insert((now + delay, id));
-        notices.kept.insert(id, (now + delay, occupant, removal));
-        while let Some(id) = notices.usage.newest_over(MAX_KEPT_BYTES) {
-            notices.take(id);
-        }
-    }
-
-    /// Sends the removals that are due, unless their users are back. Returns when the next is.
-    pub(crate) fn resend_removals(&mut self, now: Instant) -> Option<Instant> {
-        loop {
-            let (due, id) = *self.notices.due.first()?;
-            if now < due {
-                return Some(due);
-            }
-            let (occupant, removal) = self.notices.take(id)?;
-            if !self.is_in_room(&occupant) {
-                self.output.to_users.push(removal);
-            }
-        }
-    }
-
-    /// Whether `occupant` has a join that was not refused.
-    pub(super) fn is_in_room(&self, occupant: &Occupant) -> bool {
-        let join = self.record.find(occupant);
-        join.is_some_and(|it| it.phase != JoinPhase::Refused)
-    }
-
-    /// Queues the new departures for the occupants who remain.
-    pub(super) fn share_departures(&mut self, now: Instant) {
-        for (room, nicks) in std::mem::take(&mut self.notices.departures) {
-            let others = self.record.in_room(&room);
-            let others = others.filter(|it| self.record.is_confirmed(it.id));
-            for join in Vec::from_iter(others.cloned()) {
-                self.update_progress(join.id, |it| {
-                    let room = MAX_MISSED.saturating_sub(it.missed.len());
-                    it.missed.extend(nicks.iter().take(room).cloned());
-                });
-                self.check_soon(&join, now);
-            }
-        }
-    }
-
-    /// Tells the user of a confirmed `join` who has gone, or returns when to do so.
-    pub(super) fn tell_departures(&mut self, join: &Join, now: Instant) -> Option<Instant> {
-        let (due, missed) = self.update_progress(join.id, |it| {
-            let has_missed = !it.missed.is_empty();
-            let due = has_missed.then(|| *it.missed_due.get_or_insert(now + MISSED_DELAY));
-            match it.missed_due.take_if(|at| *at <= now) {
-                Some(_) => (None, std::mem::take(&mut it.missed)),
-                None => (due, Vec::new()),
-            }
-        });
-        let mut told = HashSet::new();
-        for nick in missed {
-            // Another client can have the same nickname, or the user can be back.
-            if !self.record.has_nick(&join.occupant.room, &nick) && told.insert(Arc::clone(&nick)) {
-                self.output.to_users.push(join.occupant.departure(&nick));
-            }
-        }
-        due
     }
 }

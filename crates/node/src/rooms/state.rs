@@ -9,12 +9,12 @@ use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
+use super::attempts::Replays;
 use super::gates::Gates;
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence};
 use super::record::{JoinRecord, MergeResult};
-use super::replay::Replays;
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::instances::InstanceStreamId;

@@ -15,6 +15,7 @@ mod interface;
 #[cfg(test)]
 mod model_test;
 mod silence;
+mod silent_server;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use switchyard_listener::{HostEnd, HostFault, ServerType};
 use switchyard_registry::Incarnation;
 use tokio::time::Instant;
 
-use self::silence::SilentServer;
+use self::silent_server::{CHECK_PAUSE, SilentServer};
 
 pub(super) use interface::{
     Epoch, ListedRecord, RecordOwner, RowError, StatusChange, UplinkCommand, UplinkEvent,
@@ -36,8 +37,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Leaves time for an election and a handshake within 2 seconds of the server's return.
 const SHORT_PAUSE: Duration = Duration::from_millis(700);
-/// The time between checks of a server that a node is waiting for.
-const CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// The first pause after a refusal that only an operator can fix.
 const LONG_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
