@@ -57,6 +57,9 @@ class XmppPerson(Person):
             elif text := body(stanza):
                 self.ledger.receive(text, self.member)
 
+        # Waiting messages can arrive together with the handshake.
+        for stanza in [it for it in endpoint.received if kind(it) == "message"]:
+            take(stanza)
         endpoint.take = take
         if self.endpoint.writer:
             self.endpoint.writer.close()
