@@ -115,7 +115,7 @@ def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | N
     elif fault.kind == "cut":
         # What a user writes during the cut waits at the server, so it must arrive or bounce.
         was_broadcast = has_reached_room or (may_be_broadcast and message.sent <= fault.began + NOTICE)
-        if was_broadcast and receiver.place is Place.SERVER:
+        if was_broadcast and (fault.is_outage or flow.route == "s2s") and receiver.place is Place.SERVER:
             return "a room's broadcast could not wait for the server"
         if flow.route and message.sent <= fault.resets.get(sender, -math.inf):
             return "the sender's stream had ended before the bounce"

@@ -65,8 +65,8 @@ class Messages(unittest.TestCase):
             (fault("server"), ROOM, ANNA, RECOVERING, ANNA, WITNESS),
             (fault("power"), ROOM, ANNA, UNDER_WAY),
             (fault("power"), ROOM, WITNESS, RECOVERING),
-            (cut(50), ROOM, WITNESS, RECOVERING),
-            (cut(50), MUC, ANNA, UNDER_WAY),
+            (cut(85), ROOM, WITNESS, RECOVERING),
+            (cut(85), MUC, ANNA, UNDER_WAY),
             (cut(85, BOT), CHAT, BOT, RECOVERING),
             (cut(85, BOT), INSIDE, OTHER_BOT, 159),
         ]:
@@ -96,6 +96,7 @@ class Messages(unittest.TestCase):
             (cut(50), CHAT, ANNA, RECOVERING),
             (cut(50), CHAT, BOT, RECOVERING),
             (cut(50), ROOM, ANNA, UNDER_WAY),
+            (cut(50), MUC, ANNA, UNDER_WAY),
             (cut(85), MUC, ANNA, RECOVERING),
             (cut(85), ROOM, WITNESS, 201),
             (cut(85, BOT), CHAT, ANNA, RECOVERING),
