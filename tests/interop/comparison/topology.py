@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from .endpoints import Client
 
-# Set by tests/interop/current-servers. docs/guides/uplinks.md lists the problems of those versions.
+# Set by tests/interop/current-servers. docs/guides/servers.md lists the problems of those versions.
 IS_CURRENT = os.environ.get("SWITCHYARD_CURRENT_SERVERS") == "1"
 SECRET = "secret"
 NODES = {"sy1": "127.0.0.11", "sy2": "127.0.0.12", "sy3": "127.0.0.13"}
