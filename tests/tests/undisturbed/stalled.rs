@@ -51,12 +51,11 @@ fn stall_pairs(nodes: usize) -> Result<()> {
         // This also pages in the code for routing.
         healthy_pair(first, last, "-early")?;
         let before = [resident(first)?, resident(last)?];
-        flood(first, &senders)?;
+        flood(first, last, &senders)?;
         for (node, before) in [first, last].into_iter().zip(before) {
             let growth = resident(node)?.saturating_sub(before) * 1024;
             let counted = metric(node, "switchyard_outbox_bytes")?;
             println!("{}: grew by {growth}; {counted} in outboxes", node.name());
-            ensure!(counted >= OUTBOXES, "the budget is not full");
             ensure!(growth < MAX_GROWTH, "grew by {growth}");
         }
         healthy_pair(first, last, "-late")
@@ -69,8 +68,9 @@ fn message(pair: &str, body: &str) -> String {
     )
 }
 
-/// Writes until `node` reads from none of the senders.
-fn flood(node: &Node, senders: &[TcpStream]) -> Result<()> {
+/// Writes until `node` reads from none of the senders, and its budget and that of `last` are full.
+/// The kernel takes more of an outbox at any time, so a pause in reading alone proves nothing.
+fn flood(node: &Node, last: &Node, senders: &[TcpStream]) -> Result<()> {
     let mut floods = Vec::new();
     for (pair, socket) in senders.iter().enumerate() {
         SockRef::from(socket).set_send_buffer_size(32 * 1024)?;
@@ -95,6 +95,10 @@ fn flood(node: &Node, senders: &[TcpStream]) -> Result<()> {
         );
         let is_queued = metric(node, "switchyard_waiting_bytes")? > 0;
         ensure!(read == before && is_queued, "{read} stanzas were read");
+        for node in [node, last] {
+            let counted = metric(node, "switchyard_outbox_bytes")?;
+            ensure!(counted >= OUTBOXES, "the budget is not full: {counted}");
+        }
         Ok(())
     })
 }
