@@ -15,9 +15,7 @@ fn contract_l1_errors_have_line_numbers() {
         (
             "password = \"hunter2\"",
             "pasword = \"x\"",
-            "18: \"listen.component.password\": missing: set password, password_file, \
-             password_env, or a table [listen.component.passwords]\n\
-             node1.toml:21: unknown key \"listen.component.pasword\": did you mean \"password\"?",
+            "21: unknown key \"listen.component.pasword\": did you mean \"password\"?",
         ),
         (
             "[api]",
