@@ -3,6 +3,7 @@
 
 pub use crate::component::{OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name};
 pub use crate::connector::{ConnectorStep, SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time};
+pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};
 pub use crate::uplink::Silence;

@@ -12,6 +12,7 @@ mod connector;
 #[cfg(target_os = "linux")]
 mod continuity;
 mod dead_hosts;
+mod declared;
 mod descriptors;
 mod diagnosis;
 mod disk;

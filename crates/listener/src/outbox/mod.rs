@@ -35,7 +35,8 @@ use tokio::sync::Notify;
 
 use self::fence::Fence;
 use crate::meter::{Backlog, Meter, Timestamp};
-use crate::settings::{AccessRule, InstanceOptions, LiveConfig, OutboxLimits};
+use crate::settings::{AccessRule, Declaration, InstanceOptions, LiveConfig, OutboxLimits};
+use crate::xmpp::Domain;
 use crate::xmpp::{StreamCondition, StreamError};
 
 pub(crate) use account::{LARGE_BYTES, Loan};
@@ -63,6 +64,8 @@ pub struct Outbox {
     account: Arc<OutboxAccount>,
     /// The configuration of the listener that accepted the connection, if any.
     listener: Option<Arc<LiveConfig>>,
+    /// The name under which the component is declared, if it is.
+    declared: Option<Domain>,
     state: Mutex<OutboxState>,
     /// Written under the `state` lock, and read without it.
     congested: AtomicBool,
@@ -162,6 +165,7 @@ impl Outbox {
         Self {
             limits,
             listener: None,
+            declared: None,
             state: Mutex::new(OutboxState {
                 queue: VecDeque::new(),
                 bytes: 0,
@@ -207,10 +211,24 @@ impl Outbox {
         }
     }
 
+    /// Makes the settings of the declaration `name` override those of the listener.
+    pub(crate) fn declared_as(mut self, name: Option<Domain>) -> Self {
+        self.declared = name;
+        self
+    }
+
+    fn declaration<T>(&self, read: impl FnOnce(&Declaration) -> T) -> Option<T> {
+        let name = self.declared.as_ref()?;
+        self.listener.as_ref()?.declarations().get(name).map(read)
+    }
+
     /// The current rule on who may send to the component (contract L2), or `None` if all may.
     /// Callers must apply it before they push, because the outbox does not inspect stanzas.
     #[must_use]
     pub fn access(&self) -> Option<Arc<AccessRule>> {
+        if let Some(own) = self.declaration(|it| it.access.clone()).flatten() {
+            return (!own.admits_all()).then_some(own);
+        }
         let config = self.listener.as_ref()?.load();
         (!config.access.admits_all()).then(|| Arc::clone(&config.access))
     }
@@ -235,11 +253,12 @@ impl Outbox {
         self.listener.as_ref()?.load().flood_rate
     }
 
-    /// The current options of its component's listener.
+    /// The current options of its component's declaration or listener.
     #[must_use]
     pub fn instance_options(&self) -> InstanceOptions {
-        let listener = self.listener.as_ref();
-        listener.map(|it| it.instance_options()).unwrap_or_default()
+        self.declaration(|it| it.instances)
+            .or_else(|| Some(self.listener.as_ref()?.instance_options()))
+            .unwrap_or_default()
     }
 
     /// Records the node's ids for the connection and its stream. Later calls do not change them.

@@ -17,7 +17,7 @@ use super::slots::SlotPool;
 use super::sockets;
 use crate::guard::ConnectionLimiter;
 use crate::outbox::OutboxAccount;
-use crate::settings::{InstanceOptions, ListenerConfig, LiveConfig};
+use crate::settings::{Declarations, InstanceOptions, ListenerConfig, LiveConfig};
 
 /// Default limit per listener on unauthenticated connections, and on authenticated servers.
 const DEFAULT_CONNECTION_LIMIT: usize = 1024;
@@ -296,6 +296,12 @@ impl ListenerHandle {
     /// Replaces the options for instances, which [`Self::reload`] leaves unchanged.
     pub fn set_instance_options(&self, options: InstanceOptions) {
         self.config.set_instance_options(options);
+    }
+
+    /// Replaces the declared components (contract L5).
+    #[doc(hidden)]
+    pub fn set_declarations(&self, declarations: Arc<Declarations>) {
+        self.config.set_declarations(declarations);
     }
 
     /// Removes the listener, which must be serving. It stops accepting, and its connections

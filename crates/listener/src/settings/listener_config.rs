@@ -12,10 +12,11 @@ use strum::{Display, EnumString, VariantNames};
 use tokio::sync::watch;
 
 use super::access::AccessRule;
+use super::declarations::{ComponentSettings, Declarations};
 use super::domain_patterns::DomainPatterns;
 use super::secrets::Secrets;
 use crate::tls::{Certificates, ListenerTls, ServerProof};
-use crate::xmpp::Domain;
+use crate::xmpp::{Component, Domain};
 
 /// The options of one listener (contract L). [`ListenerConfig::new`] fills in the defaults.
 #[derive(Debug, Clone)]
@@ -219,6 +220,7 @@ pub struct ServerRules {
 pub struct LiveConfig {
     current: ArcSwap<ListenerConfig>,
     instances: ArcSwap<InstanceOptions>,
+    declarations: ArcSwap<Declarations>,
     /// Signalled on every change.
     changes: watch::Sender<()>,
 }
@@ -228,6 +230,7 @@ impl LiveConfig {
         Self {
             current: ArcSwap::from_pointee(config),
             instances: ArcSwap::default(),
+            declarations: ArcSwap::default(),
             changes: watch::Sender::default(),
         }
     }
@@ -254,6 +257,20 @@ impl LiveConfig {
     pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
         self.instances.store(Arc::new(options));
         self.changes.send_replace(());
+    }
+
+    pub(crate) fn declarations(&self) -> Guard<Arc<Declarations>> {
+        self.declarations.load()
+    }
+
+    pub(crate) fn set_declarations(&self, declarations: Arc<Declarations>) {
+        self.declarations.store(declarations);
+        self.changes.send_replace(());
+    }
+
+    /// The current settings for `component`.
+    pub(crate) fn settings_for(&self, component: &Component) -> ComponentSettings {
+        self.declarations().resolve(component, &self.load())
     }
 
     /// Subscribes to later changes.

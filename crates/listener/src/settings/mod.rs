@@ -5,6 +5,7 @@
 //! replaces it through [`LiveConfig`].
 
 mod access;
+mod declarations;
 mod domain_patterns;
 mod listener_config;
 mod secrets;
@@ -13,6 +14,8 @@ pub use access::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Decision, JidPart, PartTest,
     RegexpError,
 };
+pub(crate) use declarations::ComponentSettings;
+pub use declarations::{Declaration, Declarations};
 pub use domain_patterns::DomainPatterns;
 pub use listener_config::{
     Balance, ConflictBehaviour, ConflictScope, ListenerConfig, OutboxLimits, ServerRules,

@@ -123,6 +123,13 @@ impl Display for ConfigSummary<'_> {
                 "none can connect: there is no [[listen.component]]",
             )?;
         }
+        for component in &self.config.components {
+            write!(f, "  {:<11} {component}", "component")?;
+            for (name, value) in component.summary() {
+                option_line(f, name, value)?;
+            }
+            writeln!(f)?;
+        }
         for uplink in &self.config.uplinks {
             line(f, "uplink", &uplink.value)?;
         }

@@ -1,11 +1,13 @@
 //! Compares two configurations, to report what a reload applies and what needs a restart.
 
+use std::collections::BTreeMap;
+
 use switchyard_listener::ListenerConfig;
 
 use super::parser::FromFiles;
 use super::{
-    COMPONENT_KEYS, Cluster, ComponentListener, GENERAL_KEYS, KeyTable, NodeConfig, NodeSection,
-    OUTGOING_KEYS, SERVER_KEYS, ServerListener, UplinkSection,
+    COMPONENT_KEYS, Cluster, ComponentListener, DeclaredComponent, GENERAL_KEYS, KeyTable,
+    NodeConfig, NodeSection, OUTGOING_KEYS, SERVER_KEYS, ServerListener, UplinkSection,
 };
 
 /// The differences between the running configuration and a new one. Holds key names only, because
@@ -32,6 +34,7 @@ impl ConfigChanges {
             http,
             waiting,
             listeners,
+            components,
             s2s,
             servers,
             uplinks,
@@ -100,17 +103,30 @@ impl ConfigChanges {
             |it| &it.config,
             ServerListener::changes_since,
         );
-        let domains = |uplinks: &[FromFiles<UplinkSection>]| -> Vec<_> {
-            let uplinks = uplinks.iter();
-            uplinks.map(|uplink| uplink.value.domains.clone()).collect()
-        };
-        if *uplinks != old.uplinks || domains(uplinks) != domains(&old.uplinks) {
+        changes.add_components(&old.components, components);
+        if written_uplinks(uplinks) != written_uplinks(&old.uplinks) {
             changes.live.push("uplink".to_owned());
         }
         if *disco != old.disco {
             changes.live.push("modules.mod_disco".to_owned());
         }
         changes
+    }
+
+    fn add_components(&mut self, old: &[DeclaredComponent], new: &[DeclaredComponent]) {
+        let mut old: BTreeMap<_, _> = old.iter().map(|it| (&it.domain, it)).collect();
+        for component in new {
+            let what = match old.remove(&component.domain) {
+                None => "added".to_owned(),
+                Some(old) => component.changes_since(old).join(", "),
+            };
+            if !what.is_empty() {
+                self.live
+                    .push(format!("component {} ({what})", component.domain));
+            }
+        }
+        let removed = old.keys().map(|it| format!("component {it} (removed)"));
+        self.live.extend(removed);
     }
 
     /// Listeners are matched by address.
@@ -145,6 +161,12 @@ impl ConfigChanges {
             }
         }
     }
+}
+
+/// What identifies each `[[uplink]]`.
+fn written_uplinks(uplinks: &[FromFiles<UplinkSection>]) -> Vec<impl PartialEq> {
+    let written = uplinks.iter().filter(|it| !it.value.is_declared);
+    written.map(|it| (it, &it.value.domains)).collect()
 }
 
 fn changed<const N: usize>(keys: [(&str, bool); N]) -> impl Iterator<Item = String> {

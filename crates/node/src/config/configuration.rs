@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::internal::Declarations;
 use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
 use switchyard_registry::{DomainKey, Name};
 
 use super::node::WaitingLimits;
 use super::parser::{ConfigSnapshot, FromFiles};
 use super::{
-    Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, Disco, GENERAL_KEYS, General,
-    Http, Log, NodeSection, RegistrySection, ServerListener, UplinkSection,
+    Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, DeclaredComponent, Disco,
+    GENERAL_KEYS, General, Http, Log, NodeSection, RegistrySection, ServerListener, UplinkSection,
 };
 use crate::federation::{AddressScope, FederationSettings};
 use crate::tls::ClusterCa;
@@ -37,11 +38,13 @@ pub(crate) struct NodeConfig {
     pub(crate) waiting: WaitingLimits,
     /// `[[listen.component]]`
     pub(crate) listeners: Vec<ComponentListener>,
+    /// `[[component]]`
+    pub(crate) components: Vec<DeclaredComponent>,
     /// `[s2s]`; `None`: no federation.
     pub(crate) s2s: Option<FromFiles<FederationSettings>>,
     /// `[[listen.s2s]]`
     pub(crate) servers: Vec<ServerListener>,
-    /// `[[uplink]]`
+    /// `[[uplink]]`, followed by the uplinks of `components`.
     pub(crate) uplinks: Vec<FromFiles<UplinkSection>>,
     /// `[modules.mod_disco]`
     pub(crate) disco: Disco,
@@ -71,11 +74,18 @@ impl NodeConfig {
         })
     }
 
-    /// Applies the instance options that are configured for the address of `listener`.
-    pub(crate) fn set_instance_options(&self, listener: &ListenerHandle) {
-        let mut listeners = self.listeners.iter();
-        if let Some(found) = listeners.find(|it| it.config.address == listener.address()) {
-            listener.set_instance_options(found.instances);
+    /// Gives each component listener among `handles` its instance options and the declared
+    /// components.
+    pub(crate) fn configure_listeners(&self, handles: impl IntoIterator<Item = ListenerHandle>) {
+        let declare = |it: &DeclaredComponent| (it.domain.clone(), it.declaration.clone());
+        let declarations: Arc<Declarations> =
+            Arc::new(self.components.iter().map(declare).collect());
+        for handle in handles {
+            let mut listeners = self.listeners.iter();
+            if let Some(found) = listeners.find(|it| it.config.address == handle.address()) {
+                handle.set_instance_options(found.instances);
+                handle.set_declarations(Arc::clone(&declarations));
+            }
         }
     }
 
@@ -109,18 +119,22 @@ impl NodeConfig {
             let name = Name::of_domain(DomainKey::prepared(domain.clone()));
             (name, hold(ListenerConfig::HOLD))
         });
-        // Listeners come last, so that their `hold` overrides the default used for uplinks.
-        let listeners = self.listeners.iter().flat_map(move |listener| {
-            let hold = hold(listener.config.hold);
-            let declared = listener.config.domains.iter();
-            let declared = declared.flat_map(DomainPatterns::names).cloned();
-            let declared = declared.chain(listener.secrets.names().cloned());
-            declared.flat_map(move |domain| {
-                let domain = DomainKey::prepared(domain);
-                [Name::of_domain(domain.clone()), Name::of_prefix(domain)].map(|name| (name, hold))
-            })
+        let listed = self.listeners.iter().flat_map(|listener| {
+            let names = listener
+                .config
+                .domains
+                .iter()
+                .flat_map(DomainPatterns::names);
+            let names = names.chain(listener.secrets.names());
+            names.map(|name| (name, listener.config.hold))
         });
-        uplinks.chain(listeners)
+        let declared = (self.components.iter()).map(|it| (&it.domain, it.declaration.hold));
+        // A later `hold` overrides an earlier one.
+        uplinks.chain(listed.chain(declared).flat_map(move |(domain, time)| {
+            let domain = DomainKey::prepared(domain.clone());
+            [Name::of_domain(domain.clone()), Name::of_prefix(domain)]
+                .map(|name| (name, hold(time)))
+        }))
     }
 
     /// Resets every setting that needs a restart to its value in `running`.
@@ -137,6 +151,7 @@ impl NodeConfig {
             http,
             waiting,
             listeners,
+            components: _,
             s2s: _,
             servers,
             uplinks: _,

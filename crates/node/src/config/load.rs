@@ -12,10 +12,11 @@ use super::parser::{
     ConfigSnapshot, ConfigValue, Diagnostics, EnvLookup, FileChange, Section, UnusedKeys,
     Variables, boolean, check_syntax, decode, quote_variables, socket_address,
 };
+use super::uplink::UplinkChecks;
 use super::{
-    Api, Cluster, ComponentListener, ConfigChanges, ConfigError, Disco, General, Http, Log,
-    NodeConfig, NodeSection, RegistrySection, RoutingModule, ServerListener, UplinkSection,
-    mongooseim, s2s,
+    Api, Cluster, ComponentListener, ConfigChanges, ConfigError, DeclaredComponent, Disco, General,
+    Http, Log, NodeConfig, NodeSection, RegistrySection, RoutingModule, ServerListener,
+    UplinkSection, mongooseim, s2s,
 };
 
 /// A valid configuration with its warnings.
@@ -199,7 +200,14 @@ fn read(
     };
     let (listeners, servers) = read_listeners(&mut root, &context, &mut addresses, diagnostics);
     let own = listeners.iter().map(|listener| listener.config.address);
-    let uplinks = UplinkSection::read_all(&mut root, hosts, &own.collect::<Vec<_>>());
+    let mut checks = UplinkChecks::new(hosts, own);
+    let mut uplinks = UplinkSection::read_all(&mut root, &mut checks);
+    let components =
+        DeclaredComponent::read_all(&mut root, &rules, &listeners, &mut checks, &mut uplinks);
+    let declared: Vec<_> = components.iter().map(|it| &it.domain).collect();
+    if !root.has("component") || !declared.is_empty() {
+        ComponentListener::check_secrets(&listeners, &declared, hosts, diagnostics);
+    }
     acl.warn_unsupported_regexps(diagnostics);
     let mut disco = mongooseim::disco_module(&mut root)
         .map(Disco::read)
@@ -222,6 +230,7 @@ fn read(
         http,
         waiting: waiting.unwrap_or_default(),
         listeners,
+        components,
         s2s: s2s.settings,
         servers,
         uplinks,
@@ -245,6 +254,8 @@ fn read_listeners(
     addresses: &mut ListenAddresses,
     diagnostics: &Diagnostics,
 ) -> (Vec<ComponentListener>, Vec<ServerListener>) {
+    // MongooseIM requires a secret on each listener.
+    let needs_secret = mongooseim::is_mongooseim_file(root) && !root.has("component");
     let mut listen = root.section_or_empty("listen");
     let mut components = listen.sections("component");
     listen.has_legacy_key("service", "listen.component");
@@ -276,6 +287,11 @@ fn read_listeners(
     let (mut listeners, mut servers) = (Vec::new(), Vec::new());
     for mut section in components {
         let address = reserve(&mut section, "[[listen.component]]");
+        if needs_secret && !section.keys().iter().any(|it| it.starts_with("password")) {
+            let message = "missing: set password, password_file, password_env, or a table \
+                           [listen.component.passwords]";
+            section.error_at_key("password", message);
+        }
         listeners.extend(ComponentListener::read(section, address, rules, shapers));
     }
     for mut section in listen.sections("s2s") {

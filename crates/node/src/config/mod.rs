@@ -11,6 +11,7 @@
 mod api;
 mod changes;
 mod cluster;
+mod component;
 mod configuration;
 mod disco;
 mod general;
@@ -32,6 +33,7 @@ mod tests;
 pub(crate) use api::{Api, DEFAULT_API_LISTEN};
 pub(crate) use changes::ConfigChanges;
 pub(crate) use cluster::{Bootstrap, Cluster, ClusterTls, RegistrySection};
+pub(crate) use component::DeclaredComponent;
 pub(crate) use configuration::NodeConfig;
 pub(crate) use disco::{Disco, ServerInfo};
 pub(crate) use general::{GENERAL_KEYS, General, RoutingModule};

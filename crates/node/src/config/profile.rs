@@ -1,7 +1,7 @@
 //! What a node reports about itself for the cluster status (contract A6): its version, warnings and
 //! cluster-wide settings.
 
-use switchyard_listener::DialbackSecret;
+use switchyard_listener::{DialbackSecret, Secret};
 use switchyard_registry::{Findings, OnNoQuorum, Profile, Setting};
 use tokio_rustls::rustls::pki_types::UnixTime;
 
@@ -102,7 +102,11 @@ fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
     settings.extend(config.cluster.iter().flat_map(cluster));
     settings.extend(disco(&config.disco));
     settings.extend(config.s2s.iter().flat_map(|it| s2s(&it.value)));
-    settings.extend(uplinks(config.uplinks.iter().map(|it| &it.value)));
+    let written = config.uplinks.iter().map(|it| &it.value);
+    settings.extend(uplinks(written.filter(|it| !it.is_declared)));
+    let declared = config.components.iter().map(|it| &it.domain);
+    settings.push(Setting::shown("component", set(declared)));
+    settings.extend(config.components.iter().flat_map(|it| it.settings()));
     for (position, listener) in (1..).zip(&config.listeners) {
         let keys = COMPONENT_KEYS.settings("", &listener.config).into_iter();
         let keys = keys.chain(INSTANCE_KEYS.settings("", &listener.instances));
@@ -193,7 +197,10 @@ fn uplinks<'a>(uplinks: impl Iterator<Item = &'a UplinkSection>) -> Vec<Setting>
             let name = format!("{domain} at {server}");
             let key = |key| format!("uplink.{key} ({name})");
             settings.extend([
-                Setting::hidden(&key("password"), uplink.secret.expose()),
+                Setting::hidden(
+                    &key("password"),
+                    &list(uplink.secrets.secrets().map(Secret::expose)),
+                ),
                 Setting::shown(&key("tls"), list(uplink.tls.as_ref().map(|_| "tls"))),
                 Setting::shown(&key("max_stanza_size"), uplink.max_stanza_size),
                 Setting::shown(&key("check_from"), uplink.check_from),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
-use switchyard_listener::{Domain, Secret, ServerType};
+use switchyard_listener::{Domain, SecretSet, ServerType};
 
 use super::listen::read_secret;
 use super::parser::{
@@ -28,7 +28,10 @@ pub(crate) struct UplinkSection {
     /// The domains to register upstream, one connection each, with the spelling that the server
     /// expects.
     pub(crate) domains: Vec<(Domain, String)>,
-    pub(crate) secret: Secret,
+    /// Two while a `[[component]]` rotates its secret. They are tried in order.
+    pub(crate) secrets: SecretSet,
+    /// Whether it comes from the `server` of a `[[component]]`.
+    pub(crate) is_declared: bool,
     /// The TLS configuration and server name. `None`: plain text.
     pub(crate) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// The largest stanza that the server accepts, in bytes (contract U3).
@@ -51,59 +54,101 @@ const DEFAULT_MAX_STANZA_SIZE: u64 = 262_144;
 const DEFAULT_HOLD: u64 = 30_000;
 const MAX_HOLD: u64 = 600_000;
 
+/// Checks each uplink against the rest of the file.
+pub(super) struct UplinkChecks<'a> {
+    /// The served hosts.
+    pub(super) hosts: &'a [Domain],
+    /// The addresses of the component listeners.
+    own: Vec<SocketAddr>,
+    /// The server and domain of each uplink so far.
+    known: HashSet<(String, Domain)>,
+}
+
+impl<'a> UplinkChecks<'a> {
+    pub(super) fn new(hosts: &'a [Domain], own: impl Iterator<Item = SocketAddr>) -> Self {
+        let (own, known) = (own.collect(), HashSet::new());
+        Self { hosts, own, known }
+    }
+
+    /// Reports the faults of `uplink`, whose domains are in `key`.
+    pub(super) fn check(&mut self, section: &Section<'_>, key: &str, uplink: &UplinkSection) {
+        let server = &uplink.server;
+        for (domain, _) in &uplink.domains {
+            let name = (server.to_string().to_ascii_lowercase(), domain.clone());
+            if !self.known.insert(name) {
+                let message = format!("another [[uplink]] has {domain} at {server} already");
+                section.error_at_key(key, &message);
+            }
+        }
+        self.check_served(section, key, &uplink.domains);
+        if self.own.iter().any(|own| server.reaches(*own)) {
+            let message = "is this node's own component port: use the upstream server's address";
+            section.error_at_key("server", message);
+        }
+    }
+
+    fn check_served(&self, section: &Section<'_>, key: &str, domains: &[(Domain, String)]) {
+        if let Some((served, _)) = domains.iter().find(|(it, _)| self.hosts.contains(it)) {
+            let message = format!(
+                "{served} is in general.hosts: the router serves that domain, so it cannot have an uplink"
+            );
+            section.error_at_key(key, &message);
+        }
+    }
+}
+
 impl UplinkSection {
-    /// Reads all `[[uplink]]` entries. An invalid entry is reported and omitted. `hosts` are the
-    /// served hosts and `own` the addresses of the component listeners, neither of which an uplink
-    /// may use.
+    /// Reads all `[[uplink]]` entries. An invalid entry is reported and omitted.
     pub(super) fn read_all(
         root: &mut Section<'_>,
-        hosts: &[Domain],
-        own: &[SocketAddr],
+        checks: &mut UplinkChecks<'_>,
     ) -> Vec<FromFiles<Self>> {
-        let mut known = HashSet::new();
         let sections = root.sections("uplink").into_iter();
         let read = |section| {
             FromFiles::read(section, |section, digest| {
-                let uplink = Self::read(section, hosts, digest)?;
-                let server = uplink.server.to_string().to_ascii_lowercase();
-                for (domain, _) in &uplink.domains {
-                    if !known.insert((server.clone(), domain.clone())) {
-                        let message = format!(
-                            "another [[uplink]] has {domain} at {} already",
-                            uplink.server
-                        );
-                        section.error_at_key("domains", &message);
-                    }
-                }
-                if own.iter().any(|own| uplink.server.reaches(*own)) {
-                    let message =
-                        "is this node's own component port: use the upstream server's address";
-                    section.error_at_key("server", message);
-                }
+                let uplink = Self::read(section, checks, digest)?;
+                checks.check(section, "domains", &uplink);
                 Some(uplink)
             })
         };
         sections.filter_map(read).collect()
     }
 
+    /// The required uplink of a `[[component]]`. Its digest excludes `secrets`, so that a rotation
+    /// keeps the connection.
+    pub(super) fn declared(
+        server: HostPort,
+        domain: (Domain, String),
+        secrets: SecretSet,
+    ) -> FromFiles<Self> {
+        let uplink = Self {
+            server: server.clone(),
+            domains: vec![domain],
+            secrets,
+            is_declared: true,
+            tls: None,
+            max_stanza_size: usize::try_from(DEFAULT_MAX_STANZA_SIZE).unwrap_or(usize::MAX),
+            check_from: true,
+            reset_components: false,
+            hold: Duration::from_millis(DEFAULT_HOLD),
+            required: true,
+            server_type: None,
+        };
+        FromFiles::new(uplink, server)
+    }
+
     fn read<'a>(
         section: &mut Section<'a>,
-        hosts: &[Domain],
+        checks: &UplinkChecks<'_>,
         digest: &mut DefaultHasher,
     ) -> Option<Self> {
-        let server = section.required("server", host_port);
+        let server = section.required("server", server);
         section.require("domains");
         let domains = section.set("domains", domain_with_spelling);
         if domains.as_ref().is_some_and(Vec::is_empty) {
             section.error_at_key("domains", "must list at least one domain");
         }
-        let mut named = domains.iter().flatten();
-        if let Some((served, _)) = named.find(|(domain, _)| hosts.contains(domain)) {
-            let message = format!(
-                "{served} is in general.hosts: the router serves that domain, so it cannot have an uplink"
-            );
-            section.error_at_key("domains", &message);
-        }
+        checks.check_served(section, "domains", domains.as_deref().unwrap_or_default());
         let secret = read_secret(section);
         let max_stanza_size = section
             .optional("max_stanza_size", integer(10_000..=u64::from(u32::MAX)))
@@ -119,10 +164,12 @@ impl UplinkSection {
         let server_type = section.optional("server_type", one_of::<ServerType>);
         let has_tls = section.value("tls").is_some();
         let tls = read_client(section, server.as_ref(), digest);
+        let secret = secret?;
         let uplink = Self {
             server: server?,
             domains: domains?,
-            secret: secret?,
+            secrets: SecretSet::new(secret.clone()),
+            is_declared: false,
             tls: match has_tls {
                 true => Some(tls?),
                 false => None,
@@ -134,16 +181,25 @@ impl UplinkSection {
             required,
             server_type,
         };
-        (&uplink.server, uplink.secret.expose(), has_tls).hash(digest);
+        (&uplink.server, secret.expose(), has_tls).hash(digest);
         (max_stanza_size, check_from, reset_components).hash(digest);
         (hold, required, server_type).hash(digest);
         Some(uplink)
     }
 }
 
+/// Parses the address of a server's component port.
+pub(super) fn server(value: ConfigValue<'_>) -> Parsed<HostPort> {
+    let lacks_port = string(value)?.parse::<std::net::Ipv4Addr>().is_ok();
+    match lacks_port {
+        true => value.reject("has no port: expected HOST:PORT, such as \"10.0.0.21:5347\""),
+        false => host_port(value),
+    }
+}
+
 /// Parses a domain, and returns it with the spelling that the server's configuration probably uses:
 /// ASCII if the operator wrote it in ASCII.
-fn domain_with_spelling(value: ConfigValue<'_>) -> Parsed<(Domain, String)> {
+pub(super) fn domain_with_spelling(value: ConfigValue<'_>) -> Parsed<(Domain, String)> {
     let prepared = domain(value)?;
     let written = string(value)?.trim_end_matches('.');
     let spelling = match written.is_ascii() {

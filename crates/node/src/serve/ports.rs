@@ -50,9 +50,7 @@ impl BoundPorts {
             .map(|http| bind(http.listen, "http.listen"));
         let components = config.listener_configs().map(Listener::bind);
         let components = components.collect::<Result<Vec<_>, _>>()?;
-        for listener in &components {
-            config.set_instance_options(&listener.handle());
-        }
+        config.configure_listeners(components.iter().map(Listener::handle));
         Ok(Self {
             peers: peers.transpose()?,
             api: bind(config.api.listen, "api.listen")?,

@@ -200,8 +200,9 @@ impl Reloader {
         self.federation.set_settings(new.federation());
         self.uplinks.set(&new.uplinks);
         self.domains.configure(new);
+        let added_handles = added.iter().map(Listener::handle);
+        new.configure_listeners(self.ports.handles().into_iter().chain(added_handles));
         for handle in self.ports.handles() {
-            new.set_instance_options(&handle);
             let address = handle.address();
             match new
                 .listener_configs()
@@ -223,7 +224,6 @@ impl Reloader {
             let address = listener.local_addr();
             let purpose = purpose(&listener);
             tracing::info!(event = "listening", %address, purpose, "Listening");
-            new.set_instance_options(&listener.handle());
             self.ports.serve(listener);
         }
     }

@@ -11,11 +11,9 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use switchyard_listener::tls::rustls::ClientConfig;
-use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::{
-    ConnectionId, DialError, HostDial, HostError, HostHandshake, HostStream, ListenerMetrics,
-    Outbox, OutboxAccount, OutboxLimits, ServerType,
+    ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
+    ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, ServerType,
 };
 use switchyard_registry::{Claim, NodeId, Registry};
 use tokio::net::TcpStream;
@@ -33,7 +31,7 @@ use super::machine::{
 use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};
 use super::status::StatusTracker;
-use crate::config;
+use crate::config::{self, FromFiles};
 use crate::instances::LocalInstance;
 use crate::peer::Destination;
 use crate::task::spawn;
@@ -55,7 +53,7 @@ pub(super) struct UplinkDriver {
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) outboxes: Arc<OutboxAccount>,
     pub(super) settings: config::UplinkSection,
-    pub(super) tls: ClientTls,
+    pub(super) latest: LatestSettings,
     pub(super) tracker: Arc<StatusTracker>,
     pub(super) stop: CancellationToken,
     /// The parent of `stop`. It is cancelled when the node drains or stops, but not by a reload.
@@ -213,8 +211,10 @@ impl UplinkDriver {
             UplinkCommand::Dial => {
                 self.tracker.connecting();
                 let cx = cx.clone();
-                let dialling = self
-                    .dial(async move |socket, dial| loop_check::log_in(&cx, socket, dial).await);
+                let dialling = self.dial(move |socket, dial| {
+                    let cx = cx.clone();
+                    async move { loop_check::log_in(&cx, socket, dial).await }
+                });
                 resources.operation = Some(Box::pin(dialling.map(|outcome| match outcome {
                     Ok(stream) => OperationResult::Accepted(Box::new(stream)),
                     Err(error) => OperationResult::Event(UplinkEvent::Dialled(Err(error))),
@@ -312,35 +312,39 @@ impl UplinkDriver {
         resources.records.push((record, Box::new(row)));
     }
 
-    /// Connects to the server, and runs `negotiate` on the socket.
+    /// Connects to the server, and runs `negotiate` on the socket, with each secret until one is
+    /// not refused.
     fn dial<T, F, N>(
         &self,
         negotiate: N,
     ) -> impl Future<Output = Result<T, HostError>> + use<T, F, N>
     where
         F: Future<Output = Result<T, HostError>>,
-        N: FnOnce(TcpStream, HostDial) -> F,
+        N: Fn(TcpStream, HostDial) -> F,
     {
-        let joining = HostHandshake {
-            domain: self.rows.uplink.spelling.clone(),
-            secret: self.settings.secret.clone(),
-        };
-        let (address, tls) = (self.settings.server.to_string(), Arc::clone(&self.tls));
+        let (domain, latest) = (self.rows.uplink.spelling.clone(), Arc::clone(&self.latest));
         async move {
-            let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
-            let socket = timeout_at(deadline, connect(&address)).await;
-            let socket = socket.map_err(|_| DialError::TimedOut)?;
-            let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
-            let tls = tls.lock().clone();
-            negotiate(
-                socket,
-                HostDial {
-                    joining,
-                    tls,
+            let settings = latest.lock().value.clone();
+            let secrets: Vec<_> = settings.secrets.secrets().cloned().collect();
+            let address = settings.server.to_string();
+            let mut refusal = HostError::from(DialError::TimedOut);
+            for secret in secrets {
+                let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
+                let socket = timeout_at(deadline, connect(&address)).await;
+                let socket = socket.map_err(|_| DialError::TimedOut)?;
+                let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
+                let domain = domain.clone();
+                let dial = HostDial {
+                    joining: HostHandshake { domain, secret },
+                    tls: settings.tls.clone(),
                     deadline,
-                },
-            )
-            .await
+                };
+                match negotiate(socket, dial).await {
+                    Err(error) if error.fault == HostFault::Credentials => refusal = error,
+                    done => return done,
+                }
+            }
+            Err(refusal)
         }
     }
 
@@ -393,8 +397,8 @@ async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord, since
     }
 }
 
-/// The TLS settings for the next connection, replaced when certificates are renewed.
-pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'static>)>>>;
+/// The settings for the next connection. Renewed certificates and rotated secrets replace them.
+pub(super) type LatestSettings = Arc<Mutex<FromFiles<config::UplinkSection>>>;
 
 /// Starts a new attempt every [`STAGGER`]. TCP retransmits a SYN at growing intervals, so a single
 /// attempt would notice a rebooted host late.

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::context::{UplinkContext, UplinkRouter};
-use super::driver::{ClientTls, UplinkDriver};
+use super::driver::{LatestSettings, UplinkDriver};
 use super::reset;
 use super::restart;
 use super::rows::UplinkRows;
@@ -34,10 +34,9 @@ pub(crate) struct UplinkManager {
     reset_domains: watch::Sender<Vec<Domain>>,
 }
 
-/// A running driver, with the configuration that it was started for.
+/// A running driver, with its configuration.
 struct DriverHandle {
-    settings: FromFiles<config::UplinkSection>,
-    tls: ClientTls,
+    settings: LatestSettings,
     uplink: Arc<Uplink>,
     tracker: Arc<StatusTracker>,
     stop: CancellationToken,
@@ -80,8 +79,8 @@ impl UplinkManager {
             let same = former.iter().position(matches);
             handles.push(match same {
                 Some(same) => {
-                    let mut same = former.swap_remove(same);
-                    // The system trust store may have changed.
+                    let same = former.swap_remove(same);
+                    // The system trust store or a rotating secret may have changed.
                     same.renew(settings);
                     same
                 }
@@ -101,7 +100,7 @@ impl UplinkManager {
         old: &[FromFiles<config::UplinkSection>],
         new: &[FromFiles<config::UplinkSection>],
     ) {
-        for handle in self.handles.lock().iter_mut() {
+        for handle in self.handles.lock().iter() {
             let is_own = |old: &FromFiles<config::UplinkSection>| {
                 let mut domains = old.value.domains.iter();
                 domains.any(|(domain, spelling)| handle.is(old, domain, spelling))
@@ -117,7 +116,7 @@ impl UplinkManager {
         self.cx.set(&uplinks);
         let resetting = handles
             .iter()
-            .filter(|it| it.settings.value.reset_components);
+            .filter(|it| it.settings.lock().value.reset_components);
         self.reset_domains
             .send_replace(resetting.map(|it| it.uplink.domain.clone()).collect());
     }
@@ -130,8 +129,7 @@ impl UplinkManager {
     ) -> DriverHandle {
         let uplink = Uplink::new(domain.clone(), spelling.to_owned(), &settings.value);
         let handle = DriverHandle {
-            settings: settings.clone(),
-            tls: Arc::new(Mutex::new(settings.value.tls.clone())),
+            settings: Arc::new(Mutex::new(settings.clone())),
             uplink: Arc::new(uplink),
             tracker: Arc::default(),
             stop: self.stop.lock().child_token(),
@@ -144,7 +142,7 @@ impl UplinkManager {
             metrics: Arc::clone(&self.metrics),
             outboxes: Arc::clone(&self.outboxes),
             settings: settings.value.clone(),
-            tls: Arc::clone(&handle.tls),
+            latest: Arc::clone(&handle.settings),
             tracker: Arc::clone(&handle.tracker),
             stop: handle.stop.clone(),
             draining: self.stop.lock().clone(),
@@ -176,16 +174,16 @@ impl UplinkManager {
         self.tasks.reopen();
         let mut handles = self.handles.lock();
         for it in handles.iter_mut() {
-            *it = self.spawn_driver(&it.settings, &it.uplink.domain, &it.uplink.spelling);
+            let settings = it.settings.lock().clone();
+            *it = self.spawn_driver(&settings, &it.uplink.domain, &it.uplink.spelling);
         }
         self.publish(&handles);
     }
 }
 
 impl DriverHandle {
-    fn renew(&mut self, settings: &FromFiles<config::UplinkSection>) {
-        self.tls.lock().clone_from(&settings.value.tls);
-        self.settings = settings.clone();
+    fn renew(&self, settings: &FromFiles<config::UplinkSection>) {
+        *self.settings.lock() = settings.clone();
     }
 
     fn is(
@@ -194,7 +192,10 @@ impl DriverHandle {
         domain: &Domain,
         spelling: &str,
     ) -> bool {
-        self.settings == *settings
+        let own = self.settings.lock();
+        let mut secrets = own.value.secrets.secrets();
+        *own == *settings
+            && secrets.any(|own| settings.value.secrets.secrets().any(|it| it == own))
             && self.uplink.domain == *domain
             && self.uplink.spelling == spelling
     }

@@ -106,8 +106,11 @@ struct ComponentContext<R, Q> {
 
 struct ComponentConnection<R, Q> {
     shared: Arc<ComponentContext<R, Q>>,
-    /// The configuration at the time of the accept.
+    /// The configuration at the time of the accept. A declaration overrides it once the component
+    /// is authenticated.
     config: Arc<ListenerConfig>,
+    /// The name of that declaration.
+    declared: Option<Domain>,
     id: ConnectionId,
     /// The client's address. A PROXY header replaces it.
     peer: SocketAddr,
@@ -159,6 +162,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             framer: None,
             buffer: ReadBuffer::default(),
             config,
+            declared: None,
         }))
     }
 
@@ -391,11 +395,12 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     ) -> Result<RegisteredStream, NegotiationError> {
         let shared = Arc::clone(&self.shared);
         let component = &authenticated.component;
-        let (live, outboxes) = (
-            Arc::clone(&shared.port.config),
-            Arc::clone(&shared.port.outboxes),
-        );
-        let outbox = Arc::new(Outbox::of_listener(live, outboxes));
+        let live = Arc::clone(&shared.port.config);
+        let settings = live.declarations().resolve(component, &self.config);
+        (self.config, self.declared) = (settings.config, settings.declared);
+        self.stream.configure(Arc::clone(&self.config));
+        let outbox = Outbox::of_listener(live, Arc::clone(&shared.port.outboxes));
+        let outbox = Arc::new(outbox.declared_as(self.declared.clone()));
         outbox
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
@@ -515,7 +520,15 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             }
             _ => kind,
         };
-        self.log(kind, self.stream.requested_domain(), &error.to_string());
+        let (domain, mut reason) = (self.stream.requested_domain(), error.to_string());
+        if error.condition == StreamCondition::HostUnknown
+            && let declarations = self.shared.port.config.declarations()
+            && let Some(nearest) = domain.and_then(|it| declarations.nearest(it))
+        {
+            // Only the log says so: the client may not know the other names.
+            reason = format!("{reason}; did you mean {nearest}?");
+        }
+        self.log(kind, domain, &reason);
     }
 
     fn log(&self, kind: PeerEventKind, domain: Option<&Domain>, reason: &str) {

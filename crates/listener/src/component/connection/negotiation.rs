@@ -17,7 +17,7 @@ use crate::component::stream::{Authenticated, ComponentStream, ResumptionRequest
 use crate::component::uplink_check;
 use crate::outbox::Outbox;
 use crate::port::StopSignal;
-use crate::settings::{ListenerConfig, LiveConfig};
+use crate::settings::{ListenerConfig, LiveConfig, Secrets};
 use crate::wire::{ReadBuffer, Shaper, Transport, note_stream_error};
 use crate::xmpp::xml::{Framer, Outcome};
 use crate::xmpp::{CloseFrame, Component};
@@ -97,6 +97,9 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         }
         let response = self.stream.header(&header)?;
         self.write(&response).await?;
+        if self.current_config().secrets == Secrets::default() {
+            return Err(self.stream.undeclared().into());
+        }
         let mut element = BytesMut::new();
         self.read_element(&mut element).await?;
         if self.stream.wants_tls(&element) {
@@ -108,9 +111,17 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             element.clear();
             self.read_element(&mut element).await?;
         }
-        let live = self.live.current();
-        let authenticated = self.stream.handshake(&element, &live.secrets)?;
+        let config = self.current_config();
+        let authenticated = self.stream.handshake(&element, &config.secrets)?;
         Ok(NegotiationStep::Authenticated(authenticated, request))
+    }
+
+    /// The current settings for the name in the client's header.
+    fn current_config(&self) -> Arc<ListenerConfig> {
+        match self.stream.requested() {
+            Some(component) => self.live.settings_for(component).config,
+            None => self.live.current(),
+        }
     }
 
     /// Accepts STARTTLS. Discards buffered input, because an attacker could have injected that

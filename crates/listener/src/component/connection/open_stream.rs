@@ -20,6 +20,7 @@ use crate::component::stream::Authenticated;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;
 use crate::port::{Gauge, PeerEventKind};
+use crate::settings::ComponentSettings;
 use crate::wire::{
     AckTracker, ReadHalf, Reader, StanzaAcks, Transport, WriteHalf, Writer, WriterTask,
 };
@@ -112,14 +113,20 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
     /// Why the listener's current state requires the stream to close, if it does.
     fn cause(&self, authenticated: &Authenticated) -> CloseCause {
-        let (stop, config) = (&self.shared.port.stop, self.shared.port.config.current());
-        if !authenticated.is_valid_under(&config) {
+        let port = &self.shared.port;
+        let ComponentSettings { config, declared } =
+            port.config.settings_for(&authenticated.component);
+        let (stop, is_removed) = (&port.stop, self.declared.is_some() && declared.is_none());
+        if is_removed || !authenticated.is_valid_under(&config) {
             CloseCause::Revoked
         } else if stop.token.is_cancelled() {
             CloseCause::Stopping(stop.reason())
-        } else if config.s2s != self.config.s2s {
-            // The registration records whether remote servers may reach the component, so it must
-            // register again.
+        } else if config.s2s != self.config.s2s
+            || declared != self.declared
+            || declared.is_some() && config.balance != self.config.balance
+        {
+            // The registration records its policy, and whether remote servers may reach the
+            // component, so it must register again.
             CloseCause::Reconfigured
         } else {
             CloseCause::Connection

@@ -96,6 +96,25 @@ impl ComponentStream {
         self.requested_domain.as_ref()
     }
 
+    /// The component that the client's header has named, until its handshake.
+    pub(crate) const fn requested(&self) -> Option<&Component> {
+        match &self.state {
+            State::AwaitHandshake(component) => Some(component),
+            _ => None,
+        }
+    }
+
+    /// Continues with the settings of the authenticated component.
+    pub(crate) fn configure(&mut self, config: Arc<ListenerConfig>) {
+        self.config = config;
+    }
+
+    /// Ends the stream of a name that no secret can authenticate (contract L5).
+    pub(crate) fn undeclared(&mut self) -> CloseFrame {
+        let text = "No [[component]] declares this name";
+        self.fail(StreamError::new(StreamCondition::HostUnknown, text))
+    }
+
     /// Handles the client's header and returns the response header, to be sent at once (contract
     /// S1).
     pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, CloseFrame> {

@@ -41,9 +41,13 @@ const COMPONENT_ONLY: &[ConfigKey<KeyTarget>] = &[
         .cluster_wide()
         .always_shown(""),
     key!("balance", balance, one_of).cluster_wide(),
-    key!("hold", hold, millis(0..=MAX_HOLD), millis_text)
-        .cluster_wide()
-        .always_shown(" ms"),
+    ConfigKey::<KeyTarget>::new(
+        "hold",
+        |section, key, it| hold(section, key, &mut it.hold),
+        |it| millis_text(it.hold),
+    )
+    .cluster_wide()
+    .always_shown(" ms"),
     key!("s2s", s2s, boolean).cluster_wide(),
     ConfigKey::new("domains", read_domains, domains_text).cluster_wide(),
 ];
@@ -138,11 +142,36 @@ fn count(value: ConfigValue<'_>) -> Parsed<Option<usize>> {
 }
 
 fn millis(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<Duration> {
-    move |value| integer(range.clone())(value).map(Duration::from_millis)
+    move |value| in_millis(value, integer(range.clone())(value)).map(Duration::from_millis)
+}
+
+/// Names the unit if a time has a wrong form, such as `"15s"`.
+fn in_millis<T>(value: ConfigValue<'_>, parsed: Parsed<T>) -> Parsed<T> {
+    let starts_with_digit = |text: &str| text.starts_with(|it: char| it.is_ascii_digit());
+    let has_unit = string(value).is_ok_and(starts_with_digit) || value.get().is_float();
+    parsed.map_err(|mut error| {
+        if has_unit {
+            error.message += ": write milliseconds, such as 15000";
+        }
+        error
+    })
+}
+
+/// Reads a `hold`, and warns if it looks like seconds.
+pub(crate) fn hold(section: &mut Section<'_>, key: &'static str, hold: &mut Duration) {
+    section.assign(key, hold, millis(0..=MAX_HOLD));
+    warn_if_seconds(section, key, *hold);
+}
+
+fn warn_if_seconds(section: &Section<'_>, key: &str, time: Duration) {
+    if let millis @ 1..100 = time.as_millis() {
+        let message = format!("is in milliseconds: for {millis} seconds, write {millis}000");
+        section.warn_at_key(key, &message);
+    }
 }
 
 pub(crate) fn timeout(value: ConfigValue<'_>) -> Parsed<Duration> {
-    let millis = positive_or_infinity(value)?;
+    let millis = in_millis(value, positive_or_infinity(value))?;
     Ok(millis.map_or(ListenerConfig::NO_TIMEOUT, Duration::from_millis))
 }
 
@@ -173,7 +202,7 @@ fn passwords_text(config: &KeyTarget) -> String {
     list(entries.map(|(name, secrets)| format!("{name}={}", secrets_text(secrets))))
 }
 
-fn secrets_text(secrets: &SecretSet) -> String {
+pub(crate) fn secrets_text(secrets: &SecretSet) -> String {
     let secrets = secrets.secrets().map(Secret::expose);
     set(secrets.map(|secret| format!("{}:{secret}", secret.len())))
 }
@@ -201,24 +230,22 @@ pub(crate) const fn tls_mode(mode: TlsMode) -> &'static str {
 pub(crate) const INSTANCE_KEYS: KeyTable<InstanceOptions> = {
     type KeyTarget = InstanceOptions;
     KeyTable(&[&[
-        key!(
-            "ping_timeout",
-            ping_timeout,
-            ping_timeout,
-            ping_timeout_text
-        )
-        .cluster_wide()
-        .with_unit(" ms"),
+        ConfigKey::new("ping_timeout", read_ping_timeout, ping_timeout_text)
+            .cluster_wide()
+            .with_unit(" ms"),
         key!("rejoin", rejoin, boolean).cluster_wide(),
     ]])
 };
 
-fn ping_timeout(value: ConfigValue<'_>) -> Parsed<Option<Duration>> {
-    timeout(value).map(|it| (it < ListenerConfig::NO_TIMEOUT).then_some(it))
+fn read_ping_timeout(section: &mut Section<'_>, key: &'static str, options: &mut InstanceOptions) {
+    if let Some(time) = section.optional(key, timeout) {
+        warn_if_seconds(section, key, time);
+        options.ping_timeout = (time < ListenerConfig::NO_TIMEOUT).then_some(time);
+    }
 }
 
-fn ping_timeout_text(timeout: Option<Duration>) -> String {
-    millis_text(timeout.unwrap_or(ListenerConfig::NO_TIMEOUT))
+fn ping_timeout_text(options: &InstanceOptions) -> String {
+    millis_text(options.ping_timeout.unwrap_or(ListenerConfig::NO_TIMEOUT))
 }
 
 #[cfg(test)]

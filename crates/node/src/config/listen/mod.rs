@@ -10,22 +10,28 @@ use std::sync::Arc;
 
 use strum::{EnumString, VariantNames};
 use switchyard_listener::{
-    AccessRule, Balance, ConflictScope, InstanceOptions, ListenerConfig, Secrets,
+    AccessRule, Balance, ConflictScope, Domain, InstanceOptions, ListenerConfig, Secrets,
 };
 
 use super::ComponentTls;
 use super::parser::{
-    ConfigValue, FromFiles, Parsed, Section, integer, one_of, port, string, unsigned_or_infinity,
+    ConfigValue, Diagnostics, FromFiles, Parsed, Section, integer, one_of, port, string,
+    unsigned_or_infinity,
 };
 
 pub(super) use access::{AccessRules, Acl};
 pub(crate) use keys::{COMPONENT_KEYS, INSTANCE_KEYS, SERVER_KEYS};
-pub(super) use keys::{millis_text, timeout, tls_mode};
-pub(crate) use secrets::{ListenerSecrets, read_inline_secret, read_secret};
+pub(super) use keys::{hold, millis_text, secrets_text, timeout, tls_mode};
+pub(crate) use secrets::{
+    ListenerSecrets, SecretOrigin, read_inline_secret, read_secret, read_secret_set,
+};
 pub(super) use shaper::Shapers;
 
 /// The default of `access`: the built-in rule that allows every sender.
 const DEFAULT_ACCESS: &str = "all";
+/// The error for a key of `[[component]]`.
+const MISPLACED: &str =
+    "belongs in a [[component]] table: a listener has only domains, a list of allowed names";
 
 /// `[[listen.component]]`: a port for components (contract L).
 #[derive(Debug, Clone)]
@@ -41,6 +47,8 @@ pub(crate) struct ComponentListener {
     pub(crate) shaper_name: String,
     /// `None`: plain text.
     pub(crate) tls: Option<FromFiles<ComponentTls>>,
+    /// Byte offset of its `passwords`, or else of the section.
+    at: Option<usize>,
 }
 
 impl ComponentListener {
@@ -75,6 +83,19 @@ impl ComponentListener {
                 section.warn_at_key("balance", reason);
             }
         }
+        if config.balance == Balance::Standby
+            && config.conflict_scope == ConflictScope::Node
+            && !config.share
+        {
+            let reason = "without conflict_behaviour = \"share\", two copies cannot use the same \
+                          node: set it, or declare the component with [[component]]";
+            section.warn_at_key("balance", reason);
+        }
+        section.reject_misplaced("share", "write conflict_behaviour = \"share\"");
+        for key in ["domain", "server", "copies"] {
+            section.reject_misplaced(key, MISPLACED);
+        }
+        let at = section.offset_of("passwords");
         let tls = section.section("tls").map(ComponentTls::read);
         skip_erlang_options(&mut section);
         section.finish();
@@ -93,7 +114,53 @@ impl ComponentListener {
             access_description,
             shaper_name,
             tls,
+            at,
         })
+    }
+
+    /// Whether its `domains` let `name` register, as a domain or as a prefix under `hosts`.
+    pub(super) fn allows(&self, name: &Domain, hosts: &[Domain]) -> bool {
+        self.config.domains.as_ref().is_none_or(|allowed| {
+            let mut under = hosts
+                .iter()
+                .flat_map(|it| Domain::prepare(&format!("{name}.{it}")));
+            allowed.admit(name) || under.any(|it| allowed.admit(&it))
+        })
+    }
+
+    /// Reports each listener that admits nobody, and each name in `passwords` that another listener
+    /// would admit with its shared secret.
+    pub(super) fn check_secrets(
+        all: &[Self],
+        declared: &[&Domain],
+        hosts: &[Domain],
+        diagnostics: &Diagnostics,
+    ) {
+        for listener in all {
+            if listener.secrets.is_empty() && declared.is_empty() {
+                let message = "\"listen.component\": no component can connect: declare one with \
+                               [[component]], or give the listener a password";
+                diagnostics.warning(listener.at, message);
+            }
+            let names = listener.secrets.names();
+            for name in names.filter(|it| !declared.contains(it)) {
+                for other in all.iter().filter(|it| it.shares_secret_with(name, hosts)) {
+                    let message = format!(
+                        "\"listen.component.passwords\": the listener on {} would admit {name} with \
+                         its own secret: declare the name with [[component]], or set domains there",
+                        other.config.address
+                    );
+                    diagnostics.warning(listener.at, message);
+                }
+            }
+        }
+    }
+
+    fn shares_secret_with(&self, name: &Domain, hosts: &[Domain]) -> bool {
+        let secrets = &self.config.secrets;
+        secrets.shared().is_some()
+            && !secrets.by_name().contains_key(name)
+            && self.allows(name, hosts)
     }
 
     /// The keys whose values, or what they refer to, differ from `old`.

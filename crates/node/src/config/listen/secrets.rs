@@ -20,7 +20,7 @@ pub(crate) struct ListenerSecrets {
     by_name: BTreeMap<Domain, SecretSet>,
 }
 
-/// Where the shared secret of a listener comes from.
+/// Where a secret comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SecretOrigin {
     Environment,
@@ -41,18 +41,38 @@ const TABLE: &str = "passwords";
 /// Reads a single secret from `password`, `password_file` or `password_env`. `None` if an error was
 /// reported.
 pub(crate) fn read_secret(section: &mut Section<'_>) -> Option<Secret> {
-    let given = SOURCES.map(|source| section.value(source.key()).map(|value| (source, value)));
-    let mut given = given.into_iter().flatten();
-    let Some((source, value)) = given.next() else {
+    let (source, value) = required_source(section)?;
+    section.accept(source.key(), source.read_one(source.key(), section, value))
+}
+
+/// As [`read_secret`], and accepts two secrets during a rotation.
+pub(crate) fn read_secret_set(section: &mut Section<'_>) -> Option<(SecretOrigin, SecretSet)> {
+    let (source, value) = required_source(section)?;
+    Some((
+        source,
+        section.accept(source.key(), source.read(section, value))?,
+    ))
+}
+
+fn required_source<'a>(section: &mut Section<'a>) -> Option<(SecretOrigin, ConfigValue<'a>)> {
+    let found = source(section);
+    if found.is_none() {
         let message = "missing: set password, password_file or password_env";
         section.error_at_key("password", message);
-        return None;
-    };
+    }
+    found
+}
+
+/// The key of [`SOURCES`] that `section` sets. A second one is an error.
+fn source<'a>(section: &mut Section<'a>) -> Option<(SecretOrigin, ConfigValue<'a>)> {
+    let given = SOURCES.map(|source| section.value(source.key()).map(|value| (source, value)));
+    let mut given = given.into_iter().flatten();
+    let (source, value) = given.next()?;
     if let Some((another, _)) = given.next() {
         let message = format!("{} is also set: keep only one of them", source.key());
         section.error_at_key(another.key(), &message);
     }
-    section.accept(source.key(), source.read_one(source.key(), section, value))
+    Some((source, value))
 }
 
 /// Reads a secret that is written in the configuration file itself.
@@ -64,34 +84,24 @@ pub(crate) fn read_inline_secret(section: &mut Section<'_>, key: &'static str) -
 impl ListenerSecrets {
     /// Reads the secret keys of `section`. `None` if an error was reported.
     pub(crate) fn read(section: &mut Section<'_>) -> Option<Self> {
-        let given = SOURCES.map(|source| section.value(source.key()).map(|value| (source, value)));
-        let has_table = section.value(TABLE).is_some();
-        let mut given = given.into_iter().flatten();
-        let Some((source, value)) = given.next() else {
-            if !has_table {
-                let message = "missing: set password, password_file, password_env, or a table \
-                               [listen.component.passwords]";
-                section.error_at_key("password", message);
-                return None;
-            }
-            return Some(Self {
-                shared: None,
-                by_name: read_table(section)?,
-            });
+        let shared = source(section).map(|(source, value)| {
+            let secrets = section.accept(source.key(), source.read(section, value))?;
+            Some((source, secrets))
+        });
+        let by_name = match section.value(TABLE) {
+            Some(_) => read_table(section)?,
+            None => BTreeMap::new(),
         };
-        if let Some((another, _)) = given.next() {
-            let message = format!("{} is also set: keep only one of them", source.key());
-            section.error_at_key(another.key(), &message);
-        }
-        let shared = section.accept(source.key(), source.read(section, value));
-        let by_name = match has_table {
-            true => read_table(section)?,
-            false => BTreeMap::new(),
+        let shared = match shared {
+            Some(shared) => Some(shared?),
+            None => None,
         };
-        Some(Self {
-            shared: Some((source, shared?)),
-            by_name,
-        })
+        Some(Self { shared, by_name })
+    }
+
+    /// Whether it admits only declared components.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.shared.is_none() && self.by_name.is_empty()
     }
 
     /// Converts to the listener crate's type.
@@ -131,6 +141,7 @@ impl fmt::Display for ListenerSecrets {
         let names = self.by_name.len();
         let plural = if names == 1 { "" } else { "s" };
         match &self.shared {
+            None if names == 0 => write!(f, "those of each [[component]] only"),
             None => write!(f, "secrets for {names} name{plural} only"),
             Some((source, _)) => {
                 write!(f, "secret from {}", source.key())?;
@@ -144,7 +155,12 @@ impl fmt::Display for ListenerSecrets {
 }
 
 impl SecretOrigin {
-    const fn key(self) -> &'static str {
+    /// Stands for an invalid secret while the other keys of its section are checked.
+    pub(crate) fn placeholder() -> (Self, SecretSet) {
+        (Self::Literal, SecretSet::new(Secret::new("")))
+    }
+
+    pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Environment => "password_env",
             Self::File => "password_file",
@@ -213,6 +229,12 @@ fn read_entry(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
     let source = match (table.get("file"), table.get("env"), table.len()) {
         (Some(path), None, 1) => (SecretOrigin::File, path),
         (None, Some(name), 1) => (SecretOrigin::Environment, name),
+        (None, None, _) if !table.is_empty() => {
+            return value.reject(format_args!(
+                "expected {EXPECTED}, found a table: put a name with dots in quotes, as in \
+                 \"bot.example.org\" = \"secret\""
+            ));
+        }
         _ => return value.expected(EXPECTED),
     };
     source.0.read_one(TABLE, section, value.part(source.1))

@@ -30,6 +30,14 @@ pub(crate) struct FromFiles<T> {
 }
 
 impl<T> FromFiles<T> {
+    /// A `value` that depends only on `options`.
+    pub(crate) fn new(value: T, options: impl Hash) -> Self {
+        let mut digest = DefaultHasher::new();
+        options.hash(&mut digest);
+        let digest = digest.finish();
+        Self { value, digest }
+    }
+
     /// Reads all of `section` with `read`, which must hash every input that its result depends on.
     /// `None` if an error was reported.
     pub(crate) fn read<'a>(

@@ -176,12 +176,12 @@ impl<T> KeyTable<T> {
 
     /// The values that nodes compare. Each name starts with `prefix`.
     pub(crate) fn settings(&self, prefix: &str, target: &T) -> Vec<Setting> {
-        let setting = |key: &ConfigKey<T>| {
-            Some(key.setting?(
-                &format!("{prefix}{}", key.name),
-                &(key.text)(target),
-            ))
-        };
+        self.named_settings(|key| format!("{prefix}{key}"), target)
+    }
+
+    /// As [`Self::settings`], with the names that `name` gives.
+    pub(crate) fn named_settings(&self, name: impl Fn(&str) -> String, target: &T) -> Vec<Setting> {
+        let setting = |key: &ConfigKey<T>| Some(key.setting?(&name(key.name), &(key.text)(target)));
         self.iter().filter_map(setting).collect()
     }
 

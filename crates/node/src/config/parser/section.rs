@@ -289,6 +289,14 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// As [`Self::reject_key`], for a key that belongs elsewhere. It is not suggested for unknown
+    /// keys.
+    pub(crate) fn reject_misplaced(&mut self, key: &'static str, why: &str) {
+        if self.has(key) {
+            self.reject_key(key, why);
+        }
+    }
+
     /// Reports an error about the value of `key`.
     pub(crate) fn error_at_key(&self, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));

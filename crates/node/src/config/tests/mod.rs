@@ -3,6 +3,7 @@
 
 mod access;
 mod cluster_secret;
+mod component;
 mod files;
 mod mistakes;
 mod mongooseim;

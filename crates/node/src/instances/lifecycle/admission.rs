@@ -157,7 +157,10 @@ impl Attempt {
             // The error names the other registration if its form differs (contract R4).
             let other = rivals.iter().find(|it| it.name != name);
             let other = other.map_or_else(String::new, |it| format!(" as {}", it.name));
-            let text = format!("is already connected to this node{other}");
+            let text = format!(
+                "is already connected to this node{other}: for several copies, declare it with \
+                 [[component]], or set conflict_behaviour = \"share\""
+            );
             return Step::Decide(Err(application.conflict(&text)));
         }
         if (!rivals.is_empty() || has_remote_conflict && claim == Claim::TakeOver)

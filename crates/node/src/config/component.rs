@@ -1,0 +1,223 @@
+//! `[[component]]`: a component that owns its name (contract L5).
+//!
+//! A table resolves into a [`Declaration`], which overrides the settings of any listener, and
+//! into an uplink.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::internal::Declaration;
+use switchyard_listener::{Balance, Domain, InstanceOptions, ListenerConfig};
+use switchyard_registry::Setting;
+
+use super::listen::{
+    AccessRules, INSTANCE_KEYS, SecretOrigin, hold, millis_text, read_secret_set, secrets_text,
+};
+use super::parser::{
+    ConfigKey, ConfigValue, FromFiles, KeyTable, Parsed, Section, integer, key, list, one_of,
+    string,
+};
+use super::uplink::{UplinkChecks, UplinkSection, domain_with_spelling};
+use super::{ComponentListener, HostPort};
+
+/// Long enough for a connector's lease to run out (contract C7).
+const DEFAULT_HOLD: Duration = Duration::from_secs(15);
+const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_COPIES: u64 = 10_000;
+
+/// One `[[component]]` table.
+#[derive(Debug, Clone)]
+pub(crate) struct DeclaredComponent {
+    pub(crate) domain: Domain,
+    pub(crate) declaration: Declaration,
+    /// How many instances the operator expects.
+    pub(crate) copies: u64,
+    server: Option<HostPort>,
+    origin: SecretOrigin,
+    /// The name and clauses of its own access rule, for `check-config`.
+    access_description: Option<String>,
+}
+
+type KeyTarget = DeclaredComponent;
+
+/// Together with [`INSTANCE_KEYS`].
+const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
+    ConfigKey::resolved("password", |it: &KeyTarget| {
+        secrets_text(&it.declaration.secrets)
+    })
+    .cluster_wide_secret(),
+    ConfigKey::resolved("server", |it: &KeyTarget| {
+        list(it.server.as_ref()).to_ascii_lowercase()
+    })
+    .cluster_wide(),
+    ConfigKey::resolved("access", |it: &KeyTarget| {
+        list(it.declaration.access.iter().map(|it| it.canonical_text()))
+    })
+    .cluster_wide_secret(),
+    ConfigKey::<KeyTarget>::new(
+        "balance",
+        |section, key, it| section.assign(key, &mut it.declaration.balance, one_of),
+        |it| it.declaration.balance.to_string(),
+    )
+    .cluster_wide()
+    .always_shown(""),
+    ConfigKey::<KeyTarget>::new(
+        "hold",
+        |section, key, it| hold(section, key, &mut it.declaration.hold),
+        |it| millis_text(it.declaration.hold),
+    )
+    .cluster_wide()
+    .always_shown(" ms"),
+    key!("copies", copies, integer(1..=MAX_COPIES))
+        .cluster_wide()
+        .always_shown(""),
+]]);
+
+impl DeclaredComponent {
+    /// Reads all `[[component]]` tables, and adds their uplinks to `uplinks`. An invalid table is
+    /// reported and omitted.
+    pub(super) fn read_all(
+        root: &mut Section<'_>,
+        rules: &AccessRules<'_>,
+        listeners: &[ComponentListener],
+        checks: &mut UplinkChecks<'_>,
+        uplinks: &mut Vec<FromFiles<UplinkSection>>,
+    ) -> Vec<Self> {
+        let mut components: Vec<Self> = Vec::new();
+        for mut section in root.sections("component") {
+            if let Some((component, spelling)) = Self::read(&mut section, rules) {
+                let domain = &component.domain;
+                if components.iter().any(|it| it.domain == *domain) {
+                    let message = format!("another [[component]] has {domain} already");
+                    section.error_at_key("domain", &message);
+                } else if let Some(server) = component.server.clone() {
+                    let secrets = component.declaration.secrets.clone();
+                    let uplink =
+                        UplinkSection::declared(server, (domain.clone(), spelling), secrets);
+                    checks.check(&section, "domain", &uplink.value);
+                    uplinks.push(uplink);
+                }
+                component.compare_with(listeners, checks.hosts, &section);
+                components.push(component);
+            }
+            section.finish();
+        }
+        components
+    }
+
+    /// Also returns the domain as the server spells it.
+    fn read(section: &mut Section<'_>, rules: &AccessRules<'_>) -> Option<(Self, String)> {
+        let name = section.required("domain", exact_domain);
+        let secrets = read_secret_set(section);
+        let server = section.optional("server", super::uplink::server);
+        let access = section.optional("access", |name| {
+            Ok((Arc::new(rules.rule(name)?), rules.describe(string(name)?)))
+        });
+        let (access, access_description) = access.unzip();
+        let mut instances = InstanceOptions::default();
+        (instances.ping_timeout, instances.rejoin) = (Some(DEFAULT_PING_TIMEOUT), true);
+        INSTANCE_KEYS.read(section, &mut instances);
+        let why = "a component's uplink is plain text: for TLS, omit server and write an [[uplink]]. \
+                   For TLS towards the component, see [listen.component.tls]";
+        section.reject_misplaced("tls", why);
+        // The other keys are read even if these are invalid, so that all errors are reported.
+        let is_valid = name.is_some() && secrets.is_some();
+        let (domain, spelling) =
+            name.or_else(|| Some((Domain::prepare("invalid").ok()?, String::new())))?;
+        let (origin, secrets) = secrets.unwrap_or_else(SecretOrigin::placeholder);
+        let mut component = Self {
+            domain,
+            declaration: Declaration {
+                secrets,
+                balance: Balance::Standby,
+                hold: DEFAULT_HOLD,
+                access,
+                instances,
+            },
+            copies: 1,
+            server,
+            origin,
+            access_description,
+        };
+        KEYS.read(section, &mut component);
+        is_valid.then_some((component, spelling))
+    }
+
+    /// Warns about listeners that contradict the declaration.
+    fn compare_with(
+        &self,
+        listeners: &[ComponentListener],
+        hosts: &[Domain],
+        section: &Section<'_>,
+    ) {
+        let domain = &self.domain;
+        if !listeners.is_empty() && !listeners.iter().any(|it| it.allows(domain, hosts)) {
+            let message =
+                format!("the domains of every listener exclude {domain}, so it cannot connect");
+            section.warn_at_key("domain", &message);
+        }
+        for ListenerConfig {
+            address, secrets, ..
+        } in listeners.iter().map(|it| &it.config)
+        {
+            if secrets.by_name().contains_key(domain) {
+                let message = format!(
+                    "the entry for {domain} in the passwords of {address} has no effect: remove it"
+                );
+                section.warn_at_key("domain", &message);
+            }
+            let mut shared = secrets.shared().into_iter().flat_map(|it| it.secrets());
+            if shared.any(|it| self.declaration.secrets.secrets().any(|own| own == it)) {
+                let message = format!(
+                    "this is also the secret of the listener on {address}, so each of its \
+                     components can log in as {domain}"
+                );
+                section.warn_at_key(self.origin.key(), &message);
+            }
+        }
+    }
+
+    /// The keys whose values, or what they refer to, differ from `old`.
+    pub(super) fn changes_since(&self, old: &Self) -> Vec<&'static str> {
+        let instances = [old, self].map(|it| &it.declaration.instances);
+        let mut changes = KEYS.live_changes(old, self);
+        changes.extend(INSTANCE_KEYS.live_changes(instances[0], instances[1]));
+        changes
+    }
+
+    /// The values that nodes compare.
+    pub(super) fn settings(&self) -> Vec<Setting> {
+        let name = |key: &str| format!("component.{key} ({})", self.domain);
+        let mut settings = KEYS.named_settings(name, self);
+        settings.extend(INSTANCE_KEYS.named_settings(name, &self.declaration.instances));
+        settings
+    }
+
+    /// The names and values that `check-config` prints.
+    pub(crate) fn summary(&self) -> Vec<(&'static str, String)> {
+        let mut lines = vec![("secrets", format!("secret from {}", self.origin.key()))];
+        lines.extend(self.access_description.clone().map(|it| ("access", it)));
+        lines.extend(KEYS.summary(self, self));
+        let instances = &self.declaration.instances;
+        lines.extend(INSTANCE_KEYS.summary(instances, &InstanceOptions::default()));
+        lines
+    }
+}
+
+/// As `check-config` shows it.
+impl fmt::Display for DeclaredComponent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.server {
+            Some(server) => write!(f, "{}, behind {server}", self.domain),
+            None => self.domain.fmt(f),
+        }
+    }
+}
+
+fn exact_domain(value: ConfigValue<'_>) -> Parsed<(Domain, String)> {
+    match string(value)?.contains('*') {
+        true => value.reject("expected one domain: write a [[component]] for each"),
+        false => domain_with_spelling(value),
+    }
+}
