@@ -8,6 +8,7 @@ mod access;
 mod declarations;
 mod domain_patterns;
 mod listener_config;
+mod live_config;
 mod secrets;
 
 pub use access::{
@@ -18,8 +19,9 @@ pub(crate) use declarations::ComponentSettings;
 pub use declarations::{Declaration, Declarations};
 pub use domain_patterns::DomainPatterns;
 pub use listener_config::{
-    Balance, ConflictBehaviour, ConflictScope, ListenerConfig, OutboxLimits, ServerRules,
+    Balance, ConflictBehaviour, ConflictScope, InstanceOptions, ListenerConfig, OutboxLimits,
+    ServerRules,
 };
-pub use listener_config::{InstanceOptions, LiveConfig};
+pub use live_config::LiveConfig;
 pub(crate) use secrets::Candidates;
 pub use secrets::{SecretSet, Secrets};
