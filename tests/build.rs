@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 const PROTO_ROOT: &str = "../proto";
-const PEER: [&str; 5] = [
+const PEER: [&str; 6] = [
+    "switchyard/peer/v1/events.proto",
     "switchyard/peer/v1/raft.proto",
     "switchyard/peer/v1/link.proto",
     "switchyard/peer/v1/history.proto",
@@ -17,7 +18,9 @@ const PEER: [&str; 5] = [
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={PROTO_ROOT}");
     let descriptors = protox::compile(PEER, [PROTO_ROOT])?;
-    tonic_prost_build::configure().compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .extern_path(".switchyard.events.v1.Event", "()")
+        .compile_fds(descriptors)?;
     let list = Path::new(&env::var("OUT_DIR")?).join("protocols.txt");
     Ok(fs::write(
         list,

@@ -9,6 +9,8 @@ use std::{env, fs};
 use prost::Message as _;
 
 const PROTO_ROOT: &str = "../../proto";
+const EVENTS: &str = "switchyard/events/v1/events.proto";
+const EVENT_COPIES: &str = "switchyard/peer/v1/events.proto";
 const HISTORY: &str = "switchyard/peer/v1/history.proto";
 const LINK: &str = "switchyard/peer/v1/link.proto";
 const ROOMS: &str = "switchyard/peer/v1/rooms.proto";
@@ -17,7 +19,7 @@ const TRAFFIC: &str = "switchyard/traffic/v1/traffic.proto";
 fn main() -> Result<(), Box<dyn Error>> {
     let commit = commit().unwrap_or_else(|| "unknown".to_owned());
     println!("cargo:rustc-env=SWITCHYARD_BUILT_FROM={commit}");
-    for proto in [HISTORY, LINK, ROOMS, TRAFFIC] {
+    for proto in [EVENTS, EVENT_COPIES, HISTORY, LINK, ROOMS, TRAFFIC] {
         println!("cargo:rerun-if-changed={PROTO_ROOT}/{proto}");
     }
     let link = protox::compile([HISTORY, LINK, ROOMS], [PROTO_ROOT])?;
@@ -44,8 +46,24 @@ fn main() -> Result<(), Box<dyn Error>> {
         .type_attribute("Queue", "#[derive(serde::Serialize)]")
         .type_attribute("Remote", "#[derive(serde::Serialize)]")
         .type_attribute("TestStep", "#[derive(serde::Serialize)]")
+        .type_attribute("Bounce", "#[derive(serde::Serialize)]")
         .btree_map(".")
         .compile_fds(traffic)?;
+    // The import is compiled on its own, so that reflection lists only the public service.
+    let mut copies = protox::compile([EVENT_COPIES], [PROTO_ROOT])?;
+    copies.file.retain(|file| file.name() == EVENT_COPIES);
+    let events = protox::compile([EVENTS], [PROTO_ROOT])?;
+    fs::write(
+        out_dir.join("events_descriptor.bin"),
+        events.encode_to_vec(),
+    )?;
+    tonic_prost_build::configure()
+        .type_attribute("Event", "#[derive(serde::Serialize)]")
+        .type_attribute("ListEventsResponse", "#[derive(serde::Serialize)]")
+        .compile_fds(events)?;
+    tonic_prost_build::configure()
+        .extern_path(".switchyard.events.v1.Event", "crate::events::proto::Event")
+        .compile_fds(copies)?;
     Ok(())
 }
 

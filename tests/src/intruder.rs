@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
+use self::api::event_copies_client::EventCopiesClient;
 use self::api::history_client::HistoryClient;
 use self::api::joins_client::JoinsClient;
 use self::api::link_client::LinkClient;
@@ -37,6 +38,7 @@ use crate::Node;
     clippy::all
 )]
 pub(crate) mod api {
+    include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.events.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.history.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rooms.rs"));
@@ -45,7 +47,7 @@ pub(crate) mod api {
 
 /// The calls on the peer port. `Hello` is open to any certificate, so it counts as refused if its
 /// response omits the membership.
-pub const CALLS: [&str; 29] = [
+pub const CALLS: [&str; 31] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -75,6 +77,8 @@ pub const CALLS: [&str; 29] = [
     "Merge",
     "Offer",
     "Copy",
+    "Bounces",
+    "Pull",
 ];
 
 /// A client with a certificate that makes calls which only other nodes may make.
@@ -543,6 +547,24 @@ impl ForgedIdentity {
                     changes: Vec::new(),
                 };
                 JoinsClient::new(channel).merge(request).await.map(drop)
+            }
+            "Pull" => {
+                let request = api::PullRequest {
+                    node: self.id,
+                    ..Default::default()
+                };
+                EventCopiesClient::new(channel)
+                    .pull(request)
+                    .await
+                    .map(drop)
+            }
+            "Bounces" => {
+                let request = api::BouncesRequest {
+                    domain: "a.example".to_owned(),
+                    node: self.id,
+                    at: None,
+                };
+                TrafficClient::new(channel).bounces(request).await.map(drop)
             }
             "Offer" => {
                 let request = api::OfferRequest { node: self.id };

@@ -12,6 +12,7 @@ mod api_access;
 mod cli;
 mod config;
 mod entity;
+mod events;
 mod federation;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -1,6 +1,6 @@
 //! Formats quantities for display, with about three digits and no space, to fit narrow columns.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// `999B`, `1.2KiB`, `120MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
@@ -32,6 +32,34 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// A time in milliseconds since 1970, as the API reports it.
+pub(crate) fn unix_millis(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, millis)
+}
+
+/// `2026-03-01 04:05:06`, in UTC.
+pub(crate) fn date_time(unix_millis: u64) -> String {
+    const DAYS_IN_400_YEARS: u64 = 146_097;
+    let (days, s) = (unix_millis / 86_400_000, unix_millis / 1000 % 86_400);
+    let (mut year, mut month) = (1970 + days / DAYS_IN_400_YEARS * 400, 1);
+    let mut day = days % DAYS_IN_400_YEARS;
+    while let Some(rest) = day.checked_sub(days_in(year, month)) {
+        (day, year, month) = (rest, year + month / 12, month % 12 + 1);
+    }
+    let (day, hour, minute, second) = (day + 1, s / 3600, s / 60 % 60, s % 60);
+    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
+}
+
+const fn days_in(year: u64, month: u64) -> u64 {
+    match month {
+        2 if year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400) => 29,
+        2 => 28,
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    }
+}
+
 fn scaled(mut value: f64, step: f64, units: [&str; 5]) -> String {
     let mut unit = 0;
     while value >= 999.5 && unit + 1 < units.len() {
@@ -45,6 +73,17 @@ fn scaled(mut value: f64, step: f64, units: [&str; 5]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dates_know_leap_years() {
+        let dates = [0, 951_868_799, 4_107_542_400].map(|s| date_time(s * 1000));
+        let expected = [
+            "1970-01-01 00:00:00",
+            "2000-02-29 23:59:59",
+            "2100-03-01 00:00:00",
+        ];
+        assert_eq!(dates, expected);
+    }
 
     #[test]
     fn rounding_adds_no_digit() {

@@ -1,7 +1,9 @@
 //! Export new items here if only the `node` crate needs them. They may change in any release, and
 //! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.
 
+pub use crate::event_log::{TableFeed, TableUpdate};
 pub use crate::raft::disk::replace_private_file;
 pub use crate::registry::ClusterMember;
 pub use crate::stepped::{LogEntry, SteppedLeader, SteppedReplica};
+pub use crate::table::{Delta, FullRow, IncarnationEnd, TableChange};
 pub use crate::table::{InstanceRow, NodeView, Precedence, Presence, RegistryTable};

@@ -89,6 +89,7 @@ fn calls_of_peers() -> Vec<&'static str> {
     let protocol = [
         include_str!("../../../proto/switchyard/peer/v1/raft.proto"),
         include_str!("../../../proto/switchyard/peer/v1/link.proto"),
+        include_str!("../../../proto/switchyard/peer/v1/events.proto"),
         include_str!("../../../proto/switchyard/peer/v1/history.proto"),
         include_str!("../../../proto/switchyard/peer/v1/rooms.proto"),
         include_str!("../../../proto/switchyard/traffic/v1/traffic.proto"),

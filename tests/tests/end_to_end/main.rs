@@ -18,6 +18,7 @@ mod diagnosis;
 mod disk;
 mod documents;
 mod entity;
+mod events;
 mod expiry;
 mod faults;
 mod federation;

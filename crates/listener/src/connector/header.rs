@@ -77,6 +77,8 @@ pub(super) struct NodeCapabilities {
     pub(super) has_resumption: bool,
     /// Revision 1: the node understands `<end/>`, and signs its pings.
     pub(super) is_revised: bool,
+    /// The node understands `<cause/>`.
+    pub(super) takes_causes: bool,
     pub(super) max_stanza_size: Option<u32>,
     pub(super) write_timeout: Option<Duration>,
 }
@@ -91,6 +93,7 @@ impl NodeCapabilities {
         Self {
             has_resumption: number("resumption") == Some(1),
             is_revised: number("revision") >= Some(1),
+            takes_causes: number("causes") == Some(1),
             max_stanza_size: number("max_stanza_size"),
             write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),
         }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::ops::Add;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -274,6 +274,13 @@ pub trait Observer: Debug + Send + Sync {
 
     /// The component at `peer` has disconnected.
     fn ended(&self, peer: SocketAddr, reason: &str);
+
+    /// Like [`Self::ended`], which the listener calls only through this method. The stream began to
+    /// close `at` this time.
+    #[doc(hidden)]
+    fn closed(&self, peer: SocketAddr, reason: &str, _is_hung: bool, _at: SystemTime) {
+        self.ended(peer, reason);
+    }
 
     /// These runs were written. Each is its bytes and its number of stanzas; the last may be
     /// truncated.

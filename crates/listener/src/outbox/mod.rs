@@ -111,6 +111,8 @@ struct OutboxState {
     share: Share,
     closed: Option<CloseReason>,
     reset_text: Option<&'static str>,
+    /// See [`Outbox::explain`].
+    explanation: Option<Box<str>>,
     /// Set while the writer waits for deliveries.
     writer: Option<Waker>,
     compactor: Compactor,
@@ -179,6 +181,7 @@ impl Outbox {
                 share: Share::new(Arc::clone(&account)),
                 closed: None,
                 reset_text: None,
+                explanation: None,
                 writer: None,
                 compactor: Compactor::default(),
             }),

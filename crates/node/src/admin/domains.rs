@@ -84,6 +84,7 @@ impl DomainMonitor {
             let counters = || previous.remove(domain).unwrap_or_default();
             configured.entry(domain.to_owned()).or_insert_with(counters);
         }
+        (self.switch.meters().events()).count_takeovers_of(configured.keys().cloned());
     }
 
     /// Counts reconnects. Never returns.
@@ -243,6 +244,11 @@ impl DomainMonitor {
             (vec![("domain", domain), ("server", server)], value)
         });
         scrape.labelled_gauges("domain_uplink_probes_ignored", help, samples);
+        let takeovers = self.switch.meters().events().takeovers();
+        let help = "Standbys that were promoted, on all nodes";
+        scrape.counter("takeovers", help, takeovers.total);
+        let help = "Standbys of a configured domain that were promoted, on all nodes";
+        scrape.counters("domain_takeovers", help, "domain", takeovers.by_domain);
         let configured = self.configured.lock();
         let help = "Instances of a configured domain that replaced an earlier one, on all nodes";
         let counts = configured

@@ -27,7 +27,8 @@ use super::rules::{BEARER, Denial};
 use super::{ApiAccess, ApiRole};
 
 /// The calls with large responses, which need a page permit.
-const PAGED_CALLS: [&str; 2] = [
+const PAGED_CALLS: [&str; 3] = [
+    "/switchyard.events.v1.Events/List",
     "/switchyard.registry.v1.Registry/List",
     "/switchyard.traffic.v1.Traffic/Connections",
 ];

@@ -10,11 +10,13 @@ use tonic::Status;
 pub(crate) const BEARER: &str = "Bearer ";
 /// The services and methods open to readers. Everything else requires an administrator, including
 /// calls added later.
-const READ_CALLS: [&str; 8] = [
+const READ_CALLS: &[&str] = &[
     "/grpc.health.v1.Health/",
     "/grpc.reflection.",
     "/switchyard.cluster.v1.Cluster/Status",
+    "/switchyard.events.v1.Events/List",
     "/switchyard.registry.v1.Registry/",
+    "/switchyard.traffic.v1.Traffic/Bounces",
     "/switchyard.traffic.v1.Traffic/Connections",
     "/switchyard.traffic.v1.Traffic/Remotes",
     "/switchyard.traffic.v1.Traffic/Trace",
@@ -138,8 +140,8 @@ impl From<Denial> for Status {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum ApiRole {
-    /// `Lookup`, `List`, `Watch`, `Status`, connections, traces without payloads, health and
-    /// reflection.
+    /// `Lookup`, `List`, `Watch`, `Status`, events, connections, bounces, traces without payloads,
+    /// health and reflection.
     #[default]
     Read,
     /// Every call, including those that change the cluster.

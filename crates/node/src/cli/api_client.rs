@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use futures::FutureExt;
-use switchyard_listener::Secret;
+use switchyard_listener::{Domain, Secret};
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::{
     AddRequest, ChangeProgress, DrainRequest, PromoteRequest, RemoveRequest, StatusRequest,
@@ -31,12 +31,14 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::admin::traffic::MAX_RESPONSE_BYTES;
 use crate::admin::traffic::proto::traffic_client::TrafficClient;
 use crate::admin::traffic::proto::{
-    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse,
-    DrainInstanceRequest, RemotesRequest, RemotesResponse, TestRequest, TestStep, TraceRequest,
-    TraceResponse, WaitingRequest, WaitingResponse,
+    BouncesRequest, BouncesResponse, ConnectionsRequest, ConnectionsResponse, DisconnectRequest,
+    DisconnectResponse, DrainInstanceRequest, RemotesRequest, RemotesResponse, TestRequest,
+    TestStep, TraceRequest, TraceResponse, WaitingRequest, WaitingResponse,
 };
 use crate::api_access::BEARER;
 use crate::config::HostPort;
+use crate::events::proto::events_client::EventsClient;
+use crate::events::proto::{ListEventsRequest, ListEventsResponse};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -230,6 +232,22 @@ impl ApiClient {
         let mut client =
             TrafficClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
         self.response_body(client.connections(request).await)
+    }
+
+    /// Lists the events of the cluster, or of one domain.
+    pub(crate) async fn events(
+        &self,
+        domain: Option<&Domain>,
+    ) -> anyhow::Result<ListEventsResponse> {
+        let domain = domain.map(Domain::to_string);
+        let mut client = EventsClient::new(self.channel.clone());
+        self.response_body(client.list(ListEventsRequest { domain }).await)
+    }
+
+    /// Lists the latest bounces from and to a domain.
+    pub(crate) async fn bounces(&self, request: BouncesRequest) -> anyhow::Result<BouncesResponse> {
+        let mut client = TrafficClient::new(self.channel.clone());
+        self.response_body(client.bounces(request).await)
     }
 
     /// Closes the connections of a component.

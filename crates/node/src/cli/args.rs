@@ -44,6 +44,11 @@ pub(crate) enum CliCommand {
     Connect(ConnectArgs),
     /// Run three nodes on this machine, and kill one while two components exchange messages
     Demo(DemoArgs),
+    /// List connections, takeovers, drains, hung copies, uplink gaps and node losses, with their causes
+    ///
+    /// Any node has the whole cluster's last 1000 events, also after a restart. Example: switchyard events --domain
+    /// irc.chat.example
+    Events(EventsArgs),
     /// Check whether a node is ready; exits 0 if it is, 1 if not
     Health(HealthArgs),
     /// Write a man page for each command
@@ -205,7 +210,7 @@ pub(crate) struct ComponentsArgs {
     /// What to do in place of listing them.
     #[command(subcommand)]
     pub(crate) command: Option<ComponentsCommand>,
-    /// Show only this domain, in detail
+    /// Show only this domain, in detail, with its latest disconnects and bounces
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) domain: Option<Domain>,
     /// Show only components connected to this node
@@ -254,6 +259,17 @@ pub(crate) struct DisconnectArgs {
     /// Only its connection to this node [default: all nodes]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
+    /// Whom to ask, and how to print
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// Arguments of `events`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct EventsArgs {
+    /// Show only the events of this domain
+    #[arg(long, value_name = "DOMAIN")]
+    pub(crate) domain: Option<Domain>,
     /// Whom to ask, and how to print
     #[command(flatten)]
     pub(crate) api: ApiArgs,

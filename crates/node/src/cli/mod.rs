@@ -13,6 +13,7 @@ mod cluster;
 mod components;
 mod connect;
 mod demo;
+mod events;
 mod exit;
 mod health;
 mod manual;
@@ -38,6 +39,7 @@ pub fn main() -> ExitCode {
         CliCommand::Components(args) => components::run(&args),
         CliCommand::Connect(args) => connect::run(&args),
         CliCommand::Demo(args) => demo::run(&args),
+        CliCommand::Events(args) => events::run(&args),
         CliCommand::Health(args) => health::run(&args),
         CliCommand::ManPages { dir } => manual::write_pages(&dir),
         CliCommand::S2s(command) => s2s::run(&command),

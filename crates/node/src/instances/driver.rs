@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, join_all, maybe_done};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use switchyard_listener::{
-    Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Permit, RegisterError,
-    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
+    Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Outbox, Permit,
+    RegisterError, RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::{
     DomainKey, Loss, Name, NodeId, Registration, RegistrationError, RegistrationId, Registry,
@@ -28,8 +29,9 @@ use super::lifecycle::{
 };
 use super::local_instance::LocalInstance;
 use super::view::ClusterView;
+use crate::events::{EventKind, EventSource};
 use crate::task::spawn;
-use crate::telemetry::meters::{ConnectionKind, Meters};
+use crate::telemetry::meters::Meters;
 use crate::telemetry::proto::ConnectionsRequest;
 use crate::telemetry::proto::traffic_client::TrafficClient;
 use crate::undeliverable::Undeliverable;
@@ -138,7 +140,7 @@ impl Instances {
     ) -> Result<bool, RegistrationError> {
         let mut instances = self.0.cluster.locals.all_at(domain).into_iter();
         let found = instances.find(|it| it.registration == id);
-        let drained = found.map(|it| self.0.drain(it.connection, limit));
+        let drained = found.map(|it| self.0.drain(&it, limit, "drained by an operator"));
         Ok(drained.transpose()?.is_some())
     }
 
@@ -218,6 +220,10 @@ impl Instances {
             }
             None => None,
         };
+        let previous = match intent {
+            Intent::Resume(token) => this.registry.find_token(&name, &token).map(|it| it.0),
+            _ => None,
+        };
         let (connection, outbox) = (request.connection, Arc::clone(&request.outbox));
         let application = Application {
             request,
@@ -230,12 +236,7 @@ impl Instances {
         let stopped = || RegisterError::Unavailable(RegistrationError::Stopped.to_string());
         let admission = outcome.await.map_err(|_| stopped())??;
         if matches!(admission, Admission::Plain | Admission::Resumable) {
-            (this.meters).add(
-                ConnectionKind::Component,
-                name.domain.as_str(),
-                None,
-                &outbox,
-            );
+            this.admitted(&name, connection, &outbox, previous);
         }
         Ok(admission)
     }
@@ -316,7 +317,16 @@ impl Supervision for SupervisedConnection {
     }
 
     fn drain(&self, limit: Duration) {
-        if self.0.drain(self.1.connection, limit).is_err() {
+        tracing::info!(
+            event = "instance_draining",
+            domain = %self.1.name.domain,
+            "A connector drains its instance"
+        );
+        if self
+            .0
+            .drain(&self.1, limit, "drained by its connector")
+            .is_err()
+        {
             self.1.outbox.close(CloseReason::Disconnected);
         }
     }
@@ -325,10 +335,69 @@ impl Supervision for SupervisedConnection {
 // === events and actions ===
 
 impl Driver {
-    fn drain(self: &Arc<Self>, id: ConnectionId, limit: Duration) -> Result<(), RegistrationError> {
+    /// `why` applies unless the instance's connector has given a cause.
+    fn drain(
+        self: &Arc<Self>,
+        instance: &LocalInstance,
+        limit: Duration,
+        why: &str,
+    ) -> Result<(), RegistrationError> {
         self.registry.check_drain()?;
-        self.update(|it, cx| it.drain(id, limit, cx));
+        let outbox = &instance.outbox;
+        outbox.explain(why);
+        let (source, _) = self.event_source(&instance.name, instance.registration, outbox);
+        let cause = outbox.explanation().unwrap_or_else(|| why.to_owned());
+        (self.meters.events()).record(EventKind::Draining, &source, &cause, SystemTime::now());
+        self.update(|it, cx| it.drain(instance.connection, limit, cx));
         Ok(())
+    }
+
+    /// Starts to observe a connection. `previous` is the node on which its token was last.
+    fn admitted(
+        &self,
+        name: &Name,
+        connection: ConnectionId,
+        outbox: &Arc<Outbox>,
+        previous: Option<NodeId>,
+    ) {
+        let present = self.cluster.locals.present(name);
+        let instance = present.iter().find(|it| it.connection == connection);
+        // It may have been replaced already.
+        let id = instance.map_or_else(
+            || self.cluster.locals.next_registration(),
+            |it| it.registration,
+        );
+        let (source, is_resumed) = self.event_source(name, id, outbox);
+        let kind = match is_resumed {
+            true => EventKind::Resumed,
+            false => EventKind::Connected,
+        };
+        let previous = previous.and_then(|it| self.registry.routes().node(it));
+        let cause = previous.map(|it| format!("its connection to {} ended", it.name));
+        let events = self.meters.events();
+        events.record(kind, &source, &cause.unwrap_or_default(), SystemTime::now());
+        self.meters.add_component(source, outbox);
+    }
+
+    /// Also returns whether the connection continues an earlier one.
+    fn event_source(
+        &self,
+        name: &Name,
+        id: RegistrationId,
+        outbox: &Outbox,
+    ) -> (EventSource, bool) {
+        let listed = self.registry.component(name, id).unwrap_or_default();
+        let peer = outbox.meter().endpoint();
+        let peer = peer.and_then(|it| it.address.parse::<SocketAddr>().ok());
+        let source = EventSource {
+            registration: id,
+            domain: name.domain.to_string(),
+            instance: listed.instance,
+            address: peer
+                .map(|it| it.ip().to_canonical().to_string())
+                .unwrap_or_default(),
+        };
+        (source, listed.resumptions > 0)
     }
 
     /// For an event that yields no action.

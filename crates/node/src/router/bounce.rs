@@ -5,9 +5,12 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use memchr::memmem;
 use switchyard_listener::jid::{self, strict};
-use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter};
+use switchyard_listener::{
+    Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter, may_bounce,
+};
 
 use crate::stanzas::rewrite_addresses;
+use crate::telemetry::meters::{BounceReason, MAX_BOUNCES};
 use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 use crate::undeliverable::Undeliverable;
 
@@ -22,7 +25,7 @@ pub(super) struct BounceErrors {
 }
 
 /// `is_remote` tells whether an address is outside the cluster, and `is_spared` whether a room's
-/// stanza must not bounce.
+/// stanza must not bounce. `note` gets the last few stanzas.
 pub(super) fn errors(
     delivery: &Delivery,
     stanzas: &[Stanza],
@@ -30,12 +33,13 @@ pub(super) fn errors(
     is_remote: impl Fn(&[u8]) -> bool,
     is_spared: impl Fn(&Stanza) -> bool,
     tracer: &Tracer,
+    note: impl Fn(&Stanza, BounceReason<'_>),
 ) -> BounceErrors {
     let (buffer, (condition, reason)) = (&delivery.bytes, why.error());
     let (mut bounces, mut substitutes) = (BytesMut::new(), BytesMut::new());
     let (mut bounced, mut substituted) = (0, 0);
     let is_filtered = why == Undeliverable::Filtered;
-    for stanza in stanzas {
+    for (index, stanza) in stanzas.iter().enumerate() {
         let fault = is_filtered
             .then(|| filter::check_strict(buffer, stanza).err())
             .flatten();
@@ -55,7 +59,17 @@ pub(super) fn errors(
             }
             _ => false,
         };
-        if would_kick || is_room_broadcast(buffer, stanza) && is_spared(stanza) {
+        let is_withheld = would_kick || is_room_broadcast(buffer, stanza) && is_spared(stanza);
+        if stanzas.len() - index <= MAX_BOUNCES {
+            let reason = BounceReason {
+                label: why.into(),
+                condition,
+                text: &text,
+                is_dropped: is_withheld || !may_bounce(buffer, stanza),
+            };
+            note(stanza, reason);
+        }
+        if is_withheld {
             tracer.record_framed(buffer, traced, || {
                 TraceEvent::new(TraceAction::Dropped, &*text)
             });

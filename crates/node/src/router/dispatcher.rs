@@ -430,6 +430,10 @@ impl Dispatcher {
             is_remote,
             is_spared,
             &self.egress.tracer,
+            |stanza, reason| {
+                let is_local = |it: &Domain| self.resolver.domains.contains(it);
+                (self.meters).note_bounce(&delivery.bytes, stanza, reason, is_local);
+            },
         );
         self.egress.metrics.bounced(why, bounces.count.into());
         self.egress

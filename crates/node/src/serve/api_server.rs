@@ -21,6 +21,7 @@ use super::readiness::ServiceState;
 use crate::admin::traffic::proto::DESCRIPTOR_SET;
 use crate::admin::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
 use crate::api_access::{ApiGate, MAX_CALLS_PER_CONNECTION, guard};
+use crate::events::proto as events;
 use crate::tls::{
     GrpcPortLimits, LivePortTls, authenticate_on_entry, authenticate_on_success, incoming,
 };
@@ -58,6 +59,7 @@ pub(super) async fn serve(
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(API_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(events::DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     // A watch or a reflection stream may stay open indefinitely, so shutdown does not wait for it.
@@ -127,7 +129,11 @@ impl HealthFollower {
             true => ServingStatus::Serving,
             false => ServingStatus::NotServing,
         };
-        for service in API_SERVICES.into_iter().chain([TRAFFIC, WHOLE_NODE]) {
+        for service in API_SERVICES.into_iter().chain([
+            TRAFFIC,
+            events::events_server::SERVICE_NAME,
+            WHOLE_NODE,
+        ]) {
             self.reporter.set_service_status(service, status).await;
         }
     }

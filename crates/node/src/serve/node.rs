@@ -27,12 +27,14 @@ use super::renewal::CertificateWatcher;
 use super::security::PortSecurity;
 use super::{api_server, node_metrics, peer_server, settings};
 use crate::admin::domains::DomainMonitor;
+use crate::admin::events::EventService;
 use crate::admin::http::{HttpServer, HttpState};
 use crate::admin::page::{self, HistoryRecorder, PageReporter};
 use crate::admin::traffic::{TrafficScope, TrafficService};
 use crate::config::profile::NodeProfile;
 use crate::config::{Http, NodeConfig, PageAccess};
 use crate::entity::Entity;
+use crate::events::{self, EventCopier, EventFile, EventKind};
 use crate::federation::{DialbackKeys, Federation};
 use crate::instances::Instances;
 use crate::logging::Logging;
@@ -65,6 +67,7 @@ pub(super) struct RunningNode {
     peers: Arc<Peers>,
     joins: Replication,
     record: RecordKeeper,
+    event_file: EventFile,
     components: Arc<ComponentPorts>,
     uplinks: Arc<UplinkManager>,
     domains: Arc<DomainMonitor>,
@@ -172,7 +175,10 @@ impl RunningNode {
             registry.clone(),
         );
         let data_dir = &reloader.running.node.data_dir;
+        let events = switch.meters().events();
+        events.attach(registry.clone());
         let mut node = Self {
+            event_file: EventFile::open(events.clone(), data_dir),
             state: ServiceState::new(registry.clone()),
             record: RecordKeeper::open(joins.clone(), registry.clone(), data_dir),
             joins,
@@ -226,6 +232,7 @@ impl RunningNode {
             .map(|server| server.with_routes(self.domains.routes()))
             .zip(http)
             .map(|(server, http)| self.add_page(server, http, traffic, recorder));
+        let events = self.serve_events();
         let stop = &self.tasks.stop_servers;
         let servers = &mut self.tasks.servers;
         if let Some(listener) = ports.peers {
@@ -234,6 +241,7 @@ impl RunningNode {
             services.add_service(self.peers.service());
             services.add_service(for_peers);
             services.add_service(history);
+            services.add_service(events.copier.service());
             services.add_service(self.joins.service());
             services.add_service(self.record.service());
             servers.spawn(
@@ -254,6 +262,7 @@ impl RunningNode {
             .with_balancer(Arc::new(self.switch.clone()))
             .add_to(&mut api);
         api.add_service(for_all.max_decoding_message_size(MAX_REQUEST_BYTES));
+        api.add_service(events.server());
         let api = api_server::serve(
             ports.api,
             security.api_server(),
@@ -296,6 +305,21 @@ impl RunningNode {
         }
         for listener in ports.components {
             self.components.serve(listener);
+        }
+    }
+
+    /// Starts the tasks that record, copy and save events.
+    fn serve_events(&mut self) -> EventService {
+        let (log, registry) = (self.switch.meters().events().clone(), self.registry.clone());
+        let copier = EventCopier::new(log.clone(), registry.clone());
+        let recording = events::follow_table(log.clone(), registry.clone(), registry.table_feed());
+        let (copying, saving) = (copier.clone().run(), self.event_file.clone().run());
+        let running = async { match tokio::join!(recording, copying, saving).1 {} };
+        self.tasks.servers.spawn(running.boxed());
+        EventService {
+            log,
+            copier,
+            registry,
         }
     }
 
@@ -420,7 +444,9 @@ impl RunningNode {
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
         let links = self.peers.shutdown(Instant::now() + LINK_DRAIN);
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
-        self.record.save().await;
+        // Without a quorum, the table does not learn that the node has stopped gracefully.
+        (self.switch.meters().events()).record_node(EventKind::NodeLeft, "it was stopped");
+        tokio::join!(self.record.save(), self.event_file.save());
         if self.registry.has_joined_majority() {
             // It may have been elected meanwhile.
             self.registry.transfer_leadership().await;
@@ -449,10 +475,15 @@ async fn follow_drain(
         })?;
         switch.resume();
         uplinks.resume();
+        (switch.meters().events()).record_node(EventKind::NodeUndrained, "");
         Ok(())
     };
     loop {
         registry.drain().until_drained().await;
+        (switch.meters().events()).record_node(EventKind::NodeDrained, "");
+        for instance in switch.locals().all() {
+            instance.outbox.explain("its node was drained");
+        }
         registry.transfer_leadership().await;
         switch.stop();
         stop_connections(&switch, &components, &uplinks).await;

@@ -24,6 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
+use super::gaps::GapRecorder;
 use super::loop_check;
 use super::machine::{
     StatusChange, UplinkCommand, UplinkEvent, UplinkMachine, UplinkRecord, UplinkView,
@@ -112,6 +113,7 @@ impl UplinkDriver {
         );
         let mut incarnation = rows.cx.registry.incarnation();
         let (mut event, mut is_stopping) = (None, false);
+        let mut gaps = GapRecorder::default();
         loop {
             let seen = cluster.generation();
             incarnation.mark_unchanged();
@@ -120,6 +122,8 @@ impl UplinkDriver {
                 None => machine.poll(rows, Instant::now()),
             }
             while let Some(command) = machine.next_command() {
+                let hands_over = is_stopping.then(|| self.draining.is_cancelled());
+                gaps.observe(&command, rows, hands_over);
                 self.execute(&router, command, &mut resources);
             }
             if machine.is_stopped() {

@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
-    StanzaBatch, StanzaCondition, StanzaKind, error_reply,
+    StanzaBatch, StanzaCondition, StanzaKind, error_reply, may_bounce,
 };
 use tokio::time::Instant;
 
@@ -23,6 +23,7 @@ use super::rows;
 use super::table::Uplink;
 use crate::stanzas::{canonical_sender, rewrite_addresses};
 use crate::task::spawn;
+use crate::telemetry::meters::BounceReason;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
 
@@ -282,6 +283,13 @@ impl<R: UplinkRouter> HostSession<R> {
     /// server.
     fn refuse(&self, bytes: &[u8], stanza: &Stanza, condition: StanzaCondition, text: &str) {
         self.outbox.meter().count_refused("invalid", 1);
+        let reason = BounceReason {
+            label: "invalid",
+            condition,
+            text,
+            is_dropped: !may_bounce(bytes, stanza),
+        };
+        (self.cx.meters).note_bounce(bytes, stanza, reason, |it| self.router.is_local(it));
         self.cx
             .meters
             .tracer()

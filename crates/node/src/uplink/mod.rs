@@ -12,6 +12,7 @@ mod announcements;
 mod connection_task;
 mod context;
 mod driver;
+mod gaps;
 mod host_session;
 mod loop_check;
 mod loss;

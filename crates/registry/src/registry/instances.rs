@@ -1,11 +1,13 @@
 //! The methods of [`Registry`] for individual instances: their roles, draining, holds and
 //! resumption.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
 use super::Registry;
+use crate::event_log::TableFeed;
 use crate::pb::registry::Component;
 use crate::raft::ReplicaState;
 use crate::service::convert;
@@ -70,6 +72,13 @@ impl Registry {
                 version: self.cluster_version(),
             })
         })
+    }
+
+    /// Subscribes to this node's copy of the table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn table_feed(&self) -> TableFeed {
+        TableFeed::new(Arc::clone(&self.core.replica))
     }
 
     /// Whether every member that has ever joined supports [`ClusterVersion::V3`].

@@ -9,14 +9,17 @@ use crate::{Incarnation, InstanceRecord, InstanceRole, NodeId, Registration, Reg
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Delta {
-    pub(crate) revision: u64,
-    pub(crate) changes: Vec<TableChange>,
+pub struct Delta {
+    /// The index of the entry.
+    pub revision: u64,
+    /// Its effects.
+    pub changes: Vec<TableChange>,
 }
 
 /// One change to the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum TableChange {
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum TableChange {
     /// A row was added.
     Added(FullRow),
     /// A row was removed. The role is [`InstanceRole::Awaited`] if the instance is expected back.
@@ -39,13 +42,17 @@ pub(crate) enum TableChange {
 /// A row with a copy of its node's details, since the node may have left the table by the time the
 /// row is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FullRow {
-    pub(crate) registration: Registration,
-    pub(crate) role: InstanceRole,
-    pub(crate) node_name: Arc<str>,
-    pub(crate) record: Option<InstanceRecord>,
-    /// See [`Table::instance_name`](super::Table::instance_name).
-    pub(crate) instance: String,
+pub struct FullRow {
+    /// The row.
+    pub registration: Registration,
+    /// Its role when it changed.
+    pub role: InstanceRole,
+    /// The name of its node.
+    pub node_name: Arc<str>,
+    /// Present if the instance can outlive its connection.
+    pub record: Option<InstanceRecord>,
+    /// The id by which operators refer to the instance.
+    pub instance: String,
     /// The node's served hosts.
     pub(crate) hosts: ServedHosts,
 }
@@ -63,7 +70,7 @@ pub struct NodeInfo {
 
 /// Why an incarnation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IncarnationEnd {
+pub enum IncarnationEnd {
     /// The node left gracefully.
     Left,
     /// The node's lease expired.

@@ -40,7 +40,7 @@ pub(crate) use self::command::{
 };
 pub use self::component_table::RegistryTable;
 pub use self::delta::NodeInfo;
-pub(crate) use self::delta::{Delta, FullRow, IncarnationEnd, TableChange};
+pub use self::delta::{Delta, FullRow, IncarnationEnd, TableChange};
 pub use self::precedence::Precedence;
 pub use self::routes::{Listing, NodeEvent, Routes};
 pub(crate) use self::rows::{ComponentRow, NodeRecord, ServedHosts};

@@ -3,11 +3,12 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::causes::{CloseCause, EndFacts};
 use super::handler::ComponentHandler;
 use super::resumable::NoSession;
 use super::{ComponentConnection, RegisteredStream};
@@ -36,23 +37,6 @@ const REPLACED_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A reader that has stopped, and the cause.
 type StoppedReader<S> = (Box<Reader<ComponentHandler<S>>>, ReadEnd);
-
-/// Why the listener closes a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CloseCause {
-    /// The component's secret or name is no longer valid.
-    Revoked,
-    /// The node or the listener stops.
-    Stopping(CloseReason),
-    /// The component must register again.
-    Reconfigured,
-    /// The component has stopped replying to pings.
-    Hung,
-    /// A resumable client has sent `<end/>`. It still acknowledges what is flushed.
-    Left,
-    /// The listener did not initiate it: the reader ended, or the outbox was closed.
-    Connection,
-}
 
 /// A stream that must be closed.
 pub(super) struct ClosingStream<'a> {
@@ -114,8 +98,15 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             pings.close(has_write_failed || has_input_ended || ending.cause == CloseCause::Left);
         }
+        let facts = EndFacts {
+            at: SystemTime::now(),
+            cause: ending.cause,
+            is_cut_off: ended.as_ref().is_some_and(|(it, _)| it.is_cut_off()),
+            is_resumable: ending.acks.is_some(),
+            runs_command: self.stream.runs_command(),
+        };
         if ending.cause == CloseCause::Hung {
-            return self.drop_hung(ending, reading).await;
+            return self.drop_hung(ending, facts, reading).await;
         }
         if let Some((_, ReadEnd::Lost(_))) = ended {
             ending.writer.abandon();
@@ -131,7 +122,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                         .as_ref()
                         .is_some_and(|it| it.is_paused()) =>
             {
-                return self.hand_over(ending, *reader).await;
+                return self.hand_over(ending, facts, *reader).await;
             }
             ended => ended,
         };
@@ -158,7 +149,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             }
             (end, _) => end,
         };
-        let close_frame = self.choose_close_frame(open, end, &finished);
+        let close_frame = self.choose_close_frame(open, facts, end, &finished);
         self.close_and_bounce(open, finished, reader, &close_frame, late)
             .await;
     }
@@ -167,6 +158,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     async fn drop_hung(
         &mut self,
         ending: ClosingStream<'_>,
+        facts: EndFacts,
         reading: impl Future<Output = StoppedReader<Q::Session>>,
     ) {
         let (open, reason) = (ending.open, ending.reason());
@@ -178,7 +170,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             StreamCondition::ConnectionTimeout,
             "The component did not reply to pings within ping_timeout",
         );
-        let close_frame = self.choose_close_frame(open, ReadEnd::Refused(error), &finished);
+        let close_frame = self.choose_close_frame(open, facts, ReadEnd::Refused(error), &finished);
         finished.is_stuck = true;
         self.close_and_bounce(open, finished, reader, &close_frame, LateInput::Discard)
             .await;
@@ -259,6 +251,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     async fn hand_over(
         &mut self,
         ending: ClosingStream<'_>,
+        facts: EndFacts,
         reader: Reader<ComponentHandler<Q::Session>>,
     ) {
         let (open, reason) = (ending.open, ending.reason());
@@ -286,7 +279,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             )
         };
         let (unsent, finished) = read_during(&mut reader, &abandon, flushing).await;
-        let mut close_frame = self.choose_close_frame(open, ReadEnd::Stopped, &finished);
+        let mut close_frame = self.choose_close_frame(open, facts, ReadEnd::Stopped, &finished);
         if let Some(resumable) = &reader.handler.resumable
             && open.outbox.acknowledge_input(u64::MAX)
         {
@@ -347,6 +340,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     fn choose_close_frame(
         &mut self,
         open: &RegisteredStream,
+        facts: EndFacts,
         end: ReadEnd,
         finished: &WriterOutcome,
     ) -> CloseFrame {
@@ -375,7 +369,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             ReadEnd::Refused(error) => self.stream.fail(error),
         };
         let component = &open.authenticated.component;
-        self.log_end(component, outbox, &close_frame, lost, is_stuck);
+        self.log_end(component, outbox, facts, &close_frame, lost, is_stuck);
         close_frame
     }
 
@@ -384,31 +378,24 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         &self,
         component: &Component,
         outbox: &Outbox,
+        facts: EndFacts,
         close_frame: &CloseFrame,
         lost: Option<String>,
         is_stuck: bool,
     ) {
         self.shared.port.metrics.count_close(close_frame);
-        let description = close_frame
-            .error
-            .as_ref()
-            .map(StreamError::to_string)
-            .or(lost);
-        let description = description.as_deref().unwrap_or("closed by the component");
-        let (kind, why) = match outbox.close_reason() {
-            Some(CloseReason::Disconnected) => (PeerEventKind::Disconnected, description),
-            _ if is_stuck => (PeerEventKind::Stuck, "it read nothing within write_timeout"),
-            _ if close_frame.is_fault() => (PeerEventKind::StreamFailed, description),
-            _ => (PeerEventKind::Disconnected, description),
-        };
-        self.log(kind, Some(&component.domain), why);
+        let (kind, why) = facts.explain(outbox, close_frame, lost, is_stuck);
+        self.log(kind, Some(&component.domain), &why);
         if let Some(observer) = outbox.meter().observer() {
             // The text of a fault may quote a stanza, and is for the log alone.
-            let fault = close_frame
-                .error
-                .as_ref()
-                .filter(|_| kind == PeerEventKind::StreamFailed);
-            observer.ended(self.peer, fault.map_or(why, |error| error.condition.into()));
+            let why = match &close_frame.error {
+                Some(error) if kind == PeerEventKind::StreamFailed => {
+                    format!("it sent invalid input ({})", error.condition)
+                }
+                _ => why,
+            };
+            let is_hung = matches!(kind, PeerEventKind::Hung | PeerEventKind::Stuck);
+            observer.closed(self.peer, &why, is_hung, facts.at);
         }
     }
 

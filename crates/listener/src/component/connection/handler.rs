@@ -86,7 +86,7 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         }
         match &mut self.resumable {
             Some(resumable) if !element.is_stream_error() => {
-                match resumable.handle_element(buffer, element, &mut self.session) {
+                match resumable.handle_element(buffer, element, &self.outbox, &mut self.session) {
                     Ok(()) => ControlFlow::Continue(()),
                     Err(error) => ControlFlow::Break(ReadEnd::Refused(error)),
                 }

@@ -2,6 +2,7 @@
 //!
 //! This file accepts, authenticates and registers. `open_stream` then serves, and `ending` closes.
 
+mod causes;
 mod ending;
 mod handler;
 mod negotiation;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::ending::{CloseCause, ClosingStream, LAST_INPUT_TIMEOUT};
+use super::causes::CloseCause;
+use super::ending::{ClosingStream, LAST_INPUT_TIMEOUT};
 use super::handler::ComponentHandler;
 use super::pings::Pings;
 use super::resumable::{MOVE, RECEIVE_BUFFER, ResumableInput, stanza_acks};

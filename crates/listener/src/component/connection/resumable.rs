@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::component::registrar::{Permit, Registrar, Supervision};
 use crate::component::resumption::RS;
 use crate::component::router::RouteSession;
-use crate::outbox::Delivery;
+use crate::outbox::{Delivery, Outbox};
 use crate::wire::{AckPolicy, SM, StanzaAcks, ack_element, request_element};
 use crate::xmpp::{Stanza, StanzaBatch, StanzaKind, StreamCondition, StreamError, Tree};
 
@@ -144,6 +144,7 @@ impl ResumableInput {
         &mut self,
         buffer: &[u8],
         element: &Stanza,
+        outbox: &Outbox,
         session: &mut impl RouteSession,
     ) -> Result<(), StreamError> {
         let Some(element) = parse(buffer, element) else {
@@ -164,6 +165,8 @@ impl ResumableInput {
                 self.acks.respond(end, session.checkpoint());
             }
             (RS, "uncertain") => self.uncertain = Some(number(&element, "count")?),
+            (RS, "cause") if element.text.is_empty() => {}
+            (RS, "cause") => outbox.explain(&shortened(&element.text)),
             (RS, "drain") if self.supervision.is_some() => {
                 let limit = Duration::from_secs(number(&element, "seconds")?.into());
                 if let Some(supervision) = self.supervision.as_ref().filter(|_| !self.is_draining) {
@@ -234,8 +237,12 @@ fn fault_in(end: &Tree) -> Option<StreamError> {
     let condition = conditions.find(|it| <&str>::from(*it) == name);
     Some(StreamError::new(
         condition.unwrap_or(StreamCondition::PolicyViolation),
-        end.text.chars().take(MAX_FAULT_TEXT).collect::<String>(),
+        shortened(&end.text),
     ))
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(MAX_FAULT_TEXT).collect()
 }
 
 fn number(element: &Tree, attribute: &str) -> Result<u32, StreamError> {

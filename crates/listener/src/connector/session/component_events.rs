@@ -180,6 +180,9 @@ impl ConnectorSession {
         if self.may_detach() {
             return self.detach(None, now);
         }
+        if self.input_mode == InputMode::Forward {
+            self.explain("it dropped its connection to the connector without closing the stream, as when it is killed");
+        }
         self.close_input(now);
         self.component_hung_up(now);
     }

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::elements::{FramedElement, RS, SM};
@@ -12,7 +13,9 @@ use super::fifo::Fifo;
 use super::inbound::InboundBuffer;
 use super::lease::{CommandLease, NodeClock};
 use crate::connector::failure::StreamFailure;
+use crate::guard::Printable;
 use crate::xmpp::Tree;
+use crate::xmpp::xml::escape;
 
 /// Further stanzas stay in the queue while this much is unwritten.
 const MAX_UNWRITTEN: usize = 64 * 1024;
@@ -64,6 +67,7 @@ pub(super) struct NodeLink {
     pub(super) lease: Option<CommandLease>,
     pub(super) clock: NodeClock,
     has_requested_drain: bool,
+    has_explained: bool,
     stage: LinkStage,
     liveness: NodeLiveness,
     /// When the first and the latest `<isolated/>` of the current series arrived.
@@ -97,6 +101,7 @@ impl NodeLink {
             lease: None,
             clock: NodeClock::Unset { last_input: now },
             has_requested_drain: false,
+            has_explained: false,
             stage: LinkStage::Open,
             liveness: NodeLiveness::Active(now),
             isolated: None,
@@ -193,6 +198,17 @@ impl NodeLink {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Queues `<cause/>`, once.
+    pub(super) fn explain(&mut self, why: &str) {
+        if self.can_send_controls() && self.stage == LinkStage::Open && !self.has_explained {
+            self.has_explained = true;
+            let mut element = BytesMut::from(format!("<cause xmlns='{RS}'>").as_str());
+            escape(&Printable(why).to_string(), &mut element);
+            element.extend_from_slice(b"</cause>");
+            self.unwritten.push(&element);
         }
     }
 

@@ -51,6 +51,7 @@ const LAST_ACK_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
+pub(super) const CONNECTOR_STOPPED: &str = "its connector was stopped";
 const NOT_DELIVERED: &str = "the connector has no connection to a node";
 
 /// A stream on which a node has accepted the handshake.
@@ -156,6 +157,8 @@ pub(super) struct ConnectorSession {
     failure: Option<StreamFailure>,
     /// That error is the component's fault.
     is_at_fault: bool,
+    /// Why the instance is about to end.
+    explanation: Option<String>,
     undelivered: usize,
     /// Present if the connector runs the component.
     command: Option<CommandState>,
@@ -187,6 +190,7 @@ impl ConnectorSession {
             keepalive_at: now + KEEPALIVE,
             failure: None,
             is_at_fault: false,
+            explanation: None,
             undelivered: 0,
             command: None,
         }
@@ -202,8 +206,14 @@ impl ConnectorSession {
             && (self.reading != ComponentReadState::Open || self.input_mode != InputMode::Forward)
     }
 
+    /// Tells the node why the instance is about to end. The first explanation wins.
+    pub(super) fn explain(&mut self, why: &str) {
+        self.explanation.get_or_insert_with(|| why.to_owned());
+    }
+
     /// The connector is shutting down.
     pub(super) fn stop(&mut self, now: Instant) {
+        self.explain(CONNECTOR_STOPPED);
         let text = "The connector is shutting down";
         self.fail_with(StreamFailure::new("system-shutdown", text));
         if self.input_mode == InputMode::Forward {
@@ -280,6 +290,13 @@ impl ConnectorSession {
             _ => &[],
         };
         link.send_stanzas(&mut self.outbound, incomplete);
+        if let Some(why) = self
+            .explanation
+            .as_ref()
+            .filter(|_| self.capabilities.takes_causes)
+        {
+            link.explain(why);
+        }
         if self.input_mode != InputMode::Forward && self.outbound.waiting().is_empty() {
             let can_flush = self.capabilities.is_revised && link.can_send_controls();
             let fault = self.failure.as_ref().filter(|_| self.is_at_fault);

@@ -21,6 +21,7 @@ use crate::connector::dial::{ConfiguredNode, DialContext};
 use crate::connector::failure::StreamFailure;
 use crate::connector::login::{Authenticator, Login};
 use crate::connector::relay::{SessionRelay, close_with};
+use crate::connector::session::CONNECTOR_STOPPED;
 use crate::connector::suspend::{SUSPEND_CHECK_INTERVAL, SuspendMeter};
 use crate::guard::LogLimit;
 use crate::wire::Transport;
@@ -314,6 +315,9 @@ impl<P: Program> SupervisorDriver<P> {
         };
         self.supervisor.command_exited(now);
         self.check_signals();
+        if self.signal_error.is_none() {
+            self.explain(&describe_exit(status));
+        }
         match self.is_stopping || self.signal_error.is_some() {
             true => self.exit_status = Some(status),
             false => tracing::warn!(
@@ -356,17 +360,25 @@ impl<P: Program> SupervisorDriver<P> {
                         %domain, %error,
                         "Cannot start the command: giving up the role"
                     );
+                    self.explain(&format!("its command cannot be started: {error}"));
                     self.supervisor.command_gone(now);
                 }
             },
             SupervisorAction::Drain => {
                 tracing::info!(event = "command_draining", %domain, "Draining the instance");
+                self.explain(CONNECTOR_STOPPED);
                 if let Some(relay) = &mut self.relay {
                     relay.session.drain(DRAIN_LIMIT, now);
                 }
             }
             SupervisorAction::End(reason) => {
                 self.log_reason(reason);
+                self.explain(match reason {
+                    StopReason::Exited => "its command exited",
+                    StopReason::NotConnected => "its command did not connect within --timeout",
+                    StopReason::LeaseEnds => "its connector could not renew its lease",
+                    StopReason::Shutdown => CONNECTOR_STOPPED,
+                });
                 self.is_stopping = true;
                 if let Some(relay) = &mut self.relay {
                     relay.session.finish(now);
@@ -402,6 +414,12 @@ impl<P: Program> SupervisorDriver<P> {
         }
     }
 
+    fn explain(&mut self, why: &str) {
+        if let Some(relay) = &mut self.relay {
+            relay.session.explain(why);
+        }
+    }
+
     fn log_reason(&self, reason: StopReason) {
         let domain = &self.domain;
         match reason {
@@ -433,5 +451,13 @@ impl<P: Program> SupervisorDriver<P> {
                 "The command's instance was refused or has ended"
             );
         }
+    }
+}
+
+fn describe_exit(status: ExitStatus) -> String {
+    match status.code() {
+        Some(code) => format!("its command exited with status {code}"),
+        // The standard library adds the name: "signal: 9 (SIGKILL)".
+        None => format!("its command was killed by {status}").replacen("signal:", "signal", 1),
     }
 }

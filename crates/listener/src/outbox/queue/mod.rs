@@ -356,6 +356,22 @@ impl Outbox {
         self.close(CloseReason::Reset);
     }
 
+    /// Says why the connection is about to end, for the log. The first explanation wins.
+    #[doc(hidden)]
+    pub fn explain(&self, why: &str) {
+        let mut state = self.state.lock();
+        if state.closed.is_none() {
+            state.explanation.get_or_insert_with(|| why.into());
+        }
+    }
+
+    /// See [`Self::explain`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn explanation(&self) -> Option<String> {
+        self.state.lock().explanation.as_deref().map(str::to_owned)
+    }
+
     pub(crate) fn reset_text(&self) -> Option<&'static str> {
         self.state.lock().reset_text
     }

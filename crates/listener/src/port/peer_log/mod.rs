@@ -30,6 +30,8 @@ pub(crate) enum PeerEventKind {
     Disconnected,
     /// A registered component's stream was closed because of its own error.
     StreamFailed,
+    /// A registered component stopped responding and was disconnected.
+    Hung,
     /// A registered component did not read for too long and was disconnected.
     Stuck,
     /// A secret was wrong.
@@ -75,7 +77,7 @@ impl PeerEventKind {
         match self {
             Self::Connected => "component_connected",
             Self::Disconnected => "component_disconnected",
-            Self::StreamFailed => "component_stream_error",
+            Self::StreamFailed | Self::Hung => "component_stream_error",
             Self::Stuck => "component_write_timeout",
             Self::HandshakeFailed => "handshake_failed",
             Self::ProxyRefused => "proxy_header_refused",
@@ -92,6 +94,7 @@ impl PeerEventKind {
             Self::Connected => "Component connected",
             Self::Disconnected => "Component disconnected",
             Self::StreamFailed => "Component disconnected for an error in its stream",
+            Self::Hung => "Component disconnected because it hangs",
             Self::Stuck => "Component disconnected because it stopped reading",
             Self::HandshakeFailed => "Handshake failed",
             Self::ProxyRefused => "PROXY protocol header refused",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
 use switchyard_listener::{Domain, jid};
-use switchyard_registry::{Caller, NodeId, Registry};
+use switchyard_registry::{Caller, DomainKey, NodeId, Registry};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -17,9 +17,10 @@ use super::lister::ConnectionLister;
 use super::proto::traffic_client::TrafficClient;
 use super::proto::traffic_server::{Traffic, TrafficServer};
 use super::proto::{
-    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse,
-    DrainInstanceRequest, DrainInstanceResponse, NodeTraffic, Queue, Remote, RemotesRequest,
-    RemotesResponse, TestRequest, TestStep, TraceRequest, WaitingRequest, WaitingResponse,
+    Bounce, BouncesRequest, BouncesResponse, ConnectionsRequest, ConnectionsResponse,
+    DisconnectRequest, DisconnectResponse, DrainInstanceRequest, DrainInstanceResponse,
+    NodeTraffic, Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
+    TraceRequest, WaitingRequest, WaitingResponse,
 };
 use super::trace::{ClusterTrace, TraceReports, filter, local_reports};
 use crate::api_access::ApiRole;
@@ -27,7 +28,7 @@ use crate::federation::{DiagnosisStep, Federation};
 use crate::instances::Instances;
 use crate::router::Switch;
 use crate::task::spawn;
-use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
+use crate::telemetry::meters::{Endpoints, MAX_BOUNCES, StreamPhase, StreamStatus};
 use crate::telemetry::trace::TraceAccess;
 use crate::units::millis;
 use crate::uplink::UplinkManager;
@@ -118,6 +119,19 @@ impl TrafficService {
             waiting_ms: millis(queue.since.elapsed()),
         });
         Ok(queues.collect())
+    }
+
+    /// Lists this node's bounces of a domain, or of a prefix under each served host.
+    fn local_bounces(&self, domain: Domain) -> Vec<Bounce> {
+        let below = self.switch.hosts().iter();
+        let mut domains: Vec<_> = below.map(|host| format!("{domain}.{host}")).collect();
+        let names = self.registry.names_of(&DomainKey::prepared(domain));
+        domains.extend(names.iter().map(|it| it.domain.to_string()));
+        let mut bounces = self.switch.meters().recent_bounces(&domains);
+        for bounce in &mut bounces {
+            bounce.node = self.registry.name().to_owned();
+        }
+        bounces
     }
 
     /// Lists this node's s2s streams and uplinks.
@@ -251,6 +265,32 @@ impl Traffic for TrafficService {
         request: Request<TraceRequest>,
     ) -> Result<Response<TraceReports>, Status> {
         self.begin_trace(request, true)
+    }
+
+    async fn bounces(
+        &self,
+        request: Request<BouncesRequest>,
+    ) -> Result<Response<BouncesResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let mut request = request.into_inner();
+        self.check_peer(&caller, request.node)?;
+        let (domain, at) = (prepared(&request.domain)?, request.at.clone());
+        request.node = self.registry.node_id().0;
+        let call = |channel| {
+            let request = request.clone();
+            async move { TrafficClient::new(channel).bounces(request).await }
+        };
+        let replies = self.fan_out(at.as_deref()).call(call).await;
+        let remote = replies.responses.into_iter().flat_map(|it| it.bounces);
+        let mut bounces: Vec<_> = remote.collect();
+        if self.includes_this_node(at.as_deref()) {
+            bounces.extend(self.local_bounces(domain));
+        }
+        bounces.sort_by_key(|it| it.time_ms);
+        Ok(Response::new(BouncesResponse {
+            bounces: bounces.split_off(bounces.len().saturating_sub(MAX_BOUNCES)),
+            silent: replies.silent,
+        }))
     }
 
     async fn disconnect(

@@ -1,5 +1,6 @@
 //! `switchyard components`, with its subcommands `disconnect` and `drain`.
 
+mod history;
 mod listing;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DrainInstanceRequest,
     Queue, WaitingResponse,
 };
+use history::DomainHistory;
 
 /// Lists the registered components of the cluster, or runs a subcommand.
 pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
@@ -30,7 +32,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
         None => {}
     }
     let target = api_target::resolve(&args.api)?;
-    let (listing, mut waiting, mut traffic) = block_on(async {
+    let (listing, mut waiting, mut traffic, history) = block_on(async {
         let client = ApiClient::connect(target).await?;
         let listing = client.list(request(args)).await?;
         if let Some(node) = &args.node
@@ -49,10 +51,11 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
             limit: u32::MAX,
             ..ConnectionsRequest::default()
         });
-        let (waiting, traffic) = tokio::join!(waiting, traffic);
+        let (waiting, traffic, history) =
+            tokio::join!(waiting, traffic, DomainHistory::fetch(&client, args));
         // The list is still useful without statistics, which an older node does not provide.
         let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no statistics: {error}"));
-        Ok((listing, waiting?, traffic.unwrap_or_default()))
+        Ok((listing, waiting?, traffic.unwrap_or_default(), history))
     })?;
     traffic
         .connections
@@ -62,9 +65,10 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
     });
     waiting.silent.append(&mut traffic.silent);
     if args.api.json {
-        return Ok(print_json(&ComponentsJson::new(
-            &listing, &waiting, &traffic,
-        ))?);
+        return Ok(print_json(&ComponentsJson {
+            history,
+            ..ComponentsJson::new(&listing, &waiting, &traffic)
+        })?);
     }
     let connections = traffic.connections;
     let table = match listing.components.is_empty() {
@@ -76,7 +80,9 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
         Some(_) => connections.iter().map(listing::details).collect(),
         None => listing::problems(&connections),
     };
-    Ok(print(&(table + &more + &describe_waiting(&waiting)))?)
+    Ok(print(
+        &(table + &more + &describe_waiting(&waiting) + &history.describe()),
+    )?)
 }
 
 /// Rejects an unknown node name, which would otherwise look like a node without components.
@@ -116,6 +122,9 @@ struct ComponentsJson<'a> {
     connections_omitted: u64,
     /// Instances without a connection that keep their role and share.
     awaited: &'a [Component],
+    /// Only with `--domain`.
+    #[serde(flatten)]
+    history: DomainHistory,
 }
 
 impl<'a> ComponentsJson<'a> {
@@ -133,6 +142,7 @@ impl<'a> ComponentsJson<'a> {
             connections: &traffic.connections,
             connections_omitted: traffic.omitted,
             awaited: &listing.awaited,
+            history: DomainHistory::default(),
         }
     }
 }

@@ -90,6 +90,18 @@ enum Ending {
     Released,
 }
 
+impl Ending {
+    /// `None` if the listener knows the cause.
+    const fn explanation(self) -> Option<&'static str> {
+        match self {
+            Self::Closed(_) => None,
+            Self::Resumed => Some("it resumed on another connection"),
+            Self::Displaced => Some("replaced by a new connection"),
+            Self::Released => Some("its connector died or hung, and its command was stopped"),
+        }
+    }
+}
+
 // === events ===
 
 impl Lifecycle {
@@ -395,7 +407,8 @@ impl Lifecycle {
         if is_broken || matches!(ending, Ending::Resumed | Ending::Released) {
             instance.fence();
         }
-        if !matches!(ending, Ending::Closed(_)) {
+        if let Some(why) = ending.explanation() {
+            instance.outbox.explain(why);
             instance.outbox.close(CloseReason::Replaced);
         } else if hold.is_none() {
             // Before the table sends its responses to another instance.

@@ -3,20 +3,23 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use switchyard_listener::{
     Backlog, BlockReason, Counts, Domain, Meter, Observer, Outbox, Stanza, StanzaBatch,
-    StanzaFault, StreamCondition,
+    StanzaFault, StreamCondition, jid, may_bounce,
 };
 use tokio::time::Instant;
 
+use super::recent_bounces::{BounceReason, RecentBounces};
 use super::trend::{MeterSample, Rates, Trend};
+use crate::events::{EventKind, EventLog, EventSource, printable};
 use crate::telemetry::metrics::{Count, DeliveryTimes};
 use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 
 const MAX_DEPARTURES: usize = 256;
+const MAX_REASON_CHARS: usize = 256;
 
 /// An outbox or a peer link whose traffic can be sampled.
 pub(crate) trait Measurable: Send + Sync + 'static {
@@ -138,6 +141,8 @@ pub(crate) struct ConnectionObserver {
     pub(crate) name: Box<str>,
     /// The local domain that sends on this connection, if there is exactly one.
     pub(crate) own: Option<Domain>,
+    /// Present for a component.
+    pub(super) source: Option<Box<EventSource>>,
     pub(super) sinks: Arc<ObserverSinks>,
 }
 
@@ -148,6 +153,8 @@ pub(super) struct ObserverSinks {
     pub(super) delivery_times: DeliveryTimes,
     pub(super) refused: Count,
     pub(super) departures: Mutex<RecentDepartures>,
+    pub(super) recent_bounces: Mutex<RecentBounces>,
+    pub(super) events: EventLog,
 }
 
 impl ConnectionObserver {
@@ -171,6 +178,21 @@ impl Observer for ConnectionObserver {
 
     fn invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         self.sinks.refused.add(1);
+        let reason = BounceReason {
+            label: "invalid",
+            condition: fault.condition,
+            text: &fault.text,
+            is_dropped: !may_bounce(buffer, stanza),
+        };
+        // Its `from` may be the fault, so the connection names the sender.
+        let own = self.own.as_ref().map_or(&*self.name, Domain::as_str);
+        let is_local = self.own.is_some() || self.kind == ConnectionKind::Component;
+        let (bounce, to) = (reason.of(buffer, stanza), stanza.recipient_in(buffer));
+        let (to, mut recent) = (jid::prepared_domain(to), self.sinks.recent_bounces.lock());
+        recent.add(own, is_local, &bounce);
+        to.iter()
+            .for_each(|it| recent.add(it.as_str(), false, &bounce));
+        drop(recent);
         let (tracer, stanza) = (&self.sinks.tracer, std::slice::from_ref(stanza));
         tracer.record_framed(buffer, stanza, || self.event(TraceAction::Received, "from"));
         tracer.record_framed(buffer, stanza, || {
@@ -192,8 +214,19 @@ impl Observer for ConnectionObserver {
             name: self.name.clone(),
             peer,
             at: Instant::now(),
-            why: why.to_owned(),
+            why: printable(why, MAX_REASON_CHARS),
         });
+    }
+
+    fn closed(&self, peer: SocketAddr, why: &str, is_hung: bool, at: SystemTime) {
+        self.ended(peer, why);
+        let kind = match is_hung {
+            true => EventKind::Hung,
+            false => EventKind::Disconnected,
+        };
+        if let Some(source) = &self.source {
+            self.sinks.events.record(kind, source, why, at);
+        }
     }
 
     fn written(&self, runs: &mut dyn Iterator<Item = (&[u8], u32)>) {

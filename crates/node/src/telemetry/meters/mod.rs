@@ -4,6 +4,7 @@
 
 mod bounces;
 mod connection;
+mod recent_bounces;
 mod sampler;
 mod stream_status;
 mod trend;
@@ -11,5 +12,6 @@ mod warnings;
 
 pub(crate) use bounces::DomainBounces;
 pub(crate) use connection::{ConnectionKind, ConnectionStats, Departure, Measurable};
+pub(crate) use recent_bounces::{BounceReason, MAX_BOUNCES};
 pub(crate) use sampler::Meters;
 pub(crate) use stream_status::{Endpoints, StreamPhase, StreamStatus};

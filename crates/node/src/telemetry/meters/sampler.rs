@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use switchyard_listener::{Counts, Delivery, Domain};
+use switchyard_listener::{Counts, Delivery, Domain, Outbox, Stanza, jid};
 use tokio::time::{Instant, sleep};
 
 use super::bounces::{Bounces, DomainBounces};
@@ -12,9 +12,12 @@ use super::connection::{
     ConnectionKind, ConnectionObserver, ConnectionStats, Departure, Measurable, MeteredConnection,
     ObserverSinks,
 };
+use super::recent_bounces::BounceReason;
 use super::trend::{RateWindow, Rates};
 use super::warnings::WarningLog;
+use crate::events::{EventLog, EventSource};
 use crate::telemetry::metrics::{DeliveryTimes, MetricsRegistry};
+use crate::telemetry::proto::Bounce;
 use crate::telemetry::trace::Tracer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -95,12 +98,30 @@ impl Meters {
         own: Option<&Domain>,
         connection: &Arc<impl Measurable>,
     ) {
-        let observer = Arc::new(ConnectionObserver {
+        let observer = ConnectionObserver {
             kind,
             name: name.into(),
             own: own.cloned(),
+            source: None,
             sinks: Arc::clone(&self.sinks),
-        });
+        };
+        self.observe(observer, connection);
+    }
+
+    /// Like [`Self::add`], and records the end of the connection as an event of `source`.
+    pub(crate) fn add_component(&self, source: EventSource, outbox: &Arc<Outbox>) {
+        let observer = ConnectionObserver {
+            kind: ConnectionKind::Component,
+            name: source.domain.as_str().into(),
+            own: None,
+            source: Some(Box::new(source)),
+            sinks: Arc::clone(&self.sinks),
+        };
+        self.observe(observer, outbox);
+    }
+
+    fn observe(&self, observer: ConnectionObserver, connection: &Arc<impl Measurable>) {
+        let observer = Arc::new(observer);
         if connection.meter().observe(observer.clone()) {
             self.added
                 .lock()
@@ -123,6 +144,34 @@ impl Meters {
         if let Some(to) = to {
             self.bounces.lock().add(to, reason, stanzas);
         }
+    }
+
+    /// Keeps the addresses of an undelivered stanza, for the domains of its sender and recipient.
+    pub(crate) fn note_bounce(
+        &self,
+        buffer: &[u8],
+        stanza: &Stanza,
+        reason: BounceReason<'_>,
+        is_local: impl Fn(&Domain) -> bool,
+    ) {
+        let bounce = reason.of(buffer, stanza);
+        let addresses = [stanza.sender_in(buffer), stanza.recipient_in(buffer)];
+        let [from, to] = addresses.map(|it| jid::prepared_domain(it).ok());
+        for domain in from
+            .iter()
+            .chain(to.iter().filter(|it| Some(*it) != from.as_ref()))
+        {
+            let is_local = is_local(domain);
+            (self.sinks.recent_bounces.lock()).add(domain.as_str(), is_local, &bounce);
+        }
+    }
+
+    pub(crate) fn recent_bounces(&self, domains: &[String]) -> Vec<Bounce> {
+        self.sinks.recent_bounces.lock().list(domains)
+    }
+
+    pub(crate) fn events(&self) -> &EventLog {
+        &self.sinks.events
     }
 
     pub(crate) fn tracer(&self) -> &Arc<Tracer> {

@@ -1,0 +1,52 @@
+//! `switchyard events`.
+
+use switchyard_listener::Domain;
+
+use super::api_client::{ApiClient, block_on};
+use super::api_target;
+use super::args::EventsArgs;
+use super::exit::CommandError;
+use super::output::{TextTable, print, print_json};
+use crate::events::proto::{Event, ListEventsResponse};
+use crate::units::date_time;
+
+/// Prints the cluster's events, the oldest first.
+pub(crate) fn run(args: &EventsArgs) -> Result<(), CommandError> {
+    let target = api_target::resolve(&args.api)?;
+    let listed = block_on(async {
+        let client = ApiClient::connect(target).await?;
+        client.events(args.domain.as_ref()).await
+    })?;
+    let printed = match args.api.json {
+        true => print_json(&listed),
+        false => print(&describe(&listed, args.domain.as_ref())),
+    };
+    Ok(printed?)
+}
+
+fn describe(listed: &ListEventsResponse, domain: Option<&Domain>) -> String {
+    let mut shown = match (&listed.events[..], domain) {
+        ([], None) => "no events\n".to_owned(),
+        ([], Some(domain)) => format!("no events of {domain}\n"),
+        (events, _) => table(events),
+    };
+    if !listed.silent.is_empty() {
+        let silent = listed.silent.join(", ");
+        shown += &format!("{silent}: unreachable or an older version, so events may be missing\n");
+    }
+    shown
+}
+
+fn table(events: &[Event]) -> String {
+    let mut table = TextTable::new(["TIME (UTC)", "DOMAIN", "EVENT", "DETAILS"]);
+    for event in events {
+        let domain = Some(&*event.domain).filter(|it| !it.is_empty());
+        table.push([
+            date_time(event.time_ms),
+            domain.unwrap_or("-").to_owned(),
+            event.kind.clone(),
+            event.text.clone(),
+        ]);
+    }
+    table.to_string()
+}

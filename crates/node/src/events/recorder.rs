@@ -1,0 +1,118 @@
+//! Records the events that the table shows, and logs and counts takeovers.
+
+use std::collections::VecDeque;
+use std::time::{Duration, SystemTime};
+
+use switchyard_registry::Registry;
+use switchyard_registry::internal::{TableFeed, TableUpdate};
+use tokio::time::{Instant, sleep_until};
+
+use super::event::EventKind;
+use super::log::EventLog;
+use super::proto::Event;
+use super::table_events::{RoleTracker, Takeover};
+
+/// How long a takeover waits for its cause before it is recorded without one.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many takeovers a late cause can still complete.
+const MAX_UNEXPLAINED: usize = 256;
+/// As many lines as a listener logs for connects.
+const LINES: u32 = 50;
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until the registry ends. `feed` must start before the node joins.
+pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: TableFeed) {
+    // Entries before this node's first incarnation are replayed, so their time is unknown.
+    let mut incarnation = registry.incarnation();
+    let Ok(Some(first)) = incarnation.wait_for(Option::is_some).await.map(|it| *it) else {
+        return;
+    };
+    let (mut roles, mut takeovers) = (RoleTracker::default(), PendingTakeovers::default());
+    loop {
+        let position = log.position();
+        takeovers.explain(&log);
+        let deadline = takeovers.waiting.front().map(|(_, until)| *until);
+        let update = tokio::select! {
+            update = feed.next() => update,
+            () = log.changed(position), if !takeovers.is_empty() => continue,
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => continue,
+        };
+        match update {
+            None => return,
+            Some(TableUpdate::Whole(table)) => roles = RoleTracker::new(&table),
+            Some(TableUpdate::Entry(delta)) => {
+                let found = roles.apply(&delta, SystemTime::now());
+                if delta.revision >= first.0 {
+                    found.events.into_iter().for_each(|it| log.insert(it));
+                    for takeover in found.takeovers {
+                        log.count_takeover(&takeover.event.domain);
+                        let until = Instant::now() + CAUSE_TIMEOUT;
+                        takeovers.waiting.push_back((takeover, until));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The takeovers whose cause has not reached this node.
+#[derive(Default)]
+struct PendingTakeovers {
+    waiting: VecDeque<(Takeover, Instant)>,
+    /// Already recorded and logged.
+    unexplained: VecDeque<Takeover>,
+    /// The start of the present interval, and its lines.
+    lines: Option<(Instant, u32)>,
+    suppressed: u64,
+}
+
+impl PendingTakeovers {
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.unexplained.is_empty()
+    }
+
+    fn explain(&mut self, log: &EventLog) {
+        let explained = |it: &Takeover| {
+            let cause = it.causes.iter().find_map(|id| log.cause_of(id))?;
+            Some(EventKind::Takeover.with_cause(it.event.clone(), &cause))
+        };
+        (self.unexplained).retain(|it| explained(it).map(|it| log.insert(it)).is_none());
+        let now = Instant::now();
+        for (takeover, until) in std::mem::take(&mut self.waiting) {
+            if let Some(event) = explained(&takeover) {
+                self.record(log, event, now);
+            } else if now < until {
+                self.waiting.push_back((takeover, until));
+            } else {
+                self.record(log, takeover.event.clone(), now);
+                self.unexplained.push_front(takeover);
+                self.unexplained.truncate(MAX_UNEXPLAINED);
+            }
+        }
+    }
+
+    fn record(&mut self, log: &EventLog, event: Event, now: Instant) {
+        self.lines
+            .take_if(|(start, _)| now >= *start + LINE_INTERVAL);
+        let (_, lines) = self.lines.get_or_insert((now, 0));
+        if *lines < LINES {
+            *lines += 1;
+            let suppressed = Some(std::mem::take(&mut self.suppressed)).filter(|it| *it > 0);
+            tracing::info!(
+                event = "takeover",
+                domain = %event.domain,
+                from = %event.previous_address,
+                from_node = %event.previous_node,
+                to = %event.address,
+                to_node = %event.node,
+                instance = %event.instance,
+                reason = (!event.cause.is_empty()).then_some(&*event.cause),
+                suppressed,
+                "Standby promoted"
+            );
+        } else {
+            self.suppressed += 1;
+        }
+        log.insert(event);
+    }
+}

@@ -1,0 +1,62 @@
+//! Records why this node's uplink went down. Every node sees in the table that it did, and when it
+//! opens again.
+
+use std::time::SystemTime;
+
+use super::machine::{StatusChange, UplinkCommand, UplinkRecord, UplinkView};
+use super::rows::{self, UplinkRows};
+use crate::events::{EventKind, EventSource};
+
+/// Follows the commands of one uplink's machine.
+#[derive(Default)]
+pub(super) struct GapRecorder {
+    open: Option<EventSource>,
+}
+
+impl GapRecorder {
+    /// `hands_over` is `None` unless the uplink has been told to stop.
+    pub(super) fn observe(
+        &mut self,
+        command: &UplinkCommand,
+        rows: &UplinkRows,
+        hands_over: Option<bool>,
+    ) {
+        let UplinkRows { cx, uplink } = rows;
+        let down = |cause: &str| (EventKind::UplinkDown, cause.to_owned());
+        let (kind, cause) = match command {
+            UplinkCommand::Notify(StatusChange::Opened | StatusChange::Resumed) => {
+                self.open = rows::find(cx, &uplink.name).map(|row| EventSource {
+                    registration: row.id,
+                    domain: uplink.domain.to_string(),
+                    instance: String::new(),
+                    address: uplink.server.clone(),
+                });
+                return;
+            }
+            UplinkCommand::Notify(StatusChange::Silent) => down("the server stopped responding"),
+            UplinkCommand::Notify(StatusChange::Failed { failure, .. }) => {
+                down(&failure.to_string())
+            }
+            UplinkCommand::Release(UplinkRecord::Open(_)) => match hands_over {
+                Some(true) => {
+                    let cause = match cx.registry.is_drained() {
+                        true => "its node was drained",
+                        false => "its node is stopping",
+                    };
+                    match rows.supports_handover() && !rows.is_last_node() {
+                        true => (EventKind::UplinkHandover, cause.to_owned()),
+                        false => down(cause),
+                    }
+                }
+                Some(false) => down("a reload removed or changed it"),
+                None if rows.incarnation().is_none() => down("its node was cut off"),
+                None if rows.holder().is_none_or(|it| !it.is_own) => down("another node took it"),
+                None => down("reconnecting to renew the server's grants or delegations"),
+            },
+            _ => return,
+        };
+        if let Some(source) = self.open.take() {
+            (cx.meters.events()).record(kind, &source, &cause, SystemTime::now());
+        }
+    }
+}
