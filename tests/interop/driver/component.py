@@ -51,9 +51,9 @@ class Component:
         self.ended = None
         self.reader = self.writer = self.task = None
 
-    async def connect(self, address, secret):
+    async def connect(self, address, secret, tls=None):
         self.address, self.secret = address, secret
-        self.reader, self.writer = await asyncio.open_connection(*address)
+        self.reader, self.writer = await asyncio.open_connection(*address, ssl=tls)
         self.open_stream(f"xmlns='{ACCEPT}'")
         self.task = asyncio.create_task(self.read())
         await self.until(lambda: self.stream is not None)

@@ -6,14 +6,28 @@ import re
 DOCS = pathlib.Path(__file__).resolve().parents[3] / "docs"
 PAGE = DOCS / "guides/federation.md"
 UPLINKS = DOCS / "guides/uplinks.md"
+CLUSTER = DOCS / "guides/cluster.md"
+GATEWAY = DOCS / "guides/gateway.md"
+TEAMS = DOCS / "guides/teams.md"
 QUICKSTART = DOCS / "start/quickstart.md"
 
 
-def sample(heading, language="toml", page=PAGE):
-    """The first block of that language below a heading, up to the next one of that level."""
+def sample(heading, language="toml", page=PAGE, skip=0):
+    """The first block of that language below a heading, up to the next one of that level, after `skip` others."""
     marks, text = re.search(rf"\n(#+) {re.escape(heading)}\n(.*)", page.read_text(), re.DOTALL).groups()
     section = re.split(rf"\n{marks} ", text)[0]
-    return section.partition(f"```{language}\n")[2].partition("```")[0]
+    return section.split(f"```{language}\n")[skip + 1].partition("```")[0]
+
+
+def inline(start, page):
+    """The first command in the text that begins with `start`."""
+    return re.search(rf"`({re.escape(start)}[^`]*)`", page.read_text())[1]
+
+
+def console(heading, page):
+    """The command of a console sample, and its output."""
+    command, _, output = sample(heading, "console", page).removeprefix("$ ").partition("\n")
+    return command, output
 
 
 def changed(text, changes):

@@ -33,6 +33,9 @@ class Machine(machines.Machine):
 
 
 class Deployment(deployment.Deployment):
+    # Its jabber-muc has a standby.
+    scaled = ("bot",)
+
     def __init__(self, directory: pathlib.Path, binary: str) -> None:
         super().__init__(directory, binary)
         # By the name of the program that runs there.

@@ -53,7 +53,7 @@ def is_running(pid: int) -> bool:
 
 
 class Conference(Copies):
-    """Two copies of jabber-muc, as commands on the gateways' listener."""
+    """Two copies of jabber-muc, as commands under `standby`."""
 
     def __init__(self, deployment: Deployment, route: str) -> None:
         super().__init__(deployment, route, f"rooms.{ZONES[route]}")

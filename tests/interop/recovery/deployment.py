@@ -1,10 +1,11 @@
-"""The machines of the replica guide, configured with its samples as printed."""
+"""The machines of the cluster and gateway guides, configured with their samples as printed."""
 
 import asyncio
 import json
 import os
 import pathlib
 import re
+import shlex
 import shutil
 import signal
 import time
@@ -14,16 +15,42 @@ from comparison.endpoints import Client, eventually
 from driver import irc, machines, page, servers
 from driver.machines import Machine
 from driver.report import expect
-from replication import connectors, deployment
-from replication.deployment import CLUSTER, GATEWAY, GUIDE, HOST, SECRET
+from driver.units import Unit
+from replication import deployment
+from replication.connectors import DEPLOY, ENVIRONMENT_FILE
+from replication.deployment import HOST, SECRET, direct_biboumi, prosody_component
 
 DEBIAN = ["prosody", "lua-sec", "lua-unbound", "biboumi", "jabber-muc", "ngircd", "openssl", *machines.DEBIAN]
 DOMAIN = f"irc.{HOST}"
 NODES = {"node1": "10.0.0.11", "node2": "10.0.0.12", "node3": "10.0.0.13"}
 GATEWAYS = {"gateway1": "10.0.0.31", "gateway2": "10.0.0.32"}
-PROSODY, IRC = "10.0.0.21", "10.0.0.41"
+WORKSTATION, PROSODY, IRC = "10.0.0.2", "10.0.0.21", "10.0.0.41"
 USERS = ("anna", "ben", "cleo", "dirk")
-AS_BIBOUMI = ("setpriv", "--reuid=_biboumi", "--regid=_biboumi", "--clear-groups")
+CONNECTOR_PORT = 5348
+CONFIG = "/etc/switchyard/switchyard.toml"
+PROSODY_CONFIG, BIBOUMI_CONFIG = "/etc/prosody/prosody.cfg.lua", "/etc/biboumi/biboumi.cfg"
+GATEWAY_UNIT = "switchyard-gateway@_biboumi"
+UNITS = {
+    "switchyard": DEPLOY / "switchyard.service",
+    GATEWAY_UNIT: DEPLOY / "switchyard-gateway@.service",
+    "biboumi": pathlib.Path("/lib/systemd/system/biboumi.service"),
+}
+# Replaced by a private directory, which every user can reach.
+PROGRAMS = pathlib.Path("/usr/local/sbin")
+
+
+def install_package(binary: str) -> None:
+    """Provides the program, its user and its directory, which only these namespaces see."""
+    servers.run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", PROGRAMS)
+    for name in ("upper", "work"):
+        (PROGRAMS / name).mkdir()
+    layers = f"lowerdir=/etc,upperdir={PROGRAMS}/upper,workdir={PROGRAMS}/work"
+    servers.run("mount", "-t", "overlay", "-o", layers, "overlay", "/etc")
+    (PROGRAMS / "switchyard").touch()
+    servers.run("mount", "--bind", binary, PROGRAMS / "switchyard")
+    os.environ["PATH"] = f"{PROGRAMS}:{os.environ['PATH']}"
+    servers.run("sh", "-c", "id switchyard || useradd --system --user-group switchyard")
+    pathlib.Path("/etc/switchyard").mkdir(exist_ok=True)
 
 
 class Deployment(deployment.Deployment):
@@ -34,6 +61,10 @@ class Deployment(deployment.Deployment):
         self.machines: dict[str, Machine] = {}
         self.connectors: dict[str, servers.Program] = {}
         self.node_names: list[str] = []
+        self.services: dict[tuple[str, str], servers.Program] = {}
+        self.is_encrypted = True
+        # While this is unset, the guides' commands install files but start nothing.
+        self.has_systemctl = False
 
     def add_machine(self, name: str, address: str, *own_paths: str) -> pathlib.Path:
         home = self.directory / name
@@ -47,58 +78,164 @@ class Deployment(deployment.Deployment):
     def spawn_on(self, machine: str, name: str, *command: object) -> servers.Program:
         self.programs.append(servers.Program(
             name, self.machines[machine].command(*command), self.directory / f"{name}.log",
-            cwd=self.directory / machine, env=os.environ | {"HOSTNAME": machine}, umask=0o022))
+            cwd=self.directory / machine, umask=0o022))
         return self.programs[-1]
 
+    def file(self, machine: str, path: str) -> pathlib.Path:
+        """A relative path is in the directory where commands run."""
+        return self.directory / machine / path.lstrip("/")
+
+    def append(self, machine: str, path: str, text: str) -> None:
+        with self.file(machine, path).open("a") as file:
+            file.write(text)
+
+    def copy(self, name: str, source: str, targets: Iterable[str]) -> None:
+        for target in targets:
+            shutil.copy(self.file(source, name), self.file(target, name))
+
+    async def follow(self, machine: str, script: str) -> None:
+        """Runs commands of a guide, with stand-ins for apt and systemctl."""
+        for line in re.findall(r"(?m)^(?:umask .*\n)?.+", script):
+            if line.startswith("systemctl "):
+                if self.has_systemctl:
+                    await self.systemctl(machine, *line.split()[1:])
+            elif not line.startswith("apt install "):
+                command = self.machines[machine].command("sh", "-ec", line)
+                await asyncio.to_thread(servers.run, *command, cwd=self.directory / machine)
+
+    async def systemctl(self, machine: str, *arguments: str) -> None:
+        *verb, unit = arguments
+        match verb:
+            case ["enable", "--now"]:
+                self.start_service(machine, unit)
+            case ["mask", "--now"]:
+                await self.stop_service(machine, unit)
+            case ["restart"]:
+                await self.stop_service(machine, unit)
+                self.start_service(machine, unit)
+            case ["reload"] if unit == "switchyard":
+                await self.reload(machine)
+            case _:
+                raise AssertionError(f"no stand-in for systemctl {arguments}")
+
+    def unit(self, machine: str, name: str) -> Unit:
+        path = self.file(machine, ENVIRONMENT_FILE)
+        files = {ENVIRONMENT_FILE: path.read_text()} if path.exists() else {}
+        return Unit(UNITS[name], name.partition("@")[2], machine, files)
+
+    def start_service(self, machine: str, name: str) -> None:
+        [command] = self.unit(machine, name).commands("ExecStart")
+        program = self.spawn_on(machine, name if name == "biboumi" else machine, *command)
+        self.services[machine, name] = program
+        if name != "biboumi":
+            (self.nodes if name == "switchyard" else self.connectors)[machine] = program
+
+    async def stop_service(self, machine: str, name: str) -> None:
+        if program := self.services.pop((machine, name), None):
+            program.process.terminate()
+            expect(await asyncio.to_thread(program.process.wait, 60), 0)
+
+    async def reload(self, machine: str) -> None:
+        node, unit = self.nodes[machine], self.unit(machine, "switchyard")
+        unit.environment["MAINPID"] = str(node.process.pid)
+        before = node.log.read_text().count("Configuration reloaded")
+        for command in unit.commands("ExecReload"):
+            await asyncio.to_thread(self.machines[machine].run, *command)
+
+        async def reloaded() -> None:
+            assert node.log.read_text().count("Configuration reloaded") > before, f"{machine} has not reloaded"
+        await eventually(reloaded)
+
     async def install(self, nodes: int) -> None:
-        """Sets up all machines, and starts only the IRC server."""
+        """Sets up all machines as the guides do, and starts only the IRC server."""
+        self.create_machines(nodes)
+        await self.install_cluster()
+        await self.encrypt()
+        await self.prepare_biboumi()
+        await self.declare_gateway()
+        for name in GATEWAYS:
+            await self.run_gateway(name)
+
+    def create_machines(self, nodes: int) -> None:
         self.node_names = list(NODES)[:nodes]
+        # A single node has no cluster certificate.
+        self.is_encrypted &= nodes > 1
+        install_package(self.binary)
         machines.create_network()
         hosts = "".join(f"{NODES[name]} {name}.internal\n" for name in self.node_names)
-        servers.run("mount", "--bind", self.write("hosts", f"127.0.0.1 localhost\n{hosts}"), "/etc/hosts")
+        pathlib.Path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
         self.install_server()
         self.ircd = irc.Server(self.add_machine("irc", IRC), IRC)
         ircd = self.spawn_on("irc", "ngircd", "/usr/sbin/ngircd", "--nodaemon", "--config", self.ircd.config)
         servers.wait_for_port(IRC, irc.PORT, ircd)
-
-        config = page.sample("Three nodes with TLS", "text", CLUSTER).partition("[[listen.component]]")[0]
-        if nodes == 1:
-            config = re.sub(r"(?s)\[cluster\].*?\n\n", "", config)
-        secret = await self.run("switchyard cluster secret")
+        self.add_machine("workstation", WORKSTATION)
         for name in self.node_names:
-            self.add_machine(name, NODES[name], "/var/lib")
-            self.write(f"{name}/switchyard.toml", config + page.sample(GATEWAY, "toml", GUIDE))
-            self.write(f"{name}/cluster.secret", secret).chmod(0o600)
+            state = self.add_machine(name, NODES[name], "/etc/switchyard", "/var/lib") / "var/lib/switchyard"
+            state.mkdir(0o700)
+            shutil.chown(state, "switchyard")
         for name, address in GATEWAYS.items():
-            home = self.add_machine(name, address, "/etc/biboumi", "/var/lib/biboumi")
+            home = self.add_machine(name, address, "/etc/switchyard", "/etc/biboumi", "/var/lib/biboumi")
             shutil.chown(home / "var/lib/biboumi", "_biboumi")
-        self.install_secret(SECRET)
+            self.file(name, ENVIRONMENT_FILE).parent.mkdir()
+            self.append(name, BIBOUMI_CONFIG, direct_biboumi(DOMAIN))
 
     def install_server(self) -> None:
-        home = self.add_machine("server", PROSODY)
+        home = self.add_machine("server", PROSODY, "/etc/prosody")
         servers.Authority(home).issue(HOST)
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'
         base = servers.PROSODY.format(dir=home, domain=HOST, address=PROSODY, secure="false")
-        base = page.changed(base, {f"{home}/prosody.log": f"{self.directory}/prosody.log"})
-        config = self.write("server/prosody.cfg.lua", options + base + page.sample(GATEWAY, "lua", GUIDE))
+        base = page.changed(base, {
+            f"{home}/prosody.log": f"{self.directory}/prosody.log", '"roster"': '"admin_shell", "roster"'})
+        self.append("server", PROSODY_CONFIG, options + base + prosody_component(DOMAIN))
         (home / "data").mkdir()
-        servers.run("prosodyctl", "--config", config, "register", "romeo", HOST, servers.PASSWORD)
+        self.machines["server"].run("prosodyctl", "register", "romeo", HOST, servers.PASSWORD)
         [account] = home.glob("data/*/accounts/romeo.dat")
         for user in USERS:
             shutil.copy(account, account.with_stem(user))
 
-    def install_secret(self, secret: str) -> None:
-        for name in [*self.node_names, *GATEWAYS]:
-            self.write(f"{name}/components.secret", secret).chmod(0o600)
-        config = page.changed(page.sample(GATEWAY, "ini", GUIDE), {"SECRET": secret})
+    async def install_cluster(self) -> None:
+        heading = "Three nodes with TLS"
+        config = page.sample(heading, "text", page.CLUSTER)
+        if len(self.node_names) == 1:
+            config = re.sub(r"(?s)\[cluster\].*?\n\n", "", config)
+        self.append("workstation", "switchyard.toml", config)
+        await self.follow("workstation", page.sample(heading, "sh", page.CLUSTER))
+        for name in ("switchyard.toml", "cluster.secret"):
+            self.copy(name, "workstation", self.node_names)
+        for name in self.node_names:
+            await self.follow(name, page.sample(heading, "sh", page.CLUSTER, skip=1))
+
+    async def encrypt(self) -> None:
+        heading = "Encrypt component connections"
+        for name in self.node_names if self.is_encrypted else ():
+            self.append(name, CONFIG, page.sample(heading, "text", page.CLUSTER))
+            await self.follow(name, page.inline("systemctl reload", page.CLUSTER))
+        await self.follow("workstation", page.sample(heading, "sh", page.CLUSTER))
+        self.copy("ca.pem", "workstation", GATEWAYS)
+
+    async def prepare_biboumi(self) -> None:
         for name in GATEWAYS:
-            shutil.chown(self.directory / name / "components.secret", "_biboumi")
-            self.write(f"{name}/etc/biboumi/biboumi.cfg", config)
+            await self.follow(name, page.sample("Prepare biboumi", "sh", page.GATEWAY))
+            self.append(name, BIBOUMI_CONFIG, page.sample("Prepare biboumi", "ini", page.GATEWAY))
+
+    async def declare_gateway(self) -> None:
+        for name in self.node_names:
+            self.append(name, "irc.secret", f"{SECRET}\n")
+            self.append(name, CONFIG, page.sample("Declare the gateway", "toml", page.GATEWAY))
+            await self.follow(name, page.sample("Declare the gateway", "sh", page.GATEWAY))
+
+    async def run_gateway(self, machine: str) -> None:
+        changes = {f",{absent}.internal:8888": "" for absent in NODES.keys() - self.node_names}
+        if not self.is_encrypted:
+            changes[" --ca /etc/biboumi/ca.pem"] = ""
+        self.append(machine, "irc.secret", f"{SECRET}\n")
+        environment = page.changed(page.sample("Run the gateway", "ini", page.GATEWAY), changes)
+        self.append(machine, ENVIRONMENT_FILE, environment)
+        await self.follow(machine, page.sample("Run the gateway", "sh", page.GATEWAY))
 
     async def start_server(self) -> float:
         """Returns the time at which Prosody began to accept components."""
-        config = self.directory / "server/prosody.cfg.lua"
-        self.prosody = self.spawn_on("server", "prosody", "prosody", "--config", config, "-F")
+        self.prosody = self.spawn_on("server", "prosody", "prosody", "-F")
         await asyncio.to_thread(servers.wait_for_port, PROSODY, 5347, self.prosody)
         listening = time.monotonic()
         await asyncio.to_thread(servers.wait_for_port, PROSODY, 5222, self.prosody)
@@ -106,7 +243,7 @@ class Deployment(deployment.Deployment):
 
     def launch_nodes(self, names: Iterable[str]) -> None:
         for name in names:
-            self.nodes[name] = self.spawn_on(name, name, self.binary, "serve", "--config", "switchyard.toml")
+            self.start_service(name, "switchyard")
 
     async def nodes_ready(self) -> None:
         for name in self.node_names:
@@ -121,11 +258,14 @@ class Deployment(deployment.Deployment):
             expect(await asyncio.to_thread(process.wait, 60), 0 if how == signal.SIGTERM else -how)
         return time.monotonic() - began
 
-    def start_connector(self, machine: str, line: str | None = None) -> None:
-        line = line or connectors.gateway()
-        for absent in NODES.keys() - self.node_names:
-            line = page.changed(line, {f"--node {absent}.internal:8888": ""})
-        self.connectors[machine] = self.spawn_on(machine, machine, *AS_BIBOUMI, *self.command(line))
+    def start_connector(self, machine: str, command: list[str] | None = None, as_root: bool = False) -> None:
+        """Starts the gateway's unit, or its connector with another command."""
+        if command is None:
+            return self.start_service(machine, GATEWAY_UNIT)
+        unit = self.unit(machine, GATEWAY_UNIT)
+        unit.environment["COMMAND"] = shlex.join(command)
+        [line] = unit.lines("ExecStart") if as_root else unit.commands("ExecStart")
+        self.connectors[machine] = self.spawn_on(machine, machine, *line)
 
     async def start_gateways(self) -> None:
         """Leaves gateway1 active and gateway2 waiting."""

@@ -3,20 +3,19 @@
 import asyncio
 import functools
 import itertools
-import shlex
 import sys
 import time
 
 from comparison.endpoints import Client, body, condition
 from comparison.rooms import join
-from driver import page, servers
+from driver import servers
 from driver.report import expect
-from replication import connectors, groups
+from replication import groups
 from replication.deployment import HOST, SECRET
 
 from . import restarts, server
 from .chat import Chat, wait_until_none
-from .deployment import DOMAIN, GATEWAYS, PROSODY, USERS, Deployment
+from .deployment import CONNECTOR_PORT, DOMAIN, GATEWAYS, PROSODY, USERS, Deployment
 from .trial import Scenario, Trial
 
 DEBIAN = ["ejabberd", "libmagic1"]
@@ -28,7 +27,7 @@ listen:
     ip: "{PROSODY}"
     module: ejabberd_service
     global_routes: false
-    hosts: {{"{DOMAIN}": {{password: "uplink secret"}}}}
+    hosts: {{"{DOMAIN}": {{password: "{SECRET}"}}}}
 modules: {{mod_disco: {{}}, mod_ping: {{}}, mod_roster: {{}}}}
 """
 ROOM = f"everyone@{DOMAIN}"
@@ -63,12 +62,12 @@ async def with_ejabberd(scenario: Scenario, trial: Trial) -> None:
 
 
 async def start_slidge(deployment: Deployment) -> list[Client]:
-    slidge = shlex.join([
-        sys.executable, "-P", str(groups.NETWORK), "--server", "127.0.0.1", "--port", "5347", "--jid", DOMAIN,
-        "--secret", SECRET, "--home-dir", str(deployment.directory / "slidge"), "--user-jid-validator", f".*@{HOST}"])
-    line = page.changed(connectors.gateway(), {"biboumi /etc/biboumi/biboumi.cfg": slidge})
+    slidge = [
+        sys.executable, "-P", str(groups.NETWORK), "--server", "127.0.0.1", "--port", str(CONNECTOR_PORT),
+        "--jid", DOMAIN, "--secret", SECRET, "--home-dir", str(deployment.directory / "slidge"),
+        "--user-jid-validator", f".*@{HOST}"]
     for machine, roles in zip(GATEWAYS, [("active",), ("active", "standby")]):
-        deployment.connectors[machine] = deployment.spawn_on(machine, machine, *deployment.command(line))
+        deployment.start_connector(machine, slidge, as_root=True)
         await deployment.instances(DOMAIN, *roles)
     await logged(deployment.connectors["gateway1"], STARTED)
     clients = [await deployment.log_in(name) for name in USERS]

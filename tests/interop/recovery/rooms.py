@@ -10,11 +10,11 @@ from comparison.endpoints import Client, condition
 from comparison.rooms import codes, join, say
 from driver import page
 from driver.report import expect
-from replication import connectors, rooms
+from replication import rooms
 from replication.deployment import SECRET
 
 from .chat import wait_until_none
-from .deployment import DOMAIN, GATEWAYS, USERS
+from .deployment import CONNECTOR_PORT, DOMAIN, GATEWAYS, USERS
 from .trial import Scenario, Trial, within
 
 ROOM = f"lobby@{DOMAIN}"
@@ -30,11 +30,10 @@ async def start(trial: Trial, locks: bool) -> list[Client]:
         home.mkdir()
         shutil.chown(home, "_biboumi")
         config = rooms.CONFIG.format(
-            domain=DOMAIN, address="127.0.0.1", port=5347, secret=SECRET, home=home, node=machine)
+            domain=DOMAIN, address="127.0.0.1", port=CONNECTOR_PORT, secret=SECRET, home=home, node=machine)
         # Debian's configuration lacks this element, so a new room is locked until its owner configures it.
         (home / "muc.xml").write_text(page.changed(config, {"<defaults/>": ""}) if locks else config)
-        deployment.start_connector(machine, page.changed(connectors.gateway(), {
-            "biboumi /etc/biboumi/biboumi.cfg": f"/usr/sbin/mu-conference -c {home}/muc.xml"}))
+        deployment.start_connector(machine, ["/usr/sbin/mu-conference", "-c", f"{home}/muc.xml"])
         await deployment.instances(DOMAIN, *roles)
     return [await deployment.log_in(name) for name in USERS]
 

@@ -94,10 +94,13 @@ async def early_gateway(trial: Trial) -> None:
 async def early_bot(trial: Trial, has_connector: bool) -> None:
     """The quickstart's bot does not connect again after a stream error."""
     deployment = trial.deployment
+    deployment.is_encrypted = False
     await trial.start_nodes()
     address = '"node1.internal", 8888'
     if has_connector:
-        deployment.start_connector("gateway1", connectors.introduction())
+        deployment.append("gateway1", "components.secret", SECRET)
+        line = deployment.command(connectors.introduction())
+        deployment.connectors["gateway1"] = deployment.spawn_on("gateway1", "gateway1", *line)
         address = '"127.0.0.1", 5347'
         sockets = functools.partial(deployment.machines["gateway1"].run, "ss", "-Hltn")
         await wait_until_none(lambda: [] if ":5347 " in sockets() else [5347], "port is closed")

@@ -4,11 +4,33 @@ import asyncio
 import signal
 
 from comparison.endpoints import condition, eventually
+from driver import page
 from driver.report import expect
+from replication.deployment import SECRET
 
-from .chat import wait_until_none
-from .deployment import DOMAIN
+from .chat import Chat, wait_until_none
+from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, PROSODY, Deployment
 from .trial import Scenario, Trial, within
+
+LISTENER_KEYS = """port = 8888
+password_file = "irc.secret"
+conflict_behaviour = "share"
+balance = "standby"
+hold = 15000
+ping_timeout = 10000
+rejoin = true
+"""
+UPLINK = f'[[uplink]]\nserver = "{PROSODY}:5347"\ndomains = ["{DOMAIN}"]\npassword = "{SECRET}"\nrequired = true\n'
+
+
+class UndeclaredDeployment(Deployment):
+    """The gateway has its listener's secret and settings, so its connection outlasts a change of that secret."""
+
+    async def declare_gateway(self) -> None:
+        for name in self.node_names:
+            config = self.file(name, CONFIG)
+            config.write_text(page.changed(config.read_text(), {"port = 8888": LISTENER_KEYS}) + UPLINK)
+            self.append(name, "/etc/switchyard/irc.secret", SECRET)
 
 
 async def power_loss(trial: Trial) -> None:
@@ -34,14 +56,16 @@ async def power_loss(trial: Trial) -> None:
 
 
 async def rotated_secret(trial: Trial) -> None:
-    deployment, chat = trial.deployment, trial.chat
+    deployment = trial.deployment = UndeclaredDeployment(trial.deployment.directory, trial.deployment.binary)
+    chat = trial.chat = Chat(deployment)
     await trial.start()
-    deployment.install_secret("another secret")
-    for node in deployment.nodes.values():
-        node.process.send_signal(signal.SIGHUP)
-    await wait_until_none(
-        lambda: [it.name for it in deployment.nodes.values() if "Configuration reloaded" not in it.log.read_text()],
-        "nodes have not reloaded")
+    secret = "another secret"
+    for name in GATEWAYS:
+        deployment.file(name, "/etc/biboumi/irc.secret").write_text(secret)
+        deployment.append(name, BIBOUMI_CONFIG, f"password={secret}\n")
+    for name in deployment.node_names:
+        deployment.file(name, "/etc/switchyard/irc.secret").write_text(secret)
+        await deployment.reload(name)
     killed = trial.note("the secret has changed, and biboumi is killed")
     deployment.signal_biboumi(signal.SIGKILL)
     await trial.check("the standby takes over", within(30, killed, chat.talk()))

@@ -9,7 +9,7 @@ from driver.report import expect
 
 from .deployment import GUIDE, HOST, NODES, ZONES
 
-PORT = 8889
+PORT = 8888
 PING = "<ping xmlns='urn:xmpp:ping'/>"
 
 

@@ -5,20 +5,29 @@ import shlex
 
 import yaml
 from driver import page, servers
+from driver.units import Unit
 
-from .deployment import CONNECT, GATEWAY, GUIDE, SCALE, TLS_PORT
+from .deployment import CONNECT, GUIDE, SCALE, TLS_PORT
 
 DEPLOY = page.DOCS.parent / "deploy"
+ENVIRONMENT_FILE = page.inline("/etc/switchyard/gateways/", page.GATEWAY)
+
+
+def encrypted(line, ca="ca.pem"):
+    return page.changed(line, {":8888": f":{TLS_PORT}", f"--ca {ca}": "--ca cluster-ca.pem"})
 
 
 def gateway():
-    return page.sample(GATEWAY, "sh", GUIDE)
+    files = {ENVIRONMENT_FILE: page.sample("Run the gateway", "ini", page.GATEWAY)}
+    [line] = Unit(DEPLOY / "switchyard-gateway@.service", "_biboumi", "gateway", files).lines("ExecStart")
+    return page.changed(encrypted(shlex.join(line), "/etc/biboumi/ca.pem"), {"/etc/biboumi/irc.secret": "irc.secret"})
 
 
 def rooms(first_node):
     """Swaps a node with node1, so that the copies start on different nodes."""
     swapped = {"node1": first_node, first_node: "node1"}
-    return re.sub(r"node\d", lambda name: swapped.get(name[0], name[0]), page.sample(SCALE, "sh", GUIDE))
+    line = encrypted(page.sample(SCALE, "sh", GUIDE))
+    return re.sub(r"node\d", lambda name: swapped.get(name[0], name[0]), line)
 
 
 def introduction():
@@ -30,7 +39,7 @@ def command():
 
 
 def tls():
-    return page.changed(page.sample("TLS", "sh", CONNECT), {":8888": f":{TLS_PORT}", "ca.pem": "cluster-ca.pem"})
+    return encrypted(page.sample("TLS", "sh", CONNECT))
 
 
 def systemd():

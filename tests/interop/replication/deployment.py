@@ -1,4 +1,4 @@
-"""DNS, Prosody, ngircd, PostgreSQL and three nodes, configured from the cluster, replica and connector guides."""
+"""DNS, Prosody, ngircd, PostgreSQL and three nodes, configured from the cluster, gateway and replica guides."""
 
 import asyncio
 import json
@@ -20,20 +20,21 @@ DEBIAN = [
 ]
 GUIDE = page.DOCS / "guides/replicas.md"
 CONNECT = page.DOCS / "guides/connect.md"
-CLUSTER = page.DOCS / "guides/cluster.md"
-GATEWAY = "Make a gateway highly available"
 SCALE = "Scale a bot or a room service"
 SECRET = "secret"
 NODES = {"node1": "127.0.0.11", "node2": "127.0.0.12", "node3": "127.0.0.13"}
 HOST, PROSODY = "chat.example", "127.0.0.21"
 # The parent domain of the components on each route.
 ZONES = {"uplink": HOST, "s2s": "cluster.example"}
-UPLINKED = [f"{name}.{HOST}" for name in ("irc", "bot", "rooms", "groups")]
+COMPONENTS = ("irc", "bot", "rooms", "groups")
+UPLINKED = [f"{name}.{HOST}" for name in COMPONENTS]
 # Remote servers find each domain on these nodes, in this order.
 SRV_TARGETS = ("node3", "node2", "node1")
 DATABASE = "127.0.0.51"
-# The gateway listener again, with TLS.
+# The guides' listener, with its TLS. Port 8888 is the same without.
 TLS_PORT = 8887
+# The observers in the rooms, which connect to each of these nodes.
+OBSERVERS = {(node, route): f"{node}-{route}.example" for node in ("node1", "node2") for route in ZONES}
 USERS = [f"user{number}" for number in range(24)]
 
 FEDERATION = f"""
@@ -46,17 +47,39 @@ tls = {{mode = "starttls_required", verify_mode = "peer", cacertfile = "ca.pem",
 """
 
 
-def node_config(address):
+def declarations(scaled):
+    """A table for each domain: the replica guide's if its first label is in `scaled`, or else the gateway guide's."""
+    gateway = page.sample("Declare the gateway", "toml", page.GATEWAY)
+    tables = {name: page.changed(gateway, {"irc": name}) for name in COMPONENTS}
+    for name, table in zip(("bot", "rooms"), page.sample(SCALE, "toml", GUIDE).split("\n\n"), strict=True):
+        if name in scaled:
+            tables[name] = f"{table}\n"
+    by_uplink = "".join(tables.values())
+    by_s2s = page.changed(by_uplink, {HOST: ZONES["s2s"], 'server = "10.0.0.21:5347"\n': ""})
+    observers = "".join(f'[[component]]\ndomain = "{domain}"\npassword = "{SECRET}"\nbalance = "local"\n'
+                        for domain in OBSERVERS.values())
+    return by_uplink + by_s2s + observers
+
+
+def node_config(address, scaled):
     """The guides' samples, bound to one address so that three nodes fit on one machine."""
-    cluster = page.sample("Three nodes with TLS", "text", CLUSTER).partition("[[listen.component]]")[0]
+    cluster = page.sample("Three nodes with TLS", "text", page.CLUSTER)
     cluster = page.changed(cluster, {"[node]\n": '[node]\ndata_dir = "${HOSTNAME}"\n', "127.0.0.1": "0.0.0.0"})
-    gateway = page.sample(GATEWAY, "toml", GUIDE)
-    encrypted = page.changed(gateway.partition("[[uplink]]")[0], {"8888": str(TLS_PORT)})
-    encrypted += page.sample("Encrypt component connections", "text", CLUSTER)
-    samples = gateway + encrypted + page.sample(SCALE, "toml", GUIDE)
-    return page.changed(f'{cluster}{samples}{FEDERATION}[api]\nlisten = "{address}:7381"\n', {
-        "0.0.0.0": address, "\nport = ": f'\nip_address = "{address}"\nport = ', "10.0.0.21": PROSODY,
-        '["irc.chat.example"]': json.dumps(UPLINKED)})
+    encrypted = f"[[listen.component]]\nport = {TLS_PORT}\n"
+    encrypted += page.sample("Encrypt component connections", "text", page.CLUSTER)
+    return page.changed(f'{cluster}{encrypted}{declarations(scaled)}{FEDERATION}[api]\nlisten = "{address}:7381"\n', {
+        "0.0.0.0": address, "\nport = ": f'\nip_address = "{address}"\nport = ', "10.0.0.21": PROSODY})
+
+
+def prosody_component(domain):
+    sample = page.sample("Prepare Prosody", "lua", page.GATEWAY)
+    return page.changed(sample, {"irc.chat.example": domain, "SECRET": SECRET})
+
+
+def direct_biboumi(domain):
+    """biboumi's configuration before the gateway guide. Lines that are appended override it."""
+    return (f"hostname={domain}\npassword={SECRET}\nxmpp_server_ip=10.0.0.21\nport=5347\n"
+            "db_name=/var/lib/biboumi/biboumi.sqlite\n")
 
 
 def dns_records():
@@ -70,6 +93,8 @@ def dns_records():
 
 
 class Deployment:
+    scaled = ("bot", "rooms")
+
     def __init__(self, directory, binary):
         self.directory, self.binary = directory, binary
         self.programs, self.killed, self.nodes, self.ircds = [], [], {}, {}
@@ -111,7 +136,8 @@ class Deployment:
             ircd = self.ircds[route] = irc.Server(self.directory / route, f"127.0.0.{41 + number}")
             program = self.spawn(f"ngircd-{route}", "/usr/sbin/ngircd", "--nodaemon", "--config", ircd.config)
             servers.wait_for_port(ircd.address, irc.PORT, program)
-        self.write("components.secret", SECRET).chmod(0o600)
+        for name in ("components", *COMPONENTS):
+            self.write(f"{name}.secret", SECRET).chmod(0o600)
         secret = self.write("cluster.secret", await self.run("switchyard cluster secret"))
         secret.chmod(0o600)
         self.write("cluster-ca.pem", await self.run(f"switchyard cluster ca --secret-file {secret}"))
@@ -134,8 +160,7 @@ class Deployment:
 
     def start_prosody(self):
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'
-        sample = page.sample(GATEWAY, "lua", GUIDE)
-        components = "".join(page.changed(sample, {"irc.chat.example": domain}) for domain in UPLINKED)
+        components = "".join(map(prosody_component, UPLINKED))
         self.programs.append(servers.prosody(self.directory, HOST, PROSODY, False, options, components))
         # Copying an account is much faster than running prosodyctl for each user.
         [account] = self.directory.glob("data/*/accounts/romeo.dat")
@@ -145,7 +170,7 @@ class Deployment:
     async def start_nodes(self):
         """Starts the nodes that are not running, and waits until the cluster is healthy."""
         for name in NODES.keys() - self.live_nodes():
-            config = self.write(f"{name}.toml", node_config(NODES[name]))
+            config = self.write(f"{name}.toml", node_config(NODES[name], self.scaled))
             environment = os.environ | {"HOSTNAME": name}
             self.nodes[name] = self.spawn(name, self.binary, "serve", "--config", config, env=environment)
 

@@ -1,7 +1,5 @@
 """Two copies of biboumi, with three users in an IRC channel."""
 
-import re
-
 from comparison.endpoints import IDS
 from comparison.rooms import join
 from driver import irc, page
@@ -10,7 +8,7 @@ from driver.report import expect
 from . import connectors
 from .conversation import Conversation, IrcUser, Occupant
 from .copies import Copies
-from .deployment import GATEWAY, GUIDE, SECRET, ZONES
+from .deployment import ZONES, direct_biboumi
 
 # The connectors of the first and the second copy.
 CONNECTORS = {"uplink": (connectors.gateway, connectors.command), "s2s": (connectors.tls, connectors.introduction)}
@@ -45,11 +43,11 @@ class Gateway(Copies):
         name, line = f"{self.domain}-{copy}", CONNECTORS[self.route][copy]()
         if " -- " not in line:
             line = line.rstrip() + " --domain irc.chat.example -- biboumi /etc/biboumi/biboumi.cfg"
-        address, _ = connectors.address(self.deployment, line)
-        names = {"irc.chat.example": self.domain, "SECRET": SECRET, "127.0.0.1": address}
-        text = page.changed(page.sample(GATEWAY, "ini", GUIDE), names)
+        address, port = connectors.address(self.deployment, line)
+        text = direct_biboumi(self.domain) + page.changed(
+            page.sample("Prepare biboumi", "ini", page.GATEWAY), {"127.0.0.1": address, "5348": str(port)})
         if self.shares_database:
-            text = re.sub("db_name=.*\n", page.sample("Databases", "ini", GUIDE), text)
+            text += page.sample("Databases", "ini", page.GATEWAY)
         state = self.deployment.directory / name
         state.mkdir(exist_ok=True)
         (state / "biboumi.cfg").write_text(text)

@@ -7,9 +7,9 @@ from driver.report import expect
 
 from . import connectors
 from .conversation import Conversation, Occupant
-from .deployment import NODES, SECRET, ZONES
+from .deployment import NODES, OBSERVERS, SECRET, ZONES
 
-PORT = 8890
+PORT = 8888
 # Each copy is named after the node on which it starts.
 COPIES = ("node1", "node2")
 # The join notice names the copy. Only occupants that join without the MUC element receive it.
@@ -71,7 +71,7 @@ class Rooms:
 
     async def connect_observers(self):
         """The users' stanzas all enter at one node. These occupants make the other nodes choose a copy as well."""
-        self.observers = [await connected(f"{node}-{self.route}.example", (NODES[node], PORT)) for node in COPIES]
+        self.observers = [await connected(OBSERVERS[node, self.route], (NODES[node], PORT)) for node in COPIES]
 
     async def leave(self, observer, occupant):
         observer.post("presence", occupant, type="unavailable")

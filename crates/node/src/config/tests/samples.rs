@@ -30,8 +30,10 @@ fn every_sample_and_every_documented_file_is_valid() {
         "docs/start/quickstart.md",
         "docs/guides/cluster.md",
         "docs/guides/federation.md",
-        "docs/guides/high-availability.md",
+        "docs/guides/gateway.md",
         "docs/guides/mongooseim.md",
+        "docs/guides/replicas.md",
+        "docs/guides/teams.md",
         "docs/guides/uplinks.md",
         "docs/operations/membership.md",
         "docs/operations/slow-components.md",
@@ -57,7 +59,9 @@ fn make_files(directory: &Path) {
     ] {
         std::fs::copy(keys.join(key), directory.join("tls").join(name)).unwrap();
     }
-    std::fs::write(directory.join("components.secret"), "secret").unwrap();
+    for name in ["components", "irc", "bot", "rooms"] {
+        std::fs::write(directory.join(format!("{name}.secret")), name).unwrap();
+    }
     std::fs::write(directory.join("cluster.secret"), "s".repeat(32)).unwrap();
     let pem = |name: &str| std::fs::read_to_string(keys.join(name)).unwrap();
     let certificate = pem("gateway.pem");
