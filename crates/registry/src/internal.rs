@@ -3,6 +3,7 @@
 
 pub use crate::event_log::{TableFeed, TableUpdate};
 pub use crate::raft::disk::replace_private_file;
+pub use crate::registrations::DomainClaims;
 pub use crate::registry::ClusterMember;
 pub use crate::stepped::{LogEntry, SteppedLeader, SteppedReplica};
 pub use crate::table::{Delta, FullRow, IncarnationEnd, TableChange};

@@ -123,6 +123,8 @@ fn contract_a2_the_api_requires_authentication_and_enforces_roles() -> Result<()
             metrics.contains("api_refused_total{reason=\"permission_denied\"} 4"),
             "{metrics}"
         );
+        let output = ask(&["components", "release", "a.example"], &by_own)?;
+        ensure!(output.stderr.contains("the role \"admin\""), "{output:?}");
         Ok(())
     })
 }

@@ -43,6 +43,7 @@ mod replicas;
 mod restarts;
 mod resumable;
 mod routing;
+mod server_domains;
 mod steering;
 mod unwritten;
 mod upgrade;

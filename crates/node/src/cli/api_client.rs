@@ -10,9 +10,10 @@ use anyhow::{Context, anyhow};
 use futures::FutureExt;
 use switchyard_listener::{Domain, Secret};
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
+use switchyard_registry::cluster_api::domains_client::DomainsClient;
 use switchyard_registry::cluster_api::{
-    AddRequest, ChangeProgress, DrainRequest, PromoteRequest, RemoveRequest, StatusRequest,
-    StatusResponse, UndrainRequest,
+    AddRequest, ChangeProgress, DrainRequest, PromoteRequest, ReleaseRequest, RemoveRequest,
+    StatusRequest, StatusResponse, UndrainRequest,
 };
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{Component, ListRequest};
@@ -260,6 +261,13 @@ impl ApiClient {
                 .disconnect(request)
                 .await,
         )
+    }
+
+    /// Releases an away domain, and returns the domains that its name stood for.
+    pub(crate) async fn release(&self, domain: String) -> anyhow::Result<Vec<String>> {
+        let mut client = DomainsClient::new(self.channel.clone());
+        let response = client.release(ReleaseRequest { domain }).await;
+        Ok(self.response_body(response)?.released)
     }
 
     /// Starts to drain an instance.

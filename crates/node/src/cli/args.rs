@@ -231,6 +231,19 @@ pub(crate) enum ComponentsCommand {
     Disconnect(Box<DisconnectArgs>),
     /// Stop new traffic to one instance, wait for its iq responses, then disconnect it
     Drain(Box<DrainInstanceArgs>),
+    /// Forget a domain whose component has left, or which is reserved because a server sent from it
+    Release(Box<ReleaseArgs>),
+}
+
+/// Arguments of `components release`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReleaseArgs {
+    /// The domain
+    #[arg(value_name = "DOMAIN")]
+    pub(crate) domain: Domain,
+    /// The node to query, and the output format
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
 }
 
 /// Arguments of `components drain`.

@@ -48,8 +48,11 @@ const UPLINK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// What instances need from the router.
 pub(crate) trait InstanceRouter: Send + Sync {
-    /// Whether the router itself serves `domain`, so that no component may register it.
-    fn is_reserved(&self, domain: &str) -> bool;
+    /// Why no component may register `domain`, if the router or a server has it.
+    fn reservation(&self, domain: &str) -> Option<&'static str>;
+
+    /// Reports a new instance.
+    fn connected(&self, name: &Name, outbox: &Outbox);
 
     /// Whether one of the domains of `name` requires an uplink that is down (contract U8).
     fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool>;
@@ -209,12 +212,9 @@ impl Instances {
             _ => Intent::New(None),
         };
         let is_resuming = matches!(intent, Intent::Resume(_));
-        let mut domains = this.cluster.locals.domains_of(&name).into_iter();
-        let refusal = match domains.find(|it| this.router.is_reserved(it.as_str())) {
+        let refusal = match this.reservation(&name) {
             _ if matches!(intent, Intent::Release(_)) => None,
-            Some(domain) => Some(Err(RegisterError::Conflict(format!(
-                "{domain} is served by the router itself"
-            )))),
+            Some(conflict) => Some(Err(conflict)),
             None if arrival.is_some() && this.router.lacks_uplink(&name, is_resuming).await => {
                 Some(Ok(Admission::UplinkDown))
             }
@@ -236,6 +236,15 @@ impl Instances {
         let stopped = || RegisterError::Unavailable(RegistrationError::Stopped.to_string());
         let admission = outcome.await.map_err(|_| stopped())??;
         if matches!(admission, Admission::Plain | Admission::Resumable) {
+            // Only now does this node's table have all that preceded the registration.
+            if let Some(conflict) = this.reservation(&name) {
+                let closed = this.call(connection, |it, cx| it.closed(connection, None, cx));
+                let _departed = closed.await;
+                return Err(conflict);
+            }
+            if !is_resuming {
+                this.router.connected(&name, &outbox);
+            }
             this.admitted(&name, connection, &outbox, previous);
         }
         Ok(admission)
@@ -335,6 +344,15 @@ impl Supervision for SupervisedConnection {
 // === events and actions ===
 
 impl Driver {
+    /// The refusal of `name`, if one of its domains is reserved (contract S8, U11).
+    fn reservation(&self, name: &Name) -> Option<RegisterError> {
+        let mut domains = self.cluster.locals.domains_of(name).into_iter();
+        domains.find_map(|domain| {
+            let why = self.router.reservation(domain.as_str())?;
+            Some(RegisterError::Conflict(format!("{domain} {why}")))
+        })
+    }
+
     /// `why` applies unless the instance's connector has given a cause.
     fn drain(
         self: &Arc<Self>,

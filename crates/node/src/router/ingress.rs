@@ -13,6 +13,7 @@ use switchyard_registry::Incarnation;
 
 use super::batch::{Envelope, RouteBatch};
 use super::dispatcher::Dispatcher;
+use super::inbound::InboundRoutes;
 use super::session::RouterSession;
 use super::switch::Switch;
 use crate::instances::{
@@ -62,10 +63,13 @@ impl Router for Switch {
 }
 
 impl ServerRouter for Switch {
-    type Session = RouterSession;
+    type Session = InboundRoutes;
 
-    fn session(&self, meter: Arc<Meter>) -> RouterSession {
-        self.open_session(Sender::server(meter, true))
+    fn session(&self, meter: Arc<Meter>) -> InboundRoutes {
+        InboundRoutes {
+            switch: self.clone(),
+            session: self.open_session(Sender::server(meter, true)),
+        }
     }
 
     fn reply(&self, reply: Delivery) {
@@ -84,7 +88,7 @@ impl ServerRouter for Switch {
     fn admits(&self, domain: &Domain) -> bool {
         self.topology.federation.admits(domain)
             && !self.domains().is_below_host(domain)
-            && !self.domains().contains(domain)
+            && (!self.domains().contains(domain) || self.is_abandoned(domain))
     }
 
     fn admits_pair(&self, local: &Domain, remote: &Domain) -> bool {

@@ -19,6 +19,7 @@ mod batch;
 mod bounce;
 mod dispatcher;
 mod egress;
+mod inbound;
 mod ingress;
 #[cfg(test)]
 mod model_test;

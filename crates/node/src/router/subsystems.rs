@@ -21,9 +21,23 @@ use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::{Uplink, UplinkRouter};
 
 impl InstanceRouter for Switch {
-    fn is_reserved(&self, domain: &str) -> bool {
+    fn reservation(&self, domain: &str) -> Option<&'static str> {
         let domains = self.domains();
-        !domains.chain.components_override_hosts() && domains.is_host(domain)
+        if domains.is_host(domain) {
+            let is_reserved = !domains.chain.components_override_hosts();
+            return is_reserved.then_some("is served by the router itself");
+        }
+        self.registry().claims().is_server_domain(domain).then_some(
+            "belongs to the XMPP server of an uplink: use another name, or declare it as a \
+             [[component]]",
+        )
+    }
+
+    fn connected(&self, name: &Name, outbox: &Outbox) {
+        let has_s2s = self.domains().chain.has_s2s() && self.topology.federation.is_enabled();
+        if !has_s2s || !outbox.is_federated() {
+            self.uplinks.warn_if_missing(name);
+        }
     }
 
     fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool> {
@@ -50,6 +64,10 @@ impl UplinkRouter for Switch {
 
     fn is_local(&self, domain: &Domain) -> bool {
         self.domains().contains(domain)
+    }
+
+    fn is_abandoned(&self, domain: &Domain) -> bool {
+        Self::is_abandoned(self, domain)
     }
 
     fn mark_remote(&self, domain: &Domain) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use switchyard_listener::{Domain, OutboxAccount, Sender, jid, xml};
-use switchyard_registry::{Balancer, Incarnation, Name, NodeId, RegistrationId, Registry};
+use switchyard_registry::{
+    Balancer, DomainKey, Incarnation, Name, NodeId, RegistrationId, Registry,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -112,6 +114,19 @@ impl Switch {
 
     pub(crate) fn locals(&self) -> &LocalComponents {
         &self.dispatcher.cluster.locals
+    }
+
+    /// Whether `domain` is ours only because an undeclared component has left it, so that a server
+    /// may take it (contract P3).
+    pub(crate) fn is_abandoned(&self, domain: &Domain) -> bool {
+        let (claims, key) = (
+            self.registry().claims(),
+            DomainKey::prepared(domain.clone()),
+        );
+        self.registry().absence(&key).is_some()
+            && !claims.is_claimed(&key)
+            && !self.domains().is_host(domain.as_str())
+            && self.locals().at(domain.as_str()).is_none()
     }
 
     /// Starts routing for a connection.

@@ -151,6 +151,13 @@ impl Worker {
         match route {
             Route::Send(targets) => self.distribute(&targets, envelope, delivery, seen),
             Route::Entity => self.bounce(delivery, Undeliverable::UnknownDomain),
+            Route::Bounce(Undeliverable::UnknownDomain)
+                if envelope.from.is_none()
+                    && !self.dispatcher.resolver.domains.contains(&envelope.to) =>
+            {
+                self.readdress(delivery);
+                Ok(())
+            }
             Route::Bounce(why) => self.bounce(delivery, why),
             Route::Queue(Wait::Backlog) => Err((delivery, WorkerAction::Retry)),
             Route::Queue(Wait::Confirmation) if self.is_closing() && envelope.from.is_none() => {
@@ -165,6 +172,20 @@ impl Worker {
                 outbox.map_or(Blocker::InFlight, Blocker::Unsettled),
                 unavailable,
             ),
+        }
+    }
+
+    /// Requeues stanzas whose domain was released while they waited (contract P3), with the source
+    /// domains that select their way out of the cluster.
+    fn readdress(&self, delivery: Delivery) {
+        let dispatcher = &self.dispatcher;
+        let (batches, stuck): (Vec<_>, Vec<_>) =
+            (dispatcher.recover(delivery)).partition(|it| it.envelope.from.is_some());
+        for batch in batches.into_iter().rev() {
+            dispatcher.pending.put_back(&self.key, batch);
+        }
+        for batch in stuck {
+            dispatcher.bounce(&batch.delivery, Undeliverable::UnknownDomain);
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::StreamExt;
+use switchyard_registry::cluster_api::domains_server::SERVICE_NAME as DOMAINS;
 use switchyard_registry::{API_DESCRIPTOR_SET, API_SERVICES, MAX_REQUEST_BYTES};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -131,6 +132,7 @@ impl HealthFollower {
         };
         for service in API_SERVICES.into_iter().chain([
             TRAFFIC,
+            DOMAINS,
             events::events_server::SERVICE_NAME,
             WHOLE_NODE,
         ]) {

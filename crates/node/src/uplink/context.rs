@@ -33,6 +33,9 @@ pub(crate) trait UplinkRouter: Router {
     /// Whether `domain` is a served host, or a component has it or is expected to.
     fn is_local(&self, domain: &Domain) -> bool;
 
+    /// Whether `domain` is local only because an undeclared component has left it.
+    fn is_abandoned(&self, domain: &Domain) -> bool;
+
     /// A server has sent from `domain`, so routing to it needs no quorum read.
     fn mark_remote(&self, domain: &Domain);
 
@@ -97,6 +100,7 @@ impl UplinkContext {
     /// Replaces the configured uplinks, and invalidates the cached routes to remote domains.
     pub(super) fn set(&self, uplinks: &[Arc<Uplink>]) {
         self.table.set(uplinks);
+        self.reserve_parents(uplinks);
         self.cluster.locals.changed();
     }
 

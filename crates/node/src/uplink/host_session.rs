@@ -14,6 +14,7 @@ use switchyard_listener::{
     Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
     StanzaBatch, StanzaCondition, StanzaKind, error_reply, may_bounce,
 };
+use switchyard_registry::DomainKey;
 use tokio::time::Instant;
 
 use super::announcements::{Announcement, Announcements};
@@ -55,6 +56,8 @@ enum StanzaAction {
     Unroutable,
     /// The sender's domain belongs to this cluster.
     Forged,
+    /// The sender's domain is away, and the server may take it (contract P3).
+    Shadowed(Domain),
 }
 
 impl<R: UplinkRouter> HostSession<R> {
@@ -118,14 +121,23 @@ impl<R: UplinkRouter> HostSession<R> {
             domain = &sibling;
         }
         if from != *checked {
-            let Some(remote) = jid::prepared_domain(from)
-                .ok()
-                .filter(|it| !self.router.is_local(it))
-            else {
+            let Ok(remote) = jid::prepared_domain(from) else {
                 return StanzaAction::Forged;
             };
+            // A server also sends errors from domains that it cannot reach.
+            let is_evidence = stanza.type_in(bytes) != "error";
+            if self.router.is_local(&remote) {
+                return match is_evidence && self.router.is_abandoned(&remote) {
+                    true => StanzaAction::Shadowed(remote),
+                    false => StanzaAction::Forged,
+                };
+            }
             self.router.mark_remote(&remote);
-            *checked = from;
+            if is_evidence {
+                let claims = self.cx.registry.claims();
+                claims.add_sender(DomainKey::prepared(remote));
+                *checked = from;
+            }
         }
         if self.is_replaced {
             return StanzaAction::Route;
@@ -225,7 +237,7 @@ impl<R: UplinkRouter> HostSession<R> {
                 self.overlap.flushed.cancel();
                 return true;
             }
-            StanzaAction::Forged => {
+            StanzaAction::Forged | StanzaAction::Shadowed(_) => {
                 self.refuse(
                     bytes,
                     stanza,
@@ -338,7 +350,15 @@ impl<R: UplinkRouter> RouteSession for HostSession<R> {
         self.overlap.wait_until_resumed().await;
         let (mut start, mut checked) = (0, &[][..]);
         for (index, stanza) in stanzas.iter().enumerate() {
-            let action = self.classify(bytes, stanza, &mut checked);
+            let mut action = self.classify(bytes, stanza, &mut checked);
+            if let StanzaAction::Shadowed(domain) = action {
+                // First, so that every node sends a response to the server.
+                let claims = self.cx.registry.claims();
+                claims.add_sender(DomainKey::prepared(domain));
+                self.cx.cluster.invalidate();
+                claims.flush().await;
+                action = self.classify(bytes, stanza, &mut checked);
+            }
             if !matches!(action, StanzaAction::Route) {
                 self.session
                     .route(StanzaBatch {

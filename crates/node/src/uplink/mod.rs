@@ -22,6 +22,7 @@ mod overlap;
 mod reset;
 mod restart;
 mod rows;
+mod server_domains;
 mod status;
 mod table;
 

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dashmap::{DashMap, DashSet};
 use parking_lot::Mutex;
-use switchyard_listener::{Delivery, Domain, ProbeId, Probes};
+use switchyard_listener::{Delivery, Domain, LogLimit, ProbeId, Probes};
 use switchyard_registry::{DomainKey, Name};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -20,6 +20,9 @@ use crate::stanzas::stanzas_in;
 
 /// The name to which a node sends the probes of another node's connection.
 pub(crate) const PROBES: &str = "probes/uplink";
+
+/// Further names without an uplink share one limit for their warnings.
+const MAX_WARNED_NAMES: usize = 64;
 
 /// A server to which the cluster connects as the component for one domain.
 #[derive(Debug)]
@@ -60,6 +63,8 @@ pub(crate) struct Uplinks {
     probes: DashMap<u64, Weak<Probes>>,
     /// The servers that have sent one domain's stanzas on another's connection.
     mixing: DashSet<String>,
+    /// The limit of the warning about a missing uplink, for each name.
+    missing: Mutex<HashMap<Option<Name>, LogLimit>>,
 }
 
 impl Uplink {
@@ -156,6 +161,10 @@ impl Uplinks {
         self.groups.load().get(domain).cloned()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.load().is_empty()
+    }
+
     pub(crate) fn groups(&self) -> Vec<Arc<UplinkGroup>> {
         self.groups.load().values().cloned().collect()
     }
@@ -164,6 +173,13 @@ impl Uplinks {
     /// connection.
     pub(crate) fn mark_mixing(&self, server: &str) -> bool {
         self.mixing.insert(server.to_owned())
+    }
+
+    /// [`LogLimit::admit`] for the warning that `name` has no uplink.
+    pub(crate) fn admit_missing(&self, name: &Name) -> Option<u64> {
+        let (mut limits, name) = (self.missing.lock(), Some(name.clone()));
+        let has_own = limits.len() < MAX_WARNED_NAMES || limits.contains_key(&name);
+        limits.entry(name.filter(|_| has_own)).or_default().admit()
     }
 
     /// Lets `probes` receive those that return on another connection.

@@ -195,6 +195,10 @@ impl Replica {
             if matches!(command, TableCommand::NodeJoined { .. }) {
                 state.table.assume_hosts(&self.hosts);
             }
+            if matches!(command, TableCommand::Expected(_)) {
+                // Readers of the away domains block on the lock until the entry is applied.
+                self.routes.invalidate();
+            }
         }
         if let Some(membership) = membership {
             state.membership = StoredMembership::new(Some(log_id), membership);
@@ -223,6 +227,9 @@ impl Replica {
         table.assume_hosts(&self.hosts);
         let revision = applied.map_or(0, |log_id| log_id.index);
         let delta = inner.state.table.difference(&table, revision);
+        if inner.state.table.away != table.away {
+            self.routes.invalidate();
+        }
         inner.state = ReplicaState {
             table,
             applied,

@@ -1,17 +1,21 @@
 //! Keeps this node's rows in the table equal to what its components have registered.
 //!
-//! Owns the desired rows, the task that proposes their difference from the table, and the domains
-//! that the configuration expects. Calls `cluster` to submit commands, `raft` and `table` to read
+//! Owns the desired rows, the task that proposes their difference from the table, and the claims
+//! on domains without a component. Calls `cluster` to submit commands, `raft` and `table` to read
 //! the outcome, and `incarnation` for the current incarnation. Start at [`Reconciler`] in
-//! `reconciler.rs`; its decisions are in `desired_rows.rs`.
+//! `reconciler.rs`; its decisions are in `desired_rows.rs`, and those of [`DomainClaims`] in
+//! `claims.rs`.
 
+mod claims;
 mod desired_rows;
 #[cfg(test)]
 mod desired_rows_test;
-mod expected;
+mod domain_claims;
 mod reconciler;
 
+pub(crate) use self::claims::Unreleasable;
 pub(crate) use self::desired_rows::{DesiredRows, Proposal};
-pub(crate) use self::expected::ExpectedDomains;
+pub use self::domain_claims::DomainClaims;
+pub(crate) use self::domain_claims::ReleaseError;
 pub(crate) use self::reconciler::Reconciler;
 pub use desired_rows::RegistrationError;

@@ -34,10 +34,11 @@ use crate::pb::cluster::StatusResponse;
 use crate::raft::RaftMember;
 use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
 use crate::raft::wire::{ChannelKind, ClusterId};
-use crate::registrations::{ExpectedDomains, Reconciler, RegistrationError};
+use crate::registrations::{DomainClaims, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{
-    ApiServices, ChangeRunner, ClusterService, FreshnessCheck, RegistryService, StatusCollector,
+    ApiServices, ChangeRunner, ClusterService, DomainsService, FreshnessCheck, RegistryService,
+    StatusCollector,
 };
 use crate::table::{Loss, Routes};
 use crate::{
@@ -57,7 +58,7 @@ pub struct Registry {
     lease: OwnLease,
     pub(crate) changing: ChangeRunner,
     reconciler: Reconciler,
-    expected: ExpectedDomains,
+    claims: DomainClaims,
     membership: MembershipManager,
     confirm: ReadCoalescer<Result<u64, NoQuorum>>,
     alive: watch::Receiver<Option<Incarnation>>,
@@ -105,8 +106,8 @@ impl Registry {
         let reconciler = Reconciler::new(core.clone());
         tasks.spawn(reconciler.clone().run(state.clone(), stale_tx.clone()));
         tasks.spawn(reconciler.clone().follow());
-        let expected = ExpectedDomains::new(core.clone());
-        tasks.spawn(expected.clone().publish());
+        let claims = DomainClaims::new(core.clone());
+        tasks.spawn(claims.clone().publish());
         let lifecycle = Lifecycle::new(core.clone(), state.clone());
         tasks.spawn(lifecycle.clone().rejoin_when_stale(stale));
         tasks.spawn(lifecycle.clone().keep_announced());
@@ -129,7 +130,7 @@ impl Registry {
             lease,
             changing: ChangeRunner::new(core.clone(), operations, reconciler.clone()),
             reconciler,
-            expected,
+            claims,
             membership,
             confirm: cluster::quorum_reads(&core),
             alive,
@@ -380,9 +381,16 @@ impl Registry {
 
     /// Replaces the set of names that this node expects, each with its hold in milliseconds. While
     /// such a name has no holder, senders wait for it and are never told that it is unknown
-    /// (contract P1).
+    /// (contract P1). A name that leaves the set is released (P3).
     pub fn expect(&self, names: impl IntoIterator<Item = (Name, u32)>) {
-        self.expected.replace(names);
+        self.claims.expect(names);
+    }
+
+    /// Whose the domains without a component are.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn claims(&self) -> &DomainClaims {
+        &self.claims
     }
 
     /// The names under which components of `domain` register: itself, and its prefixes under hosts
@@ -396,17 +404,11 @@ impl Registry {
     /// if the domain is neither expected nor recently seen.
     #[must_use]
     pub fn absence(&self, domain: &DomainKey) -> Option<(Instant, Duration)> {
-        let (connected, absence) = self.core.replica.read(|state| {
-            let connected = state.table.instances(domain);
-            let connected = connected.first().map(|(_, row)| row.hold_ms);
-            (connected, state.table.away.get(domain.as_ref()))
-        });
-        let left_at = || self.routes().left_at(domain.as_ref());
-        let (since, hold_ms) = match (connected, absence) {
-            // The table already has a new holder, and the routes are about to follow.
-            (Some(hold_ms), _) => (Instant::now(), hold_ms),
-            (None, Some(absence)) => (left_at(), absence.hold_ms),
-            (None, None) => (left_at(), self.expected.hold_ms(domain.as_ref())?),
+        let (hold_ms, has_holder) = self.claims.hold_ms(domain)?;
+        let since = match has_holder {
+            // The routes are about to follow the table.
+            true => Instant::now(),
+            false => self.routes().left_at(domain.as_ref()),
         };
         Some((since, Duration::from_millis(hold_ms.into())))
     }
@@ -583,6 +585,11 @@ impl Registry {
                 prepare,
             ),
             ClusterService::new(self.observer.clone(), self.changing.clone()),
+            DomainsService {
+                claims: self.claims.clone(),
+                confirm: self.confirm.clone(),
+                prepare,
+            },
         )
     }
 }

@@ -6,6 +6,7 @@
 
 mod cluster;
 pub(crate) mod convert;
+mod domains;
 mod listing;
 pub(crate) mod peer;
 mod registry;
@@ -18,9 +19,11 @@ use std::sync::Arc;
 use tonic::service::RoutesBuilder;
 
 use crate::pb::cluster::cluster_server::ClusterServer;
+use crate::pb::cluster::domains_server::DomainsServer;
 use crate::pb::registry::registry_server::RegistryServer;
 
 pub(crate) use self::cluster::{ChangeRunner, ClusterService};
+pub(crate) use self::domains::DomainsService;
 pub use self::registry::Balancer;
 pub(crate) use self::registry::RegistryService;
 pub(crate) use self::status::StatusCollector;
@@ -45,11 +48,20 @@ pub const MAX_REQUEST_BYTES: usize = 16 * 1024;
 pub struct ApiServices {
     registry: RegistryService,
     cluster: ClusterService,
+    domains: DomainsService,
 }
 
 impl ApiServices {
-    pub(crate) fn new(registry: RegistryService, cluster: ClusterService) -> Self {
-        Self { registry, cluster }
+    pub(crate) fn new(
+        registry: RegistryService,
+        cluster: ClusterService,
+        domains: DomainsService,
+    ) -> Self {
+        Self {
+            registry,
+            cluster,
+            domains,
+        }
     }
 
     /// Lets `Lookup` report which instance serves a pair of JIDs.
@@ -63,7 +75,9 @@ impl ApiServices {
     pub fn add_to(self, routes: &mut RoutesBuilder) {
         let registry = RegistryServer::new(self.registry);
         let cluster = ClusterServer::new(self.cluster);
+        let domains = DomainsServer::new(self.domains);
         routes
+            .add_service(domains.max_decoding_message_size(MAX_REQUEST_BYTES))
             .add_service(registry.max_decoding_message_size(MAX_REQUEST_BYTES))
             .add_service(cluster.max_decoding_message_size(MAX_REQUEST_BYTES));
     }

@@ -1,7 +1,7 @@
 //! Domains that are known but have no connected component.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use crate::DomainKey;
 
@@ -56,6 +56,16 @@ impl AwayDomains {
         self.names
             .iter()
             .map(|(domain, absence)| (domain, *absence))
+    }
+
+    pub(super) fn starting_with(
+        &self,
+        prefix: &str,
+    ) -> impl Iterator<Item = (&DomainKey, Absence)> {
+        let names = self.names.range::<str, _>((Included(prefix), Unbounded));
+        names
+            .take_while(move |(key, _)| key.as_str().starts_with(prefix))
+            .map(|(key, absence)| (key, *absence))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

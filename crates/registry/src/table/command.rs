@@ -41,7 +41,8 @@ pub(crate) enum TableCommand {
     /// At least an hour has passed on the leader's clock since the previous tick.
     HourPassed,
     /// Domains named in a node's configuration, each with its [`crate::Registration::hold_ms`].
-    /// Those without a holder are marked as away from the current hour.
+    /// Those without a holder are marked as away from the current hour. It also carries the entries
+    /// of `marks.rs`.
     Expected(Vec<(DomainKey, u32)>),
     /// A node changes its own registrations.
     Changes(RowChanges),

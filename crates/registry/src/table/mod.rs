@@ -22,6 +22,7 @@ mod away;
 mod command;
 mod component_table;
 mod delta;
+mod marks;
 #[cfg(test)]
 mod model_test;
 mod precedence;
@@ -41,6 +42,7 @@ pub(crate) use self::command::{
 pub use self::component_table::RegistryTable;
 pub use self::delta::NodeInfo;
 pub use self::delta::{Delta, FullRow, IncarnationEnd, TableChange};
+pub(crate) use self::marks::AwayEntry;
 pub use self::precedence::Precedence;
 pub use self::routes::{Listing, NodeEvent, Routes};
 pub(crate) use self::rows::{ComponentRow, NodeRecord, ServedHosts};

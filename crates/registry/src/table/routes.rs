@@ -220,9 +220,14 @@ impl Routes {
             }
         }
         if !delta.changes.is_empty() {
-            self.generation.fetch_add(1, Ordering::Release);
-            self.changed.notify_waiters();
+            self.invalidate();
         }
+    }
+
+    /// Starts a new generation. Routes also depend on the away domains, which have no deltas.
+    pub(crate) fn invalidate(&self) {
+        self.generation.fetch_add(1, Ordering::Release);
+        self.changed.notify_waiters();
     }
 
     /// Rebuilds the listings for the name of `row`, which was added, changed or removed.

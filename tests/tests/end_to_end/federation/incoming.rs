@@ -45,6 +45,24 @@ fn contract_f3_a_remote_stream_ends_when_its_domain_is_registered_locally() -> R
     })
 }
 
+#[test]
+fn contract_p3_a_departed_name_yields_to_the_server_that_authenticates_it() -> Result<()> {
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
+    with(&[&friend], |cluster, own| {
+        cluster[0].connect("friend.test")?.close()?;
+        cluster[0].wait_until_forgotten("friend.test", TIMEOUT)?;
+        let mut stream = friend.connect(port(cluster), OWN)?;
+        stream.prove()?;
+        stream.send(&format!(
+            "<message from='a@friend.test' to='u@{OWN}' id='1'><body>1</body></message>"
+        ))?;
+        own.receive_message("1")?;
+        own.send_message("a@friend.test", "2")?;
+        ensure!(friend.receive()?.body() == "2");
+        Ok(())
+    })
+}
+
 /// Unsolicited dialback results authenticate nothing (CVE-2012-3525 and others).
 #[test]
 fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {

@@ -19,6 +19,7 @@ use super::rows;
 use crate::federation::Federation;
 use crate::router::Switch;
 use crate::task::spawn;
+use crate::undeliverable::Undeliverable;
 use crate::units::millis;
 use crate::uplink::UplinkManager;
 
@@ -94,6 +95,7 @@ impl ConnectionLister {
         let is_selected = |row: &&Connection| {
             matches_name(row, name.as_deref())
                 && request.at.as_ref().is_none_or(|at| *at == row.node)
+                && (name.is_some() || !self.is_behind_uplink(row))
         };
         let selected = all.connections.iter().filter(is_selected);
         let mut domains = 0..MAX_DOMAIN_ROWS;
@@ -109,6 +111,22 @@ impl ConnectionLister {
             revision: all.revision,
             unresponsive: false,
         })
+    }
+
+    /// Whether `row` is for a domain of users, which would look like a component. Its bounces are
+    /// counted for their senders too.
+    fn is_behind_uplink(&self, row: &Connection) -> bool {
+        let is_remote = |domain: Domain| {
+            let is_unknown = row
+                .bounced
+                .contains_key::<str>(Undeliverable::UnknownDomain.into());
+            !self.switch.domains().contains(&domain)
+                && (!is_unknown || self.registry.claims().is_server_domain(domain.as_str()))
+        };
+        row.kind == rows::DOMAIN
+            && row.instance.is_empty()
+            && !self.switch.uplinks.table.is_empty()
+            && Domain::prepare(&row.name).is_ok_and(is_remote)
     }
 
     /// Returns the result of a round that begins after this call.

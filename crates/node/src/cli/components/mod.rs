@@ -1,7 +1,8 @@
-//! `switchyard components`, with its subcommands `disconnect` and `drain`.
+//! `switchyard components`, with its subcommands `disconnect`, `drain` and `release`.
 
 mod history;
 mod listing;
+mod release;
 
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
     match &args.command {
         Some(ComponentsCommand::Disconnect(args)) => return disconnect(args),
         Some(ComponentsCommand::Drain(args)) => return drain(args),
+        Some(ComponentsCommand::Release(args)) => return release::run(args),
         None => {}
     }
     let target = api_target::resolve(&args.api)?;
