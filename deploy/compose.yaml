@@ -5,8 +5,9 @@
 #   docker-compose -f deploy/compose.yaml exec node1 switchyard cluster status
 #   docker-compose -f deploy/compose.yaml kill -s HUP      # after a change of compose/switchyard.toml
 #
-# Components connect to any of 127.0.0.1:8881, :8882, :8883 with the password in COMPONENT_PASSWORD;
-# programs ask the API on :7381, :7382, :7383. On several hosts: one of these services on each, with
+# Components connect to any of 127.0.0.1:8881, :8882, :8883 with the password in COMPONENT_PASSWORD,
+# or with their own if compose/switchyard.toml declares them as a [[component]].
+# Programs ask the API on :7381, :7382, :7383. On several hosts: one of these services on each, with
 # addresses that the others reach in `cluster.advertise` and `cluster.members`.
 #
 # The directory of the configuration is mounted, not the file: editors replace a file, and a container

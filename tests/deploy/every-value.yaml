@@ -9,7 +9,13 @@ node: {maxOutboxBytes: 48Mi, extraConfig: "# nothing"}
 waiting: {maxBytes: 100000000}
 cluster: {founders: 5, auth: both, secretNames: [new, old], existingSecret: peers}
 clusterDomain: k8s.example
-components: {existingSecret: components, extraConfig: hold = 10000}
+components:
+  existingSecret: components
+  extraConfig: hold = 10000
+  declared:
+    - {domain: irc.example.org, existingSecret: irc, previousSecret: irc-old, server: "prosody:5347", balance: sender,
+       hold: 0, pingTimeout: 20000, rejoin: false, access: all, copies: 2}
+    - {domain: sms.example.org, existingSecret: irc}
 extraConfig: |
   [registry]
   on_no_quorum = "${ON_NO_QUORUM}"

@@ -40,7 +40,16 @@ cluster:
 clusterDomain: cluster.local
 
 components:
-  # A Secret with the key "password". Without one the chart makes a secret, and "helm upgrade" keeps it.
+  # Components that own their names, one [[component]] each:
+  #   - domain: irc.chat.example
+  #     existingSecret: irc      # a Secret with the key "password"
+  #     previousSecret: irc-old  # optional: also valid, during a rotation
+  #     server: prosody:5347     # optional: a required uplink, with the same secret
+  # Also optional: balance, hold, pingTimeout, rejoin, access and copies.
+  declared: []
+  # Whether other names may connect, with one secret for all.
+  sharedSecret: true
+  # For that, a Secret with the key "password". Without one the chart makes a secret, and "helm upgrade" keeps it.
   existingSecret: ""
   # More keys of [[listen.component]], as TOML, such as: conflict_scope = "cluster"
   extraConfig: ""

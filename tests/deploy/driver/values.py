@@ -5,6 +5,7 @@ import json
 import shutil
 import subprocess
 import tomllib
+from collections.abc import Callable
 
 from .checks import ROOT, command, ok
 
@@ -95,6 +96,25 @@ def check_credentials(objects_of):
     ok("with a cluster secret, no pod mounts a certificate or key")
 
 
+def check_components(objects_of: Callable[..., dict]) -> None:
+    objects = objects_of(EVERY_VALUE)
+    assert config(objects)["component"] == [
+        {"domain": "irc.example.org", "password_file": ["component-irc.secret", "component-irc-old.secret"],
+         "server": "prosody:5347", "balance": "sender", "hold": 0, "ping_timeout": 20000, "rejoin": False,
+         "access": "all", "copies": 2},
+        {"domain": "sms.example.org", "password_file": ["component-irc.secret"]}], config(objects)
+    assert mounted_secrets(objects)[-4:] == ["components", "irc", "irc-old", "public"], mounted_secrets(objects)
+    irc = {"domain": "irc.example.org", "existingSecret": "irc"}
+    objects = objects_of(*options({"components.declared": [irc], "components.sharedSecret": False}))
+    assert config(objects)["listen"]["component"] == [{"port": 8888}]
+    assert (created_secrets(objects), mounted_secrets(objects)) == (["-authority", "-peers"], ["-peers", "irc"])
+    refused({"components.declared": [{"domain": "irc.example.org"}]}, "existingSecret")
+    refused({"components.declared": [irc | {"password": "secret"}]}, "password")
+    refused({"components.declared": [irc, irc]}, "twice")
+    refused({"components.sharedSecret": False, "components.existingSecret": "mine"}, "clear it")
+    ok("declared components get their own tables and Secrets, with or without the shared secret")
+
+
 def check_pod(objects):
     template = pod(objects)
     assert template["metadata"]["labels"] == SELECTOR | {"team": "chat", "tier": "1"}
@@ -147,6 +167,7 @@ def check_reused_values(objects_of, scratch):
 def check(objects_of, scratch):
     check_budgets(objects_of)
     check_credentials(objects_of)
+    check_components(objects_of)
     every_value = objects_of(EVERY_VALUE)
     check_pod(every_value)
     check_monitor_and_policy(every_value)

@@ -112,3 +112,31 @@ fn contract_a3_commands_have_man_pages_and_completions() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn the_component_in_each_packaged_sample_is_valid_when_uncommented() -> Result<()> {
+    for sample in [
+        include_str!("../../../deploy/debian/switchyard.toml"),
+        include_str!("../../../deploy/compose/switchyard.toml"),
+    ] {
+        let (rest, table) = sample.split_once("#[[component]]").context("no table")?;
+        let rest = rest.replace("${NODE}", "node1");
+        let rest = rest.replace("${COMPONENT_PASSWORD}", "shared");
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("switchyard.toml");
+        fs::write(&file, rest + "[[component]]" + &table.replace("\n#", "\n"))?;
+        for secret in ["components.secret", "irc.secret"] {
+            fs::write(dir.path().join(secret), secret)?;
+        }
+        let output = cli::run([
+            "check-config".as_ref(),
+            "--config".as_ref(),
+            file.as_os_str(),
+        ])?;
+        ensure!(
+            output.code == 0 && output.stdout.contains("irc.chat.example"),
+            "{output:?}"
+        );
+    }
+    Ok(())
+}

@@ -98,8 +98,11 @@ port = {{ .Values.s2s.containerPort }}
 {{ end -}}
 [[listen.component]]
 port = 8888
+{{- if include "switchyard.sharedSecret" . }}
 password_file = "components.secret"
+{{- end }}
 {{ .Values.components.extraConfig }}
 
 {{ .Values.extraConfig }}
+{{- include "switchyard.components" . }}
 {{- end -}}

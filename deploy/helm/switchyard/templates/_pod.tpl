@@ -126,9 +126,16 @@ spec:
               name: {{ quote $secret }}
               items: [{key: secret, path: cluster-{{ $index }}.secret}]
           {{- end }}
+          {{- with include "switchyard.sharedSecret" . }}
           - secret:
-              name: {{ .Values.components.existingSecret | default (print $name "-components") | quote }}
+              name: {{ quote . }}
               items: [{key: password, path: components.secret}]
+          {{- end }}
+          {{- range include "switchyard.componentSecrets" . | splitList " " | compact }}
+          - secret:
+              name: {{ quote . }}
+              items: [{key: password, path: component-{{ . }}.secret}]
+          {{- end }}
           {{- if and (.Values.s2s).enabled (.Values.s2s).existingSecret }}
           - secret:
               name: {{ quote .Values.s2s.existingSecret }}

@@ -1,5 +1,5 @@
 {{- $name := include "switchyard.name" . }}
-{{- if not .Values.components.existingSecret }}
+{{- if and (include "switchyard.sharedSecret" .) (not .Values.components.existingSecret) }}
 apiVersion: v1
 kind: Secret
 metadata:
