@@ -222,7 +222,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = EventFile::open(EventLog::default(), dir.path());
         for batch in 0..100 {
-            (0..100).for_each(|it| file.log.insert(event(100 * batch + it)));
+            file.log
+                .merge((0..100).map(|it| event(100 * batch + it)).collect());
             file.writer.lock().write(&file.log, false).unwrap();
         }
         let mut saved = Vec::new();

@@ -89,10 +89,13 @@ impl EventLog {
         self.record(kind, &node, cause, SystemTime::now());
     }
 
-    pub(super) fn insert(&self, event: Event) {
-        if self.0.timeline.lock().insert(event) {
+    /// False if a better report of the same happening is known.
+    pub(super) fn insert(&self, event: Event) -> bool {
+        let is_new = self.0.timeline.lock().insert(event);
+        if is_new {
             self.0.changes.raise();
         }
+        is_new
     }
 
     pub(super) fn merge(&self, events: Vec<Event>) {

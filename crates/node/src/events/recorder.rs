@@ -28,6 +28,7 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
         return;
     };
     let (mut roles, mut takeovers) = (RoleTracker::default(), PendingTakeovers::default());
+    let mut losses = LineLimit::default();
     loop {
         let position = log.position();
         takeovers.explain(&log);
@@ -43,7 +44,9 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
             Some(TableUpdate::Entry(delta)) => {
                 let found = roles.apply(&delta, SystemTime::now());
                 if delta.revision >= first.0 {
-                    found.events.into_iter().for_each(|it| log.insert(it));
+                    for event in found.events {
+                        record(&log, &event, &mut losses);
+                    }
                     for takeover in found.takeovers {
                         log.count_takeover(&takeover.event.domain);
                         let until = Instant::now() + CAUSE_TIMEOUT;
@@ -55,15 +58,52 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
     }
 }
 
+/// Logs only a connection whose own node has not reported its end. The registry logs nodes.
+fn record(log: &EventLog, event: &Event, lines: &mut LineLimit) {
+    let is_loss = !event.domain.is_empty() && !event.cause.is_empty();
+    if log.insert(event.clone()) && is_loss && lines.admit(Instant::now()) {
+        tracing::info!(
+            event = "connection_lost",
+            domain = %event.domain,
+            node = %event.node,
+            peer = %event.address,
+            reason = event.cause,
+            suppressed = lines.take_suppressed(),
+            "Connection lost with its node"
+        );
+    }
+}
+
+/// Admits [`LINES`] in each interval.
+#[derive(Default)]
+struct LineLimit {
+    /// The start of the present interval, and its lines.
+    interval: Option<(Instant, u32)>,
+    suppressed: u64,
+}
+
+impl LineLimit {
+    fn admit(&mut self, now: Instant) -> bool {
+        self.interval
+            .take_if(|(start, _)| now >= *start + LINE_INTERVAL);
+        let (_, lines) = self.interval.get_or_insert((now, 0));
+        *lines = lines.saturating_add(1);
+        self.suppressed += u64::from(*lines > LINES);
+        *lines <= LINES
+    }
+
+    fn take_suppressed(&mut self) -> Option<u64> {
+        Some(std::mem::take(&mut self.suppressed)).filter(|it| *it > 0)
+    }
+}
+
 /// The takeovers whose cause has not reached this node.
 #[derive(Default)]
 struct PendingTakeovers {
     waiting: VecDeque<(Takeover, Instant)>,
     /// Already recorded and logged.
     unexplained: VecDeque<Takeover>,
-    /// The start of the present interval, and its lines.
-    lines: Option<(Instant, u32)>,
-    suppressed: u64,
+    lines: LineLimit,
 }
 
 impl PendingTakeovers {
@@ -92,12 +132,7 @@ impl PendingTakeovers {
     }
 
     fn record(&mut self, log: &EventLog, event: Event, now: Instant) {
-        self.lines
-            .take_if(|(start, _)| now >= *start + LINE_INTERVAL);
-        let (_, lines) = self.lines.get_or_insert((now, 0));
-        if *lines < LINES {
-            *lines += 1;
-            let suppressed = Some(std::mem::take(&mut self.suppressed)).filter(|it| *it > 0);
+        if self.lines.admit(now) {
             tracing::info!(
                 event = "takeover",
                 domain = %event.domain,
@@ -107,11 +142,9 @@ impl PendingTakeovers {
                 to_node = %event.node,
                 instance = %event.instance,
                 reason = (!event.cause.is_empty()).then_some(&*event.cause),
-                suppressed,
+                suppressed = self.lines.take_suppressed(),
                 "Standby promoted"
             );
-        } else {
-            self.suppressed += 1;
         }
         log.insert(event);
     }
