@@ -14,12 +14,13 @@ const EVENT_COPIES: &str = "switchyard/peer/v1/events.proto";
 const HISTORY: &str = "switchyard/peer/v1/history.proto";
 const LINK: &str = "switchyard/peer/v1/link.proto";
 const ROOMS: &str = "switchyard/peer/v1/rooms.proto";
+const STATUS: &str = "switchyard/status/v1/status.proto";
 const TRAFFIC: &str = "switchyard/traffic/v1/traffic.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let commit = commit().unwrap_or_else(|| "unknown".to_owned());
     println!("cargo:rustc-env=SWITCHYARD_BUILT_FROM={commit}");
-    for proto in [EVENTS, EVENT_COPIES, HISTORY, LINK, ROOMS, TRAFFIC] {
+    for proto in [EVENTS, EVENT_COPIES, HISTORY, LINK, ROOMS, STATUS, TRAFFIC] {
         println!("cargo:rerun-if-changed={PROTO_ROOT}/{proto}");
     }
     let link = protox::compile([HISTORY, LINK, ROOMS], [PROTO_ROOT])?;
@@ -49,6 +50,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         .type_attribute("Bounce", "#[derive(serde::Serialize)]")
         .btree_map(".")
         .compile_fds(traffic)?;
+    let status = protox::compile([STATUS], [PROTO_ROOT])?;
+    fs::write(
+        out_dir.join("status_descriptor.bin"),
+        status.encode_to_vec(),
+    )?;
+    tonic_prost_build::configure()
+        .type_attribute(".", "#[derive(serde::Serialize)]")
+        .compile_fds(status)?;
     // The import is compiled on its own, so that reflection lists only the public service.
     let mut copies = protox::compile([EVENT_COPIES], [PROTO_ROOT])?;
     copies.file.retain(|file| file.name() == EVENT_COPIES);

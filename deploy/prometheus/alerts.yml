@@ -194,6 +194,24 @@ groups:
           summary: "{{ $labels.domain }} has no connected instance"
           description: "Start the component. If it runs, the node's log says why it is refused."
 
+      - alert: SwitchyardTooFewCopies
+        expr: 0 < max without (instance) (switchyard_domain_instances) < max without (instance) (switchyard_domain_copies)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.domain }} has fewer instances than its copies"
+          description: "switchyard status shows the machines that remain. The missing one's connector logs why it is not connected."
+
+      - alert: SwitchyardStandbyUnfit
+        expr: max without (instance) (switchyard_connectors_unfit) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A copy of {{ $labels.domain }} could not take over"
+          description: "switchyard status shows the machine and the reason."
+
       - alert: SwitchyardComponentReconnects
         expr: max without (instance) (increase(switchyard_domain_reconnects_total[10m])) > 10
         labels:

@@ -396,6 +396,42 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: switchyard_domain_copies{job="switchyard", instance="a", domain="bad"}
+        values: "2x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_copies{job="switchyard", instance="a", domain="good"}
+        values: "2x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="good"}
+        values: "1x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="b", domain="good"}
+        values: "2x20"
+      - series: switchyard_domain_copies{job="switchyard", instance="a", domain="absent"}
+        values: "2x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="absent"}
+        values: "0x20"
+      - series: switchyard_connectors_unfit{job="switchyard", instance="b", domain="bad"}
+        values: "1x20"
+      - series: switchyard_connectors_unfit{job="switchyard", instance="b", domain="brief"}
+        values: "0x19 1"
+    alert_rule_test:
+      - alertname: SwitchyardTooFewCopies
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad has fewer instances than its copies"
+              description: "switchyard status shows the machines that remain. The missing one's connector logs why it is not connected."
+      - alertname: SwitchyardStandbyUnfit
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "A copy of bad could not take over"
+              description: "switchyard status shows the machine and the reason."
+
+  - interval: 1m
+    input_series:
       - series: switchyard_domain_reconnects_total{job="switchyard", instance="a", domain="bad"}
         values: "0+2x20"
       - series: switchyard_domain_reconnects_total{job="switchyard", instance="b", domain="bad"}

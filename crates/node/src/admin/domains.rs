@@ -30,8 +30,20 @@ pub(crate) struct DomainMonitor {
 
 #[derive(Default)]
 struct DomainCounters {
+    /// The `copies` of its `[[component]]`, or 0.
+    copies: u64,
     components: ReconnectCounter,
     uplinks: ReconnectCounter,
+}
+
+/// What this node's routes say about a domain.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reach {
+    /// The instances that this node can reach.
+    pub(crate) instances: u64,
+    pub(crate) takes_traffic: bool,
+    /// The state of its best uplink, if it has any.
+    pub(crate) uplink: Option<UplinkState>,
 }
 
 /// Counts connections that replace an earlier one. An additional replica is not a reconnect.
@@ -82,9 +94,35 @@ impl DomainMonitor {
         {
             let domain = name.domain.as_str();
             let counters = || previous.remove(domain).unwrap_or_default();
-            configured.entry(domain.to_owned()).or_insert_with(counters);
+            let counters = configured.entry(domain.to_owned()).or_insert_with(counters);
+            counters.copies = 0;
+        }
+        for component in &config.components {
+            if let Some(counters) = configured.get_mut(component.domain.as_str()) {
+                counters.copies = component.copies;
+            }
         }
         (self.switch.meters().events()).count_takeovers_of(configured.keys().cloned());
+    }
+
+    /// Each configured domain, with the `copies` of its `[[component]]`, or 0.
+    pub(crate) fn copies(&self) -> Vec<(String, u64)> {
+        let configured = self.configured.lock();
+        let copies = configured
+            .iter()
+            .map(|(name, it)| (name.clone(), it.copies));
+        copies.collect()
+    }
+
+    pub(crate) fn reach(&self, domain: &Domain) -> Reach {
+        let (instances, takes_traffic) = self.instances(domain);
+        let uplinks = self.uplinks_of(domain).into_iter();
+        let states = uplinks.map(|it| self.switch.uplinks.state(&it));
+        Reach {
+            instances,
+            takes_traffic,
+            uplink: states.min_by_key(|it| (*it == UplinkState::Down, *it == UplinkState::Lossy)),
+        }
     }
 
     /// Counts reconnects. Never returns.
@@ -220,10 +258,13 @@ impl DomainMonitor {
 
     pub(crate) fn scrape(&self, scrape: &mut Scrape<'_>) {
         let help = "Instances of a configured domain that this node can reach, on all nodes";
-        let names: Vec<_> = self.configured.lock().keys().cloned().collect();
+        let configured = self.copies();
         let count = |name: &str| Domain::prepare(name).map_or(0, |it| self.instances(&it).0);
-        let counts = names.iter().map(|it| (it, count(it)));
+        let counts = configured.iter().map(|(name, _)| (name, count(name)));
         scrape.gauges("domain_instances", help, "domain", counts);
+        let help = "Instances that the [[component]] of a domain expects";
+        let declared = configured.into_iter().filter(|(_, copies)| *copies > 0);
+        scrape.gauges("domain_copies", help, "domain", declared);
         let groups = self.switch.uplinks.table.groups();
         let mut by_uplink = |name, help, test: fn(UplinkState) -> bool| {
             let samples = groups.iter().flat_map(|it| &it.all).map(|it| {

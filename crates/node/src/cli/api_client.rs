@@ -29,6 +29,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use crate::admin::status::proto::status_client::StatusClient;
+use crate::admin::status::proto::{DomainsRequest, DomainsResponse};
 use crate::admin::traffic::MAX_RESPONSE_BYTES;
 use crate::admin::traffic::proto::traffic_client::TrafficClient;
 use crate::admin::traffic::proto::{
@@ -249,6 +251,19 @@ impl ApiClient {
     pub(crate) async fn bounces(&self, request: BouncesRequest) -> anyhow::Result<BouncesResponse> {
         let mut client = TrafficClient::new(self.channel.clone());
         self.response_body(client.bounces(request).await)
+    }
+
+    /// The status of each domain. `None` if the node is too old to know it.
+    pub(crate) async fn domains(
+        &self,
+        request: DomainsRequest,
+    ) -> anyhow::Result<Option<DomainsResponse>> {
+        let mut client =
+            StatusClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
+        match client.domains(request).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            response => self.response_body(response).map(Some),
+        }
     }
 
     /// Closes the connections of a component.

@@ -61,6 +61,8 @@ pub(crate) enum CliCommand {
     S2s(S2sCommand),
     /// Run a node
     Serve(ServeArgs),
+    /// Show whether each component works; exits 1 if a configured one is down
+    Status(ApiArgs),
     /// Show live traffic, slow or flooding components, and cluster problems
     Top(TopArgs),
     /// Trace stanzas through the cluster, with the time and outcome of each step

@@ -2,7 +2,6 @@
 //!
 //! A minimal HTTP/1.1 client for a node's health endpoints.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -24,10 +23,11 @@ use super::api_target::connect_address;
 use super::args::HealthArgs;
 use super::exit::CommandError;
 use super::output::print;
+use crate::admin::status;
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
 use crate::config;
 use crate::config::{HostPort, NodeConfig};
-use crate::uplink::{LOSSY_MESSAGE, is_open_failure};
+use crate::uplink::LOSSY_MESSAGE;
 
 /// Checks whether a node is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
@@ -130,8 +130,7 @@ async fn check_http(address: &ApiAddress, domain: Option<&Domain>) -> anyhow::Re
     let body = response.body.trim();
     match (response.status, domain) {
         (200, _) => print("ready\n")?,
-        (503, None) => bail!("not ready: {body}"),
-        (503, Some(_)) => bail!("not ready: {}", reasons(body).as_deref().unwrap_or(body)),
+        (503, _) => bail!("not ready: {}", reasons(body).as_deref().unwrap_or(body)),
         (404, Some(_)) => {
             bail!("{address} does not support --domain: upgrade that node, or ask another")
         }
@@ -159,8 +158,6 @@ fn reasons(body: &str) -> Option<String> {
     Some(reasons.join("; "))
 }
 
-/// The grace period for a first connection attempt, in milliseconds.
-const CONNECTING_MS: u64 = 2000;
 const UPLINKS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The uplink warnings for `cluster status`. Empty if the node does not list its streams.
@@ -171,32 +168,9 @@ pub(super) async fn uplink_warnings(client: &ApiClient) -> Vec<String> {
     }
 }
 
-/// One sentence for each uplink that is down, loses stanzas or gets no probes back.
 fn uplink_faults(streams: &[Remote]) -> Vec<String> {
-    let mut uplinks = BTreeMap::<_, Vec<_>>::new();
-    for stream in streams.iter().filter(|it| it.direction == "uplink") {
-        uplinks
-            .entry((&stream.own, &stream.domain))
-            .or_default()
-            .push(stream);
-    }
-    let fault = |((own, server), nodes): (_, Vec<&Remote>)| {
-        let name = format!("the uplink of {own} to {server}");
-        if let Some(open) = nodes.iter().find(|it| it.state == "open") {
-            return is_open_failure(&open.failure)
-                .then(|| format!("{name} is open, but {}", open.failure));
-        }
-        let failed = nodes
-            .iter()
-            .filter(|it| !it.failure.is_empty())
-            .min_by_key(|it| it.state_ms);
-        let is_stuck = nodes.iter().any(|it| it.state_ms > CONNECTING_MS);
-        let reason = failed
-            .map(|it| &*it.failure)
-            .or_else(|| is_stuck.then_some("the server does not respond"))?;
-        Some(format!("{name} is down: {reason}"))
-    };
-    uplinks.into_iter().filter_map(fault).collect()
+    let faults = status::uplink_faults(streams).into_iter();
+    faults.map(|(_, fault)| fault).collect()
 }
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

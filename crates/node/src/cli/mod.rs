@@ -20,6 +20,7 @@ mod manual;
 mod output;
 mod s2s;
 mod serve;
+mod status;
 mod top;
 mod trace;
 
@@ -44,6 +45,7 @@ pub fn main() -> ExitCode {
         CliCommand::ManPages { dir } => manual::write_pages(&dir),
         CliCommand::S2s(command) => s2s::run(&command),
         CliCommand::Serve(args) => serve::run(&args),
+        CliCommand::Status(args) => status::run(&args),
         CliCommand::Top(args) => top::run(&args),
         CliCommand::Trace(args) => trace::run(&args),
     };

@@ -19,6 +19,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use super::readiness::ServiceState;
+use crate::admin::status::proto as status;
 use crate::admin::traffic::proto::DESCRIPTOR_SET;
 use crate::admin::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
 use crate::api_access::{ApiGate, MAX_CALLS_PER_CONNECTION, guard};
@@ -61,6 +62,7 @@ pub(super) async fn serve(
             .register_encoded_file_descriptor_set(API_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(events::DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(status::DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     // A watch or a reflection stream may stay open indefinitely, so shutdown does not wait for it.
@@ -133,6 +135,7 @@ impl HealthFollower {
         for service in API_SERVICES.into_iter().chain([
             TRAFFIC,
             DOMAINS,
+            status::status_server::SERVICE_NAME,
             events::events_server::SERVICE_NAME,
             WHOLE_NODE,
         ]) {

@@ -30,6 +30,7 @@ use crate::admin::domains::DomainMonitor;
 use crate::admin::events::EventService;
 use crate::admin::http::{HttpServer, HttpState};
 use crate::admin::page::{self, HistoryRecorder, PageReporter};
+use crate::admin::status::StatusService;
 use crate::admin::traffic::{TrafficScope, TrafficService};
 use crate::config::profile::NodeProfile;
 use crate::config::{Http, NodeConfig, PageAccess};
@@ -227,11 +228,17 @@ impl RunningNode {
         );
         let recorder = HistoryRecorder::new(self.registry.clone(), traffic.clone());
         let history = recorder.service();
+        let status = StatusService {
+            registry: self.registry.clone(),
+            monitor: Arc::clone(&self.domains),
+            traffic,
+            events: self.switch.meters().events().clone(),
+        };
         let http = ports
             .http
             .map(|server| server.with_routes(self.domains.routes()))
             .zip(http)
-            .map(|(server, http)| self.add_page(server, http, traffic, recorder));
+            .map(|(server, http)| self.add_page(server, http, status.clone(), recorder));
         let events = self.serve_events();
         let stop = &self.tasks.stop_servers;
         let servers = &mut self.tasks.servers;
@@ -263,6 +270,7 @@ impl RunningNode {
             .add_to(&mut api);
         api.add_service(for_all.max_decoding_message_size(MAX_REQUEST_BYTES));
         api.add_service(events.server());
+        api.add_service(status.server());
         let api = api_server::serve(
             ports.api,
             security.api_server(),
@@ -329,11 +337,10 @@ impl RunningNode {
         &mut self,
         server: HttpServer,
         http: &Http,
-        traffic: TrafficService,
+        status: StatusService,
         recorder: HistoryRecorder,
     ) -> HttpServer {
-        let (reporter, requests) =
-            PageReporter::new(self.registry.clone(), traffic, recorder.clone());
+        let (reporter, requests) = PageReporter::new(status, recorder.clone());
         if http.page != PageAccess::Off {
             let servers = &mut self.tasks.servers;
             servers.spawn(async { match recorder.run().await {} }.boxed());

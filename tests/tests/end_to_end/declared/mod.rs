@@ -1,5 +1,7 @@
 //! `[[component]]` (contract L5), and the status of domains.
 
+mod status;
+
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};

@@ -10,6 +10,8 @@ use switchyard_listener::escape_bidi;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
 
 use super::column::duration;
+use crate::admin::status::DomainState;
+use crate::admin::status::proto::DomainStatus;
 use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, NodeTraffic,
 };
@@ -24,6 +26,8 @@ const CONNECTIONS_PER_SECOND: f64 = 2_500.0;
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct ClusterSnapshot {
     pub(crate) status: StatusResponse,
+    /// Most severe first.
+    pub(crate) domains: Vec<DomainStatus>,
     #[serde(flatten)]
     pub(crate) traffic: ConnectionsResponse,
 }
@@ -72,7 +76,16 @@ impl ClusterSnapshot {
     pub(crate) fn new(
         mut status: StatusResponse,
         traffic: Result<ConnectionsResponse, impl Display>,
+        domains: Result<Vec<DomainStatus>, impl Display>,
     ) -> Self {
+        let mut domains = domains.unwrap_or_else(|error| {
+            let warning = format!("the state of the domains is not known: {error}");
+            status.warnings.push(warning);
+            Vec::new()
+        });
+        for problem in domains.iter_mut().flat_map(|it| &mut it.problems) {
+            *problem = escape_bidi(problem).into_owned();
+        }
         let mut traffic = traffic.unwrap_or_else(|error| {
             status
                 .problems
@@ -83,7 +96,11 @@ impl ClusterSnapshot {
         for connection in &mut traffic.connections {
             connection.why = escape_bidi(&connection.why).into_owned();
         }
-        Self { status, traffic }
+        Self {
+            status,
+            domains,
+            traffic,
+        }
     }
 
     /// How long to use this snapshot before fetching the next.
@@ -139,7 +156,9 @@ impl ClusterSnapshot {
         let count_where = |is: fn(&Connection) -> bool| {
             self.traffic.connections.iter().filter(|it| is(it)).count()
         };
+        let domains = |state| self.domains.iter().filter(|it| it.level() == state).count();
         let mut counts = vec![
+            (domains(DomainState::Down), "domain(s) down", Level::Problem),
             (found(Level::Problem), "problem(s)", Level::Problem),
             (count_where(|it| it.slow), "slow", Level::Problem),
             (count_where(|it| it.floods), "flooding", Level::Problem),
@@ -165,6 +184,11 @@ impl ClusterSnapshot {
                 Level::Warning,
             ),
             (count_where(|it| it.state == "held"), "held", Level::Warning),
+            (
+                domains(DomainState::Warning),
+                "domain(s) at risk",
+                Level::Warning,
+            ),
         ];
         counts.retain(|(count, ..)| *count > 0);
         let Some(&(.., level)) = counts.first() else {

@@ -1,20 +1,21 @@
 //! Builds the JSON that `page.html` fetches. The format is private to the page and changes with it;
 //! programs use the API.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use switchyard_registry::Registry;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::HistoryRecorder;
 use super::proto::Sample;
 use crate::admin::overview::{
-    ClusterSnapshot, Column, Level, NodeSummary, Selection, details, identity, title,
+    ClusterSnapshot, Column, DomainSummary, Level, NodeSummary, Selection, details, identity, title,
 };
-use crate::admin::traffic::TrafficService;
+use crate::admin::status::StatusService;
 use crate::admin::traffic::proto::Connection;
+use crate::events::proto::Event;
 
 /// The pause after each response: a multiple of the time it took, and a minimum (contract G3).
 const COOLDOWN: (u32, Duration) = (3, Duration::from_millis(5));
@@ -36,8 +37,7 @@ const COLUMNS: [Column; 10] = [
 
 /// Serves the page's viewers one at a time, from one shared snapshot.
 pub(crate) struct PageReporter {
-    registry: Registry,
-    traffic: TrafficService,
+    status: StatusService,
     recorder: HistoryRecorder,
     requests: mpsc::Receiver<ViewerRequest>,
 }
@@ -51,15 +51,13 @@ pub(crate) struct ViewerRequest {
 impl PageReporter {
     /// Returns a reporter and the sender for its requests.
     pub(crate) fn new(
-        registry: Registry,
-        traffic: TrafficService,
+        status: StatusService,
         recorder: HistoryRecorder,
     ) -> (Self, mpsc::Sender<ViewerRequest>) {
         let (sender, requests) = mpsc::channel(1);
         (
             Self {
-                registry,
-                traffic,
+                status,
                 recorder,
                 requests,
             },
@@ -82,14 +80,19 @@ impl PageReporter {
     }
 
     async fn snapshot(&self) -> ClusterSnapshot {
-        let traffic = self.traffic.cluster_connections(ClusterSnapshot::request());
-        let (status, traffic) = tokio::join!(self.registry.status(), traffic);
-        ClusterSnapshot::new(status, traffic.map_err(|it| it.message().to_owned()))
+        let (status, (traffic, domains)) =
+            tokio::join!(self.status.registry.status(), self.status.survey());
+        let traffic = traffic.map_err(|it| it.message().to_owned());
+        ClusterSnapshot::new(status, traffic, Ok::<_, Infallible>(domains))
     }
 
     async fn respond(&self, request: ViewerRequest, snapshot: &ClusterSnapshot) {
         let start = Instant::now();
-        let json = content(snapshot, &request.selection, &self.recorder.samples()).to_string();
+        let (samples, events) = (
+            self.recorder.samples(),
+            self.status.events.recent(None, usize::MAX),
+        );
+        let json = content(snapshot, &request.selection, &samples, &events).to_string();
         // The viewer may have disconnected.
         let _ = request.response.send(json);
         sleep((start.elapsed() * COOLDOWN.0).max(COOLDOWN.1)).await;
@@ -97,7 +100,25 @@ impl PageReporter {
 }
 
 /// Builds the page's data for `selection`.
-fn content(snapshot: &ClusterSnapshot, selection: &Selection, samples: &[Sample]) -> Value {
+fn content(
+    snapshot: &ClusterSnapshot,
+    selection: &Selection,
+    samples: &[Sample],
+    events: &[Event],
+) -> Value {
+    let search = selection.search.to_lowercase();
+    let matches = |texts: &[&String]| {
+        let has = |word| texts.iter().any(|it| it.to_lowercase().contains(word));
+        search.split_whitespace().all(has)
+    };
+    let domains = snapshot.domains.iter();
+    let domains: Vec<_> = domains
+        .filter(|it| matches(&[&it.domain, &it.state]))
+        .collect();
+    let events = events.iter().rev();
+    let events: Vec<_> = events
+        .filter(|it| matches(&[&it.domain, &it.node, &it.kind, &it.text]))
+        .collect();
     let rows = selection.apply(&snapshot.traffic.connections);
     json!({
         "cluster": snapshot.status.cluster,
@@ -106,6 +127,9 @@ fn content(snapshot: &ClusterSnapshot, selection: &Selection, samples: &[Sample]
         "verdict": snapshot.summary(),
         "findings": snapshot.findings(),
         "culprits": top_problems(snapshot),
+        "domain_columns": DomainSummary::HEADINGS,
+        "domains": first_rows(&domains, |it| json!(DomainSummary::new(it))),
+        "events": first_rows(&events, |it| json!([it.time_ms, it.kind, it.domain, it.text])),
         "node_columns": NodeSummary::HEADINGS,
         "nodes": snapshot.nodes(),
         "descending": selection.is_descending(),
@@ -125,6 +149,11 @@ fn top_problems(snapshot: &ClusterSnapshot) -> Value {
         .into_iter()
         .filter(|it| Level::of(it) == Level::Problem && it.kind != "link");
     top_problems.take(4).map(|it| row(it, &COLUMNS)).collect()
+}
+
+fn first_rows<T>(all: &[&T], row: impl Fn(&T) -> Value) -> Value {
+    let rows = all.iter().take(MAX_ROWS).map(|it| row(it));
+    json!({ "count": all.len(), "rows": rows.collect::<Value>() })
 }
 
 fn column(it: Column) -> Value {

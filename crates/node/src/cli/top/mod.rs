@@ -28,6 +28,7 @@ use super::args::TopArgs;
 use super::exit::CommandError;
 use super::output::{print, print_json};
 use crate::admin::overview::{ClusterSnapshot, Selection};
+use crate::admin::status::proto::DomainsRequest;
 use crate::serve::Signals;
 use view::TopView;
 
@@ -171,13 +172,17 @@ impl SnapshotPoller {
         let request = async {
             tokio::join!(
                 client.status(),
-                client.connections(ClusterSnapshot::request())
+                client.connections(ClusterSnapshot::request()),
+                client.domains(DomainsRequest { only_domains: true })
             )
         };
         let (address, seconds) = (client.address(), REQUEST_TIMEOUT.as_secs());
         let timed_out = |_| anyhow!("the node at {address} did not answer within {seconds} s");
-        let (status, traffic) = timeout(REQUEST_TIMEOUT, request).await.map_err(timed_out)?;
-        let snapshot = ClusterSnapshot::new(status?, traffic);
+        let (status, traffic, domains) =
+            timeout(REQUEST_TIMEOUT, request).await.map_err(timed_out)?;
+        let domains =
+            domains.and_then(|it| Ok(it.context("this node runs an older version")?.domains));
+        let snapshot = ClusterSnapshot::new(status?, traffic, domains);
         if snapshot.status.leader.is_empty()
             && self.target.nodes.len() > 1
             && self.search.is_empty()

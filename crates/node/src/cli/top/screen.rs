@@ -9,7 +9,7 @@ use super::table::ConnectionTable;
 use super::text::{Lines, cut, cut_middle, pad, style, width_of, wrap};
 use super::view::{Mode, TopView};
 use crate::admin::overview::{
-    self, ClusterSnapshot, Column, Finding, Level, NodeSummary, Selection, title,
+    self, ClusterSnapshot, Column, DomainSummary, Finding, Level, NodeSummary, Selection, title,
 };
 use crate::admin::traffic::proto::Connection;
 use crate::units;
@@ -78,7 +78,8 @@ fn head(view: &TopView, width: usize) -> Lines {
 }
 
 fn cluster(snapshot: &ClusterSnapshot, width: usize) -> Lines {
-    let mut lines = findings(snapshot, width, usize::MAX);
+    let mut lines = domains(snapshot, width, usize::MAX);
+    lines.extend(findings(snapshot, width, usize::MAX));
     lines.push(Line::default());
     lines.extend(nodes(snapshot, width, usize::MAX));
     lines
@@ -104,7 +105,9 @@ fn scrolled(mut lines: Lines, view: &mut TopView, height: usize) -> Lines {
 }
 
 fn overview(view: &mut TopView, width: usize, height: usize) -> Lines {
-    let mut lines = findings(&view.snapshot, width, height * 3 / 7);
+    let mut lines = domains(&view.snapshot, width, height / 4);
+    let room = (height * 3 / 7).saturating_sub(lines.len() / 2);
+    lines.extend(findings(&view.snapshot, width, room));
     if height >= 16 {
         lines.extend(nodes(&view.snapshot, width, height / 5));
         lines.push(Line::default());
@@ -200,7 +203,7 @@ const KEYS: [(&str, &str); 9] = [
     ),
     ("t i o w e", "sort by trouble, in, out, waiting, errors"),
     ("/", "search in name, kind, node, state and address"),
-    ("n", "all nodes, problems and warnings"),
+    ("n", "all domains, nodes, problems and warnings"),
     ("Space", "pause or resume"),
     ("Esc", "back to the table, or clear the search"),
     ("q", "quit"),
@@ -283,23 +286,52 @@ fn findings(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Lines {
     all.concat()
 }
 
+/// The domain table in at most `height` lines, with the reasons for each state under its row.
+fn domains(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Lines {
+    let rows = snapshot.domains.iter().take(height);
+    let rows: Vec<_> = rows.map(DomainSummary::new).collect();
+    if rows.is_empty() {
+        return Lines::new();
+    }
+    let cells: Vec<_> = rows.iter().map(|it| (it.level, &it.cells[..])).collect();
+    let mut table = plain_table(&DomainSummary::HEADINGS, &cells, width).into_iter();
+    let mut lines = Lines::from_iter(table.next());
+    for (line, row) in table.zip(&rows) {
+        lines.push(line);
+        lines.extend(wrap("  ".into(), &row.why, width));
+    }
+    if lines.len() > height {
+        lines.truncate(height - 1);
+        let more = format!("press n for all {} in full", snapshot.domains.len());
+        lines.push(more.dim().into());
+    }
+    lines
+}
+
 /// The node table, with at most `max_rows` lines under its headings.
 fn nodes(snapshot: &ClusterSnapshot, width: usize, max_rows: usize) -> Lines {
     let rows = snapshot.nodes();
+    let cells: Vec<_> = rows.iter().map(|it| (it.level, &it.cells[..])).collect();
+    let mut lines = plain_table(&NodeSummary::HEADINGS, &cells, width);
+    if rows.len() > max_rows {
+        lines.truncate(max_rows.max(1));
+        lines.push(format!("press n for all {} nodes", rows.len()).dim().into());
+    }
+    lines
+}
+
+/// `headings` and `rows`, without the columns on the right that do not fit.
+fn plain_table(headings: &[(&str, bool)], rows: &[(Level, &[String])], width: usize) -> Lines {
     let mut left = width.saturating_add(2);
-    let columns =
-        NodeSummary::HEADINGS
-            .iter()
-            .enumerate()
-            .map_while(|(index, &(heading, is_numeric))| {
-                let widest = rows
-                    .iter()
-                    .map(|row| width_of(&row.cells[index]))
-                    .fold(heading.len(), usize::max);
-                let cells = widest.min(width / 3).max(5);
-                left = left.checked_sub(cells + 2)?;
-                Some((cells, is_numeric))
-            });
+    let columns = headings
+        .iter()
+        .enumerate()
+        .map_while(|(index, &(heading, is_numeric))| {
+            let widths = rows.iter().map(|(_, cells)| width_of(&cells[index]));
+            let cells = widths.fold(heading.len(), usize::max).min(width / 3).max(5);
+            left = left.checked_sub(cells + 2)?;
+            Some((cells, is_numeric))
+        });
     let columns: Vec<_> = columns.collect();
     let line = |cells: &[String]| -> Line<'static> {
         let cells = cells.iter().zip(&columns);
@@ -309,21 +341,12 @@ fn nodes(snapshot: &ClusterSnapshot, width: usize, max_rows: usize) -> Lines {
             })
             .collect()
     };
-    let headings = NodeSummary::HEADINGS.map(|(heading, _)| heading.to_owned());
+    let headings: Vec<_> = headings.iter().map(|it| it.0.to_owned()).collect();
     let mut lines = vec![line(&headings).bold().underlined()];
-    let shown = if rows.len() > max_rows {
-        max_rows.saturating_sub(1)
-    } else {
-        max_rows
-    };
     lines.extend(
         rows.iter()
-            .take(shown)
-            .map(|row| line(&row.cells).style(style(row.level))),
+            .map(|(level, cells)| line(cells).style(style(*level))),
     );
-    if rows.len() > max_rows {
-        lines.push(format!("press n for all {} nodes", rows.len()).dim().into());
-    }
     lines
 }
 

@@ -9,6 +9,7 @@ use switchyard_registry::cluster_api::Node;
 use super::screen;
 use super::view::{Mode, TopView};
 use crate::admin::overview::{ClusterSnapshot, Column, Selection};
+use crate::admin::status::proto::DomainStatus;
 use crate::admin::traffic::proto::Connection;
 
 /// Fifty busy components on twelve nodes, the quietest of which is slow.
@@ -100,6 +101,11 @@ fn control_characters_are_replaced_and_any_size_can_be_drawn() {
     let mut snapshot = snapshot();
     let it = &mut snapshot.traffic.connections[0];
     (it.name, it.node, it.why, it.address) = (evil(), evil(), evil(), evil());
+    snapshot.domains = vec![DomainStatus {
+        domain: evil(),
+        problems: vec![evil()],
+        ..DomainStatus::default()
+    }];
     let status = &mut snapshot.status;
     (status.leader, status.problems[0], status.nodes[0].version) = (evil(), evil(), evil());
     let mut shown = screen::once(&snapshot, &Selection::default(), usize::MAX);

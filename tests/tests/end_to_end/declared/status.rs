@@ -1,0 +1,88 @@
+//! `switchyard status`, and the same table in `top` and on the page (contract A9).
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use switchyard_tests::{Component, Host, HostFailure, Node, SECRET, TIMEOUT, eventually, http};
+
+use super::{IRC, start, table};
+
+/// Waits until the row of [`IRC`] has `state` and contains `words`, and checks that all views agree.
+fn expect(node: &Node, state: &str, words: &[&str]) -> Result<()> {
+    eventually(&format!("the state {state}"), TIMEOUT, || {
+        let (status, top) = (node.switchyard(&["status"])?, node.switchyard(&["top"])?);
+        let row = status.stdout.lines().find(|it| it.starts_with(IRC));
+        let row = row.unwrap_or_default().split_whitespace();
+        let row = row.collect::<Vec<_>>().join(" ");
+        let has_words = words.iter().all(|it| row.contains(it));
+        ensure!(
+            row.starts_with(&format!("{IRC} {state} ")) && has_words,
+            "{status:?}"
+        );
+        ensure!(status.code == i32::from(state == "down"), "{status:?}");
+
+        let json: Value = serde_json::from_str(&node.switchyard(&["status", "--json"])?.stdout)?;
+        let mut domains = json["domains"].as_array().into_iter().flatten();
+        ensure!(
+            domains.any(|it| it["domain"] == IRC && it["state"] == state),
+            "{json}"
+        );
+        let (_, page) = http::get(node.config().http, "/page.json")?;
+        ensure!(page.contains(&format!("[\"{IRC}\",\"{state}\",")), "{page}");
+        ensure!(
+            top.stdout
+                .lines()
+                .nth(1)
+                .is_some_and(|it| it.starts_with("DOMAIN")),
+            "{top:?}"
+        );
+        for view in [&page, &top.stdout] {
+            ensure!(state == "ok" || !view.contains("all is well"), "{view}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_a9_all_views_show_a_gateway_that_is_down_short_of_copies_or_taken_over() -> Result<()> {
+    let host = Host::start("")?;
+    let keys = format!(
+        "server = \"{}\"\ncopies = 2\nping_timeout = \"infinity\"",
+        host.address()
+    );
+    start(2, &table(IRC, &format!("\"{SECRET}\""), &keys))?.run(|cluster| {
+        let (one, two) = (&cluster[0], &cluster[1]);
+        let _undeclared = two.connect("bot.test")?;
+        expect(one, "down", &["- - open - no instance is connected"])?;
+        let first = Component::connect_from(31, one.config().spare, IRC)?;
+        expect(
+            two,
+            "warning",
+            &["127.0.0.31 - open - only 1 of 2 copies is connected"],
+        )?;
+        let second = Component::connect_from(32, two.config().spare, IRC)?;
+        expect(one, "ok", &["127.0.0.31 127.0.0.32 open - -"])?;
+        let listed = one.switchyard(&["status"])?.stdout;
+        ensure!(listed.contains("\nbot.test "), "{listed}");
+        let (_, metrics) = http::get(one.config().http, "/metrics")?;
+        ensure!(metrics.contains(&format!("switchyard_domain_copies{{domain=\"{IRC}\"}} 2")));
+
+        first.close()?;
+        expect(one, "warning", &["127.0.0.32 - open", "s ago only 1 of 2"])?;
+        host.fail(HostFailure::Down);
+        host.hang_up()?;
+        expect(
+            two,
+            "down",
+            &[
+                "127.0.0.32 - down",
+                &format!("to {} is down: ", host.address()),
+            ],
+        )?;
+        second.close()?;
+        expect(
+            one,
+            "down",
+            &["the last one ended", "closed by the component"],
+        )
+    })
+}
