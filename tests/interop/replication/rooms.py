@@ -33,7 +33,7 @@ class Rooms:
         return [("two jabber-muc copies share the rooms and keep each one whole", self.fill)]
 
     def component_failures(self):
-        return [("when one jabber-muc is killed, only its rooms need a rejoin", self.kill)]
+        return [("when one jabber-muc is killed, its rooms move with their occupants", self.kill)]
 
     def conversations(self):
         """One busy room on each copy."""
@@ -101,8 +101,6 @@ class Rooms:
         self.deployment.kill(self.copies[victim])
         await self.deployment.instances(self.domain, "active")
         await self.connect_observers()
-        for room, host in self.hosts.items():
-            if host == victim:
-                await self.enter(room)
+        for room in self.hosts:
             expect(await self.observe(room), survivor)
             await self.talk(room, "again")
