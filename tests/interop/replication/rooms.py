@@ -1,8 +1,8 @@
 """Two copies of jabber-muc under `recipient`, each behind a connector."""
 
 from comparison.deployment import connected
-from comparison.endpoints import body
-from comparison.rooms import join, say
+from comparison.endpoints import body, eventually
+from comparison.rooms import codes, join, say
 from driver.report import expect
 
 from . import connectors
@@ -98,7 +98,16 @@ class Rooms:
 
     async def kill(self):
         survivor, victim = COPIES
+        moved = {room for room, host in self.hosts.items() if host == victim}
+        seen = {user: len(user.received) for user in self.users}
+
+        async def rejoined():
+            for user, start in seen.items():
+                joined = {it.get("from").partition("/")[0] for it in user.received[start:] if "110" in codes(it)}
+                expect(joined, moved)
+
         self.deployment.kill(self.copies[victim])
+        await eventually(rejoined)
         await self.deployment.instances(self.domain, "active")
         await self.connect_observers()
         for room in self.hosts:
