@@ -154,7 +154,8 @@ fn a_command_that_cannot_start_or_never_connects_gives_up_the_role() -> Result<(
         let missing = Connector::start([node], &["--domain", BOT, "--", "./missing"])?;
         missing.wait_for_log("Cannot start the command")?;
         missing.wait_for_log("./missing: No such file")?;
-        missing.wait_for_log("delay_ms=1000")?;
+        let failing = Connector::start([node], &["--domain", BOT, "--", "false"])?;
+        failing.wait_for_log("delay_ms=1000")?;
         let mut silent = Copy::start_with(cluster, [node], "8")?;
         silent.next_run(true)?;
         user.send(&format!(
