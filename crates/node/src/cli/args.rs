@@ -9,6 +9,7 @@ use switchyard_listener::jid::JidError;
 
 use super::api_client::{ApiAddress, parse_address};
 use super::connect::ConnectArgs;
+use super::examples;
 use crate::admin::overview::Column;
 use crate::config::{DEFAULT_API_LISTEN, DEFAULT_HTTP_LISTEN, HostPort, is_name};
 use crate::telemetry::trace::JidPattern;
@@ -26,9 +27,10 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
     /// Validate a configuration file and print the resulting settings
+    #[command(after_help = examples::CHECK_CONFIG)]
     CheckConfig(CheckConfigArgs),
     /// Show cluster status or change membership
-    #[command(subcommand)]
+    #[command(subcommand, after_help = examples::CLUSTER)]
     Cluster(ClusterCommand),
     /// Print a shell completion script
     Completions {
@@ -36,11 +38,16 @@ pub(crate) enum CliCommand {
         shell: clap_complete::Shell,
     },
     /// List connected components and their state, or drain or disconnect one
+    #[command(after_help = examples::COMPONENTS)]
     Components(ComponentsArgs),
     /// Keep local components connected while nodes restart or fail
     ///
     /// Run it on the component's machine, and point the component at --listen with its usual secret. The connector keeps
     /// the component's socket open and resumes its instance on another node.
+    ///
+    /// To run only one copy of COMMAND at a time, declare its domain in a `[[component]]` table on the nodes, or give
+    /// their listener conflict_behaviour = "share" and balance = "standby".
+    #[command(after_help = examples::CONNECT)]
     Connect(ConnectArgs),
     /// Run three nodes on this machine, and kill one while two components exchange messages
     Demo(DemoArgs),
@@ -50,6 +57,7 @@ pub(crate) enum CliCommand {
     /// irc.chat.example
     Events(EventsArgs),
     /// Check whether a node is ready; exits 0 if it is, 1 if not
+    #[command(after_help = examples::HEALTH)]
     Health(HealthArgs),
     /// Write a man page for each command
     ManPages {
@@ -60,12 +68,15 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     S2s(S2sCommand),
     /// Run a node
+    #[command(after_help = examples::SERVE)]
     Serve(ServeArgs),
     /// Show whether each component works; exits 1 if a configured one is down
     Status(ApiArgs),
     /// Show live traffic, slow or flooding components, and cluster problems
+    #[command(after_help = examples::TOP)]
     Top(TopArgs),
     /// Trace stanzas through the cluster, with the time and outcome of each step
+    #[command(after_help = examples::TRACE)]
     Trace(TraceArgs),
 }
 

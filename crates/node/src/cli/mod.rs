@@ -14,6 +14,7 @@ mod components;
 mod connect;
 mod demo;
 mod events;
+mod examples;
 mod exit;
 mod health;
 mod manual;
