@@ -1,8 +1,13 @@
 //! Export new items here if only the `node` crate needs them. They may change in any release, and
 //! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.
 
-pub use crate::component::{OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name};
-pub use crate::connector::{ConnectorStep, SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time};
+pub use crate::component::{
+    CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
+};
+pub use crate::connector::{
+    CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus, ConnectorStep,
+    SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time,
+};
 pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};

@@ -5,6 +5,7 @@
 //! `outbox`, `ping`, `client` (for the digest), `settings`, `tls`, `guard` and `xmpp`. Start at
 //! `Listener::serve` in `connection/mod.rs`; `stream` has the state machine without I/O.
 
+mod check;
 mod connection;
 mod registrar;
 mod resumption;
@@ -12,6 +13,8 @@ mod router;
 mod stream;
 mod uplink_check;
 
+pub(crate) use check::{ANY_NAME, CHECK_FLAG, check_element, unfit_element};
+pub use check::{CHECK_INTERVAL, ConnectorReport};
 pub use connection::SteppedStream;
 pub(crate) use connection::{PingKey, PingReply};
 pub use registrar::{ConnectionId, Permit, RegisterError, RegisterRequest, Registrar, Supervision};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::check::ConnectorReport;
 use super::resumption::{Admission, Arrival, Resumption, Suspension};
 use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
@@ -88,6 +89,10 @@ pub trait Registrar: Send + Sync + 'static {
     fn is_isolated(&self) -> bool {
         false
     }
+
+    /// Takes what a connector has said in a check.
+    #[doc(hidden)]
+    fn note_report(&self, _report: ConnectorReport) {}
 
     /// Identifies this node's cluster to an uplink (contract U10). `None` until it has joined one.
     #[doc(hidden)]

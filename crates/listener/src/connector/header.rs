@@ -7,8 +7,12 @@ use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
 use crate::client::ClientHandshake;
+use crate::component::{ANY_NAME, CHECK_FLAG};
 use crate::xmpp::Domain;
-use crate::xmpp::xml::{Framer, Limits};
+use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
+
+pub(super) const NOT_SWITCHYARD: &str = "this is not a Switchyard node: point --node at a node's \
+                                         component listener, not at the XMPP server";
 
 /// The parts of a component's header that name it or that its stanzas inherit, verbatim.
 #[derive(Debug, Clone)]
@@ -36,6 +40,12 @@ impl ComponentHeader {
     /// The connector's own header, for a command that has not connected yet.
     pub(super) fn for_command(domain: &Domain) -> Self {
         Self(ClientHandshake::new(domain.as_str(), " command='1'"))
+    }
+
+    /// The header of a check: for `domain`, or else for any name.
+    pub(super) fn for_check(domain: Option<&Domain>) -> Self {
+        let name = domain.map_or(ANY_NAME, Domain::as_str);
+        Self(ClientHandshake::new(name, &format!(" {CHECK_FLAG}='1'")))
     }
 
     /// A new handshake that begins with this header.
@@ -79,6 +89,10 @@ pub(super) struct NodeCapabilities {
     pub(super) is_revised: bool,
     /// The node understands `<cause/>`.
     pub(super) takes_causes: bool,
+    /// The node understands `<check/>` and `<unfit/>`.
+    pub(super) has_checks: bool,
+    /// It is another XMPP server.
+    pub(super) is_foreign: bool,
     pub(super) max_stanza_size: Option<u32>,
     pub(super) write_timeout: Option<Duration>,
 }
@@ -94,10 +108,25 @@ impl NodeCapabilities {
             has_resumption: number("resumption") == Some(1),
             is_revised: number("revision") >= Some(1),
             takes_causes: number("causes") == Some(1),
+            has_checks: number("checks") == Some(1),
+            is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),
             write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),
         }
     }
+}
+
+/// Switchyard 0.1.0 has no attribute of its own. Other servers order theirs differently, or have
+/// another kind of stream id.
+fn is_of_first_release(header: &[u8]) -> bool {
+    let start = format!(
+        "<?xml version='1.0'?><stream:stream xmlns='{COMPONENT_ACCEPT}' xmlns:stream='{STREAMS}' "
+    );
+    let is_own_id = |id: &str| id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit());
+    header.starts_with(start.as_bytes())
+        && start_tag(header).is_some_and(
+            |tag| matches!(tag.try_get_attribute("id"), Ok(Some(id)) if is_own_id(&id.value)),
+        )
 }
 
 fn start_tag(header: &[u8]) -> Option<BytesStart<'_>> {
@@ -114,6 +143,23 @@ fn start_tag(header: &[u8]) -> Option<BytesStart<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_without_resumption_differs_from_other_servers() {
+        let own = format!("xmlns='{COMPONENT_ACCEPT}' xmlns:stream='{STREAMS}'");
+        let swapped = format!("xmlns:stream='{STREAMS}' xmlns='{COMPONENT_ACCEPT}'");
+        for (namespaces, id, is_foreign) in [
+            (&own, "0123456789abcdef0123456789abcdef", false),
+            (&own, "01234567-89ab-cdef-0123-456789abcdef", true),
+            (&own, "1234567890123456789", true),
+            (&swapped, "0123456789abcdef0123456789abcdef", true),
+        ] {
+            let header =
+                format!("<?xml version='1.0'?><stream:stream {namespaces} from='a' id='{id}'>");
+            let read = NodeCapabilities::read(header.as_bytes());
+            assert_eq!(read.is_foreign, is_foreign, "{header}");
+        }
+    }
 
     #[test]
     fn only_the_name_and_what_stanzas_inherit_reach_the_node() {

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::header::ComponentHeader;
+use super::secrets::PasswordFiles;
 use crate::component::ComponentStream;
-use crate::guard::{LogLimit, Secret};
+use crate::guard::Secret;
 use crate::settings::{ListenerConfig, Secrets};
 use crate::wire::{ReadBuffer, Transport};
 use crate::xmpp::xml::{Framer, Limits, Outcome};
@@ -20,10 +20,6 @@ use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, XmppStreamId
 
 /// The maximum input before authentication (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
-
-/// Returns the current secret, or why it cannot be read. It is called for each component's
-/// handshake.
-pub type SecretSource = Box<dyn Fn() -> Result<Secret, String> + Send + Sync>;
 
 /// A component that has proved its secret.
 pub(super) struct Login {
@@ -39,9 +35,7 @@ pub(super) struct Login {
 
 pub(super) struct Authenticator {
     config: Arc<ListenerConfig>,
-    source: SecretSource,
-    last_secret: Mutex<Secret>,
-    log_limit: LogLimit,
+    pub(super) files: Arc<PasswordFiles>,
 }
 
 struct LoginNegotiation<'a> {
@@ -52,14 +46,11 @@ struct LoginNegotiation<'a> {
 }
 
 impl Authenticator {
-    /// Fails if `source` does.
-    pub(super) fn new(address: SocketAddr, source: SecretSource) -> Result<Self, String> {
-        Ok(Self {
+    pub(super) fn new(address: SocketAddr, files: PasswordFiles) -> Self {
+        Self {
             config: Arc::new(ListenerConfig::new(address, Secrets::default())),
-            last_secret: Mutex::new(source()?),
-            source,
-            log_limit: LogLimit::default(),
-        })
+            files: Arc::new(files),
+        }
     }
 
     /// Exchanges headers and verifies the handshake. The error holds the bytes that end the stream.
@@ -86,23 +77,6 @@ impl Authenticator {
             ))),
         }
     }
-
-    pub(super) fn secret(&self) -> Secret {
-        let mut last = self.last_secret.lock();
-        match (self.source)() {
-            Ok(secret) => *last = secret,
-            Err(reason) => {
-                if let Some(suppressed) = self.log_limit.admit() {
-                    tracing::warn!(
-                        event = "connector_secret_unreadable",
-                        %reason, suppressed,
-                        "Cannot read the password file: using the previous secret"
-                    );
-                }
-            }
-        }
-        last.clone()
-    }
 }
 
 impl LoginNegotiation<'_> {
@@ -125,8 +99,8 @@ impl LoginNegotiation<'_> {
             self.stream.fail(error)
         })?;
         let element = self.element(&mut framer).await?;
-        let secrets = authenticator.secret().into();
-        let authenticated = self.stream.handshake(&element, &secrets)?;
+        let secrets = authenticator.files.secrets();
+        let authenticated = self.stream.handshake_with_any(&element, &secrets)?;
         Ok(Login {
             domain: authenticated.component.domain,
             is_subdomain: authenticated.component.is_subdomain,

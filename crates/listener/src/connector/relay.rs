@@ -16,8 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::{ClosingGuard, ConfiguredNode, DialContext, NodeDialer, reset};
 use super::header::ComponentHeader;
-use super::login::{Authenticator, Login};
+use super::login::Login;
+use super::secrets::PasswordFiles;
 use super::session::ConnectorSession;
+use super::status::SessionGauge;
 use super::suspend::SuspendMeter;
 use crate::component::HANDSHAKE;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
@@ -41,6 +43,7 @@ pub(super) struct SessionRelay {
     component: Option<Transport>,
     upstream: Option<NodeConnection>,
     dialer: NodeDialer,
+    gauge: SessionGauge,
     closing: Option<ClosingGuard>,
     /// Present for a supervised command.
     suspends: Option<SuspendMeter>,
@@ -62,6 +65,7 @@ impl SessionRelay {
                 (login.secret, None),
                 Arc::clone(&dial_context),
             ),
+            gauge: SessionGauge::new(&dial_context.status),
             dial_context,
             closing: None,
             suspends: None,
@@ -105,6 +109,9 @@ impl SessionRelay {
             has_progressed |= self.write_component(cx, now);
             if has_progressed {
                 continue;
+            }
+            if self.session.is_active() {
+                self.gauge.set(self.session.need().is_none());
             }
             let Some(deadline) = self.session.deadline() else {
                 return Poll::Pending;
@@ -262,10 +269,11 @@ impl SessionRelay {
             component,
             upstream,
             dialer,
+            gauge,
             closing,
             ..
         } = self;
-        drop((upstream, dialer, closing));
+        drop((upstream, dialer, gauge, closing));
         let Some(mut component) = component else {
             return;
         };
@@ -303,11 +311,11 @@ impl SessionRelay {
 impl SessionRelay {
     pub(super) fn for_command(
         domain: Domain,
-        authenticator: Arc<Authenticator>,
+        files: Arc<PasswordFiles>,
         dial_context: Arc<DialContext>,
     ) -> Self {
         let header = ComponentHeader::for_command(&domain);
-        let secret = (authenticator.secret(), Some(authenticator));
+        let secret = (files.secrets().swap_remove(0), Some(files));
         Self {
             session: ConnectorSession::for_command(
                 header.clone(),
@@ -318,6 +326,7 @@ impl SessionRelay {
             component: None,
             upstream: None,
             dialer: NodeDialer::new(domain, header, secret, Arc::clone(&dial_context)),
+            gauge: SessionGauge::new(&dial_context.status),
             dial_context,
             closing: None,
             suspends: Some(SuspendMeter::new()),
@@ -360,10 +369,11 @@ impl SessionRelay {
             component,
             upstream,
             dialer,
+            gauge,
             closing,
             ..
         } = self;
-        drop((upstream, dialer, closing));
+        drop((upstream, dialer, gauge, closing));
         let Some(mut component) = component else {
             return;
         };

@@ -1,5 +1,6 @@
 //! The connector's port: accepts components and hands each to a relay or to the supervisor.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -12,9 +13,12 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::checks::{self, Checker};
 use super::dial::{DialContext, NodeAddress};
-use super::login::{Authenticator, Login, SecretSource};
+use super::login::{Authenticator, Login};
 use super::relay::SessionRelay;
+use super::secrets::{PasswordFiles, SecretSource};
+use super::status::ConnectorStatus;
 use super::supervisor::{CommandConnection, Program, RoleClient, SupervisorDriver};
 use crate::guard::{ConnectionLimiter, LogLimit, Printable};
 use crate::port::{AcceptedSocket, ConnectionSlot, Listener, ListenerState};
@@ -24,6 +28,8 @@ use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, XmppStreamId
 
 /// How long a stopping connector waits for its sessions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the nodes may take to say whether a secret is the command's.
+const SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 /// Unauthenticated connections reach this number only with descriptors that no component needs.
 const MAX_UNAUTHENTICATED: usize = 4096;
 
@@ -36,6 +42,9 @@ pub struct ConnectorConfig {
     pub nodes: Vec<NodeAddress>,
     /// The secret that components must prove.
     pub secret: SecretSource,
+    /// Further secrets that they may prove instead.
+    #[doc(hidden)]
+    pub more_secrets: Vec<SecretSource>,
     /// How long a component stays connected without a node. Default: 60 s.
     pub timeout: Duration,
 }
@@ -48,6 +57,7 @@ impl ConnectorConfig {
             listen,
             nodes,
             secret,
+            more_secrets: Vec::new(),
             timeout: Duration::from_secs(60),
         }
     }
@@ -70,9 +80,11 @@ impl ConnectorConfig {
     }
 
     fn role_client(&self, domain: &Domain, token: String) -> Option<RoleClient> {
-        let secret = (self.secret)().ok()?;
+        let sources = [&self.secret].into_iter().chain(&self.more_secrets);
+        let secrets: Vec<_> = sources.filter_map(|read| read().ok()).collect();
+        secrets.first()?;
         let nodes = DialContext::new(self.nodes.clone(), self.timeout).nodes;
-        Some(RoleClient::new(nodes, None, domain, (secret, token)))
+        Some(RoleClient::new(nodes, None, domain, (secrets, token)))
     }
 }
 
@@ -84,7 +96,7 @@ pub struct Connector {
 
 struct ConnectorContext {
     dial_context: Arc<DialContext>,
-    authenticator: Arc<Authenticator>,
+    authenticator: Authenticator,
     refusal_log: LogLimit,
     /// The domain of the supervised command, and where its connections go.
     command: OnceLock<(Domain, mpsc::Sender<CommandConnection>)>,
@@ -97,10 +109,10 @@ impl Connector {
     ///
     /// When the port cannot be opened, or the secret cannot be read.
     pub fn bind(config: ConnectorConfig) -> io::Result<Self> {
-        let authenticator = Authenticator::new(config.listen, config.secret);
+        let files = PasswordFiles::new(config.secret, config.more_secrets);
         let shared = Arc::new(ConnectorContext {
             dial_context: Arc::new(DialContext::new(config.nodes, config.timeout)),
-            authenticator: Arc::new(authenticator.map_err(io::Error::other)?),
+            authenticator: Authenticator::new(config.listen, files.map_err(io::Error::other)?),
             refusal_log: LogLimit::default(),
             command: OnceLock::new(),
         });
@@ -131,6 +143,21 @@ impl Connector {
         Ok(self.listener.local_addr())
     }
 
+    /// The connector's readiness and counters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn status(&self) -> ConnectorStatus {
+        self.shared.dial_context.status.clone()
+    }
+
+    /// Checks the CA and the secrets against every node, now and periodically, for
+    /// [`Self::status`]. `domain` is that of [`Self::supervise`].
+    #[doc(hidden)]
+    pub fn checks(&self, domain: Option<Domain>) -> impl Future<Output = Infallible> + use<> {
+        let files = Arc::clone(&self.shared.authenticator.files);
+        Checker::new(Arc::clone(&self.shared.dial_context), files, domain).run()
+    }
+
     /// Like [`Self::serve`], and also registers `domain` and runs `program` while that instance
     /// takes traffic. Cancelling `stop` drains the instance and stops the program.
     pub async fn supervise(self, domain: Domain, program: impl Program, stop: CancellationToken) {
@@ -140,7 +167,7 @@ impl Connector {
         let driver = SupervisorDriver::new(
             (domain, program),
             dial_context,
-            Arc::clone(&shared.authenticator),
+            Arc::clone(&shared.authenticator.files),
             candidates,
         );
         let stop_serving = CancellationToken::new();
@@ -201,6 +228,16 @@ impl ConnectorContext {
         }
     }
 
+    /// The command joins an instance that is already registered, so no node sees its handshake.
+    /// Another component's secret must not be enough for that.
+    async fn has_command_secret(&self, Login { domain, secret, .. }: &Login) -> bool {
+        if self.authenticator.files.is_for_command(secret) {
+            return true;
+        }
+        let asking = checks::is_accepted(&self.dial_context, domain, secret);
+        timeout(SECRET_TIMEOUT, asking).await == Ok(true)
+    }
+
     /// Authenticates a component and acquires a connection slot, or closes the connection.
     async fn admit(
         &self,
@@ -214,6 +251,10 @@ impl ConnectorContext {
             Ok(login) if login.is_subdomain && is_command(&login) => refusal(
                 StreamCondition::HostUnknown,
                 "A connector with a command does not support is_subdomain",
+            ),
+            Ok(login) if is_command(&login) && !self.has_command_secret(&login).await => refusal(
+                StreamCondition::NotAuthorized,
+                "No node has accepted this secret for the command's domain: check the secret",
             ),
             Ok(login) => {
                 let limit = port.config.load().state_timeout;
@@ -233,9 +274,13 @@ impl ConnectorContext {
             .filter(|_| close_frame.is_fault())
             && let Some(suppressed) = self.refusal_log.admit()
         {
+            let mut reason = Printable(&error.to_string()).to_string();
+            if close_frame.is(StreamCondition::NotAuthorized) {
+                reason += &self.authenticator.files.hints();
+            }
             tracing::warn!(
                 event = "connector_refused",
-                %peer, reason = %Printable(&error.to_string()), suppressed,
+                %peer, %reason, suppressed,
                 "Refused a component"
             );
         }

@@ -34,6 +34,7 @@ struct FaultStats {
     blocked: Stopwatch,
     block_reason: Option<BlockReason>,
     full: Stopwatch,
+    unfitness: Option<String>,
 }
 
 /// The remote end of a connection.
@@ -123,6 +124,10 @@ impl Meter {
         let mut faults = self.faults.lock();
         faults.get_or_insert_default().full.set_running(is_full);
     }
+
+    pub(crate) fn set_unfitness(&self, problem: Option<String>) {
+        self.faults.lock().get_or_insert_default().unfitness = problem;
+    }
 }
 
 #[inline]
@@ -184,6 +189,13 @@ impl Meter {
         faults
             .as_ref()
             .map_or_else(Vec::new, |it| it.refused.clone())
+    }
+
+    /// Why the connector at the other end says that it could not take over.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unfitness(&self) -> Option<String> {
+        self.faults.lock().as_ref()?.unfitness.clone()
     }
 
     /// Why the connection was last blocked.

@@ -47,6 +47,10 @@ impl Declarations {
         self.0.get(name)
     }
 
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &SecretSet> {
+        self.0.values().map(|it| &it.secrets)
+    }
+
     /// The settings for `component` on `listener`. A prefix that covers another component's name
     /// has no secrets.
     pub(crate) fn resolve(

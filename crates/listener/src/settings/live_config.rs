@@ -7,6 +7,8 @@ use tokio::sync::watch;
 
 use super::declarations::{ComponentSettings, Declarations};
 use super::listener_config::{InstanceOptions, ListenerConfig};
+use super::secrets::SecretSet;
+use crate::guard::Secret;
 use crate::xmpp::Component;
 
 /// The configuration of a running listener, replaced atomically and read without a lock.
@@ -68,6 +70,16 @@ impl LiveConfig {
     /// The current settings for `component`.
     pub(crate) fn settings_for(&self, component: &Component) -> ComponentSettings {
         self.declarations().resolve(component, &self.load())
+    }
+
+    /// Every secret with which some name can authenticate.
+    pub(crate) fn all_secrets(&self) -> Vec<Secret> {
+        let (config, declarations) = (self.load(), self.declarations());
+        let sets = config.secrets.by_name().values();
+        let sets = sets
+            .chain(config.secrets.shared())
+            .chain(declarations.secrets());
+        sets.flat_map(SecretSet::secrets).cloned().collect()
     }
 
     /// Subscribes to later changes.

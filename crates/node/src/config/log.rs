@@ -12,7 +12,7 @@ pub(crate) struct Log {
 }
 
 /// `log.format`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames, clap::ValueEnum)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum LogFormat {
     /// Human-readable lines.

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, join_all, maybe_done};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use switchyard_listener::internal::ConnectorReport;
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Outbox, Permit,
     RegisterError, RegisterRequest, Registrar, Resumption, Supervision, Suspension,
@@ -293,6 +294,10 @@ impl Registrar for Instances {
 
     fn is_isolated(&self) -> bool {
         self.0.registry.view(|it| it.is_isolated(Instant::now()))
+    }
+
+    fn note_report(&self, report: ConnectorReport) {
+        self.0.meters.note_report(report);
     }
 
     fn cluster_id(&self) -> Option<u64> {

@@ -14,7 +14,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::line::{LogLine, OWN_TARGET_PREFIX};
 use self::output::LineLayer;
-use crate::config::{LogLevel, NodeConfig};
+use crate::config::{LogFormat, LogLevel, NodeConfig};
 use crate::version::{COMMIT, VERSION};
 
 /// The target of the startup line, which is logged at every level so that warnings can be
@@ -46,9 +46,11 @@ pub(crate) fn init(config: &NodeConfig) -> Result<Logging, TryInitError> {
     Ok(Logging { filter })
 }
 
-/// Installs a text subscriber at `info` or the `RUST_LOG` level, for commands without a
-/// configuration file.
-pub(crate) fn init_default() -> Result<(), TryInitError> {
+/// Installs a subscriber at `info` or the `RUST_LOG` level, for commands without a configuration
+/// file.
+pub(crate) fn init_default(format: LogFormat) -> Result<(), TryInitError> {
+    output::set_format(format);
+    log_panics();
     let filter = filter(LogLevel::default());
     Registry::default().with(filter).with(LineLayer).try_init()
 }

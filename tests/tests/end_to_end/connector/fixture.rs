@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Component, Node, PortBlock, SECRET, TIMEOUT, eventually, switchyard,
+    Cluster, Component, Node, PortBlock, SECRET, TIMEOUT, eventually, http, switchyard,
 };
 use tempfile::TempDir;
 
@@ -56,6 +56,7 @@ impl Connector {
         let process = command
             .args(["connect", "--password-file", "secret", "--listen"])
             .arg(ports.address(0).to_string())
+            .args(["--http", &ports.address(1).to_string()])
             .args(nodes.iter().flat_map(|node| ["--node", node]))
             .args(options)
             .current_dir(dir.path())
@@ -76,6 +77,35 @@ impl Connector {
 
     pub(super) fn address(&self) -> SocketAddr {
         self.ports.address(0)
+    }
+
+    pub(super) fn get(&self, path: &str) -> Result<(u16, String)> {
+        http::get(self.ports.address(1), path)
+    }
+
+    pub(super) fn wait_ready(&self) -> Result<()> {
+        self.wait_for_page("/readyz", 200, r#""ready":true"#)
+    }
+
+    pub(super) fn wait_unready(&self, reason: &str) -> Result<()> {
+        self.wait_for_page("/readyz", 503, reason)
+    }
+
+    /// `sample` is the name without `switchyard_connector_`, any labels, and the value.
+    pub(super) fn wait_for_metric(&self, sample: &str) -> Result<()> {
+        self.wait_for_page(
+            "/metrics",
+            200,
+            &format!("\nswitchyard_connector_{sample}\n"),
+        )
+    }
+
+    fn wait_for_page(&self, path: &str, status: u16, words: &str) -> Result<()> {
+        eventually(&format!("{words:?} in {path}"), TIMEOUT, || {
+            let page = self.get(path)?;
+            ensure!(page.0 == status && page.1.contains(words), "{page:?}");
+            Ok(())
+        })
     }
 
     pub(super) fn password_file(&self) -> PathBuf {

@@ -1,6 +1,7 @@
 //! `switchyard connect` between unmodified components and a real cluster.
 
 mod budget;
+mod checks;
 mod command;
 mod corpus;
 mod endings;
@@ -11,4 +12,5 @@ mod node_events;
 mod pings;
 mod proxy;
 mod resumed_senders;
+mod secrets;
 mod tls;

@@ -11,8 +11,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::pings::PingKey;
+use crate::component::check::ConnectorReport;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
-use crate::component::resumption::{Admission, Arrival, Resumption};
+use crate::component::resumption::{Admission, Arrival, RS, Resumption};
 use crate::component::stream::{Authenticated, ComponentStream, ResumptionRequest};
 use crate::component::uplink_check;
 use crate::outbox::Outbox;
@@ -20,7 +21,7 @@ use crate::port::StopSignal;
 use crate::settings::{ListenerConfig, LiveConfig, Secrets};
 use crate::wire::{ReadBuffer, Shaper, Transport, note_stream_error};
 use crate::xmpp::xml::{Framer, Outcome};
-use crate::xmpp::{CloseFrame, Component};
+use crate::xmpp::{CloseFrame, Component, Tree};
 
 /// Bytes that a component may send before its handshake is complete (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
@@ -97,7 +98,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         }
         let response = self.stream.header(&header)?;
         self.write(&response).await?;
-        if self.current_config().secrets == Secrets::default() {
+        if self.current_config().secrets == Secrets::default() && !self.stream.is_nameless_check() {
             return Err(self.stream.undeclared().into());
         }
         let mut element = BytesMut::new();
@@ -105,6 +106,9 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         if self.stream.wants_tls(&element) {
             self.proceed().await?;
             return Ok(NegotiationStep::StartTls);
+        }
+        if self.stream.is_check() {
+            return Err(self.check(element).await?.into());
         }
         let request = self.stream.resumption_request(&element);
         if request.is_some() {
@@ -122,6 +126,27 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             Some(component) => self.live.settings_for(component).config,
             None => self.live.current(),
         }
+    }
+
+    /// Verifies the secret of a connector's check, and ends the stream. `element` is the first.
+    async fn check(&mut self, mut element: BytesMut) -> Result<CloseFrame, NegotiationError> {
+        let check = Tree::read(&element).filter(|it| it.is("check", RS));
+        if check.is_some() {
+            element.clear();
+            self.read_element(&mut element).await?;
+        }
+        if self.stream.is_nameless_check() {
+            let secrets = self.live.all_secrets();
+            self.stream.handshake_with_any(&element, &secrets)?;
+        } else {
+            let config = self.current_config();
+            let component = self.stream.handshake(&element, &config.secrets)?.component;
+            if let Some(check) = check {
+                let report = ConnectorReport::read(&check, component.domain, self.source);
+                self.registrar.note_report(report);
+            }
+        }
+        Ok(self.stream.checked(self.registrar.is_isolated()))
     }
 
     /// Accepts STARTTLS. Discards buffered input, because an attacker could have injected that

@@ -8,6 +8,7 @@ use strum::VariantArray;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::component::check::problem_in;
 use crate::component::registrar::{Permit, Registrar, Supervision};
 use crate::component::resumption::RS;
 use crate::component::router::RouteSession;
@@ -173,6 +174,9 @@ impl ResumableInput {
                     supervision.drain(limit);
                 }
                 self.is_draining = true;
+            }
+            (RS, "unfit") if self.supervision.is_some() => {
+                outbox.meter().set_unfitness(problem_in(&element));
             }
             (RS, "paused") if self.acks.has_notified() => {
                 // Recalled stanzas look delivered, so only the final acknowledgement may cover

@@ -67,6 +67,19 @@ pub(super) fn verify(id: &XmppStreamId, candidates: &Candidates, text: &str) -> 
     }
 }
 
+/// The one of `secrets` that `text` proves. Does the same work whichever it is.
+pub(super) fn proven<'a>(
+    id: &XmppStreamId,
+    secrets: &'a [Secret],
+    text: &str,
+) -> Option<&'a Secret> {
+    secrets.iter().fold(None, |found, secret| {
+        let expected = digest(id.as_str(), secret.expose());
+        let is_proven = text.trim().as_bytes().ct_eq(expected.as_bytes());
+        bool::from(is_proven).then_some(secret).or(found)
+    })
+}
+
 /// The text of a `<handshake/>`, with references resolved and CDATA sections included. `None` for
 /// any other element, or one with children. `element` must be well-formed and declare every prefix
 /// that it uses.

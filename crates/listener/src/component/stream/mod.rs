@@ -12,8 +12,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memmem;
 use quick_xml::events::Event;
 
+use super::check::{ANY_NAME, CHECK_FLAG};
 use super::registrar::RegisterError;
 use super::resumption::{Admission, Arrival, RS, ResumeToken, Resumption};
+use crate::guard::Secret;
 use crate::outbox::CloseReason;
 use crate::port::ProxyFault;
 use crate::settings::{ListenerConfig, Secrets};
@@ -25,7 +27,7 @@ use crate::xmpp::xml::{
 use crate::xmpp::{
     CloseFrame, Component, Domain, StreamCondition, StreamError, Tree, XmppStreamId,
 };
-use handshake::{DigestCheck, text_of_handshake, verify};
+use handshake::{DigestCheck, proven, text_of_handshake, verify};
 
 pub(super) use handshake::Authenticated;
 
@@ -54,6 +56,8 @@ pub struct ComponentStream {
     supports_resumption: bool,
     /// Whether it also has `command='1'`.
     runs_command: bool,
+    /// Whether it asks only for a check, so that the stream registers nothing.
+    is_check: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +83,7 @@ impl ComponentStream {
             in_tls,
             supports_resumption: false,
             runs_command: false,
+            is_check: false,
         }
     }
 
@@ -90,6 +95,7 @@ impl ComponentStream {
         self.requested_domain = None;
         self.supports_resumption = false;
         self.runs_command = false;
+        self.is_check = false;
     }
 
     pub(crate) fn requested_domain(&self) -> Option<&Domain> {
@@ -121,7 +127,9 @@ impl ComponentStream {
         if self.state != State::AwaitHeader {
             return Err(self.fail(out_of_order()));
         }
-        let domain = match header::check(header, &self.config.hosts, self.config.domains.as_ref()) {
+        let is_nameless = self.is_check && header.to.as_deref() == Some(ANY_NAME);
+        let allowed = self.config.domains.as_ref().filter(|_| !is_nameless);
+        let domain = match header::check(header, &self.config.hosts, allowed) {
             Ok(domain) => domain,
             Err(fault) => {
                 self.requested_domain = fault.domain;
@@ -196,6 +204,17 @@ impl ComponentStream {
         };
         self.state = State::Registering(component.clone());
         Ok(Authenticated { component, secret })
+    }
+
+    /// Like [`Self::handshake`], but any of `secrets` is valid.
+    pub(crate) fn handshake_with_any(
+        &mut self,
+        element: &[u8],
+        secrets: &[Secret],
+    ) -> Result<Authenticated, CloseFrame> {
+        let text = text_of_handshake(element).unwrap_or_default();
+        let secret = proven(&self.id, secrets, &text).cloned();
+        self.handshake(element, &secret.map(Secrets::from).unwrap_or_default())
     }
 
     /// Whether the first element is `<starttls/>`, and TLS is on offer (RFC 6120 §5.4.2.1).
@@ -372,7 +391,8 @@ impl ComponentStream {
         if self.supports_resumption {
             let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
             let terms = format!(
-                "' resumption='1' revision='1' causes='1' max_stanza_size='{size}' write_timeout='{}",
+                "' resumption='1' revision='1' causes='1' checks='1' max_stanza_size='{size}' \
+                 write_timeout='{}",
                 timeout.as_millis()
             );
             out.put_slice(terms.as_bytes());
@@ -413,6 +433,31 @@ impl ComponentStream {
         self.supports_resumption =
             memmem::find(header, b"resumption").is_some() && has("resumption");
         self.runs_command = self.supports_resumption && has("command");
+        self.is_check = memmem::find(header, CHECK_FLAG.as_bytes()).is_some() && has(CHECK_FLAG);
+    }
+
+    pub(crate) const fn is_check(&self) -> bool {
+        self.is_check
+    }
+
+    /// Whether this is a check that any component's secret passes.
+    pub(crate) fn is_nameless_check(&self) -> bool {
+        self.is_check && self.requested_domain().map(Domain::as_str) == Some(ANY_NAME)
+    }
+
+    /// Ends a check whose secret is valid. Neither outcome is the client's fault.
+    pub(crate) fn checked(&mut self, is_isolated: bool) -> CloseFrame {
+        let bytes = match is_isolated {
+            true => {
+                let (condition, text) = (StreamCondition::ResourceConstraint, "No quorum");
+                self.fail(StreamError::new(condition, text)).bytes
+            }
+            false => {
+                let checked = format!("<checked xmlns='{RS}'/>");
+                [checked.as_bytes(), &self.end().bytes].concat().into()
+            }
+        };
+        CloseFrame { bytes, error: None }
     }
 
     /// See [`Arrival::runs_command`].

@@ -1,5 +1,6 @@
 //! One attempt to reach a node. [`open`] exchanges headers and registers nothing, so several can
-//! run at once. [`handshake`] then registers or resumes an instance, or [`release`] removes it.
+//! run at once. [`handshake`] then registers or resumes an instance, [`release`] removes it, or
+//! [`check`] only proves a secret.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -10,12 +11,13 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError};
 
 use super::node::ConfiguredNode;
 use crate::client::{ClientHandshake, HandshakeReply};
-use crate::component::RS;
+use crate::component::{RS, check_element};
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::{ComponentHeader, NodeCapabilities};
+use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD, NodeCapabilities};
 use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
@@ -31,6 +33,13 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short enough to try several nodes within a lease.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
+pub(in crate::connector) const TIMED_OUT: &str = "timed out without a response";
+const NOT_A_LISTENER: &str =
+    "this is not a component listener: --node needs the port of a [[listen.component]]";
+const NEEDS_CERTIFICATE: &str = "this port requires a client certificate, as the peer port does: \
+                                 --node needs the port of a [[listen.component]] with \
+                                 verify_mode = 'none'";
+
 const STARTTLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 
 /// A stream that is ready for the handshake.
@@ -39,7 +48,15 @@ pub(in crate::connector) struct OpenedStream {
     pub(in crate::connector) address: SocketAddr,
     conversation: Initiator,
     handshake: ClientHandshake,
-    capabilities: NodeCapabilities,
+    pub(in crate::connector) capabilities: NodeCapabilities,
+}
+
+impl OpenedStream {
+    /// Ends the stream without a handshake.
+    pub(in crate::connector) async fn close(mut self) {
+        let end_tag = self.handshake.end_tag();
+        let _best_effort = self.conversation.write(end_tag.as_bytes()).await;
+    }
 }
 
 /// A stream that a node has accepted.
@@ -52,6 +69,8 @@ pub(in crate::connector) struct AcceptedConnection {
 pub(in crate::connector) enum AttemptError {
     /// Another node or a later attempt may succeed.
     Failed(String),
+    /// Like [`Self::Failed`], but this node cannot be used until an operator changes something.
+    Misconfigured(String),
     TimedOut,
     /// The session must end.
     Refused(StreamFailure),
@@ -65,8 +84,10 @@ impl AttemptError {
         address: Option<SocketAddr>,
     ) -> Self {
         match self {
-            Self::Failed(cause) => Self::Failed(node.report(address, &cause)),
-            Self::TimedOut => Self::Failed(node.report(address, "timed out without a response")),
+            Self::Failed(cause) | Self::Misconfigured(cause) => {
+                Self::Failed(node.report(address, &cause))
+            }
+            Self::TimedOut => Self::Failed(node.report(address, TIMED_OUT)),
             refused @ Self::Refused(_) => refused,
         }
     }
@@ -76,6 +97,10 @@ impl From<DialError> for AttemptError {
     fn from(error: DialError) -> Self {
         match error {
             DialError::TimedOut => Self::TimedOut,
+            // With TLS 1.3, this alert arrives after the handshake.
+            DialError::Lost(cause) if cause.ends_with("CertificateRequired") => {
+                Self::Misconfigured(NEEDS_CERTIFICATE.to_owned())
+            }
             DialError::Lost(cause) | DialError::Tls(cause) | DialError::Refused(cause) => {
                 Self::Failed(cause)
             }
@@ -87,12 +112,29 @@ impl From<TlsFailure> for AttemptError {
     fn from(failure: TlsFailure) -> Self {
         match failure {
             TlsFailure::TimedOut => Self::TimedOut,
+            TlsFailure::Refused(
+                TlsError::InvalidCertificate(
+                    CertificateError::UnknownIssuer | CertificateError::BadSignature,
+                ),
+                _,
+            ) => Self::Misconfigured(
+                "TLS failed: the peer's certificate is not from a CA in --ca: replace that file \
+                 with the nodes' current CA (switchyard cluster ca)"
+                    .to_owned(),
+            ),
+            TlsFailure::Refused(
+                TlsError::AlertReceived(AlertDescription::CertificateRequired),
+                _,
+            ) => Self::Misconfigured(NEEDS_CERTIFICATE.to_owned()),
+            failure @ TlsFailure::Refused(..) => {
+                Self::Misconfigured(format!("TLS failed: {failure}"))
+            }
             failure => Self::Failed(format!("TLS failed: {failure}")),
         }
     }
 }
 
-pub(super) async fn open(
+pub(in crate::connector) async fn open(
     node: Arc<ConfiguredNode>,
     address: SocketAddr,
     header: Arc<ComponentHeader>,
@@ -123,11 +165,13 @@ pub(super) async fn open(
     };
     let mut conversation = new_conversation(transport, deadline);
     let exchanged = exchange_headers(&mut conversation, &header).await;
-    let (handshake, capabilities) = exchanged.map_err(|error| match error {
-        AttemptError::Failed(cause) if node.address.tls.is_none() => {
-            AttemptError::Failed(format!("{cause} (a listener with TLS needs --ca)"))
+    let (handshake, capabilities) = exchanged.map_err(|mut error| {
+        if let AttemptError::Failed(cause) | AttemptError::Misconfigured(cause) = &mut error
+            && node.address.tls.is_none()
+        {
+            cause.push_str(" (a listener with TLS needs --ca, and the peer port never works)");
         }
-        error => error,
+        error
     })?;
     Ok(OpenedStream {
         node,
@@ -186,6 +230,23 @@ pub(in crate::connector) async fn release(
     is_released.then_some(()).ok_or_else(unsupported)
 }
 
+/// Proves `secret` on the stream of a check, and gives the node this connector's id and problem.
+pub(in crate::connector) async fn check(
+    mut opened: OpenedStream,
+    secret: &Secret,
+    (id, problem): (&str, Option<&str>),
+) -> Result<(), AttemptError> {
+    let conversation = &mut opened.conversation;
+    conversation.set_timeouts(until(Instant::now() + OPEN_TIMEOUT));
+    let request = check_element(id, problem) + &opened.handshake.request(secret);
+    conversation.write(request.as_bytes()).await?;
+    let response = next_element(conversation).await?;
+    opened.close().await;
+    let unexpected = || AttemptError::Failed("unexpected response to the check".to_owned());
+    let is_checked = response.is("checked", RS);
+    is_checked.then_some(()).ok_or_else(unexpected)
+}
+
 /// Resumes the instance of `token` only for its lease, and stays while the node renews that. It
 /// acknowledges no stanza, so all of them bounce.
 pub(in crate::connector) async fn keep_lease(
@@ -214,6 +275,9 @@ async fn negotiate(
         (None, false) => String::new(),
         (None, true) => format!("<enable xmlns='{SM}' resume='true'/>"),
         (Some(token), true) => format!("<resume xmlns='{SM}' previd='{token}' h='0'/>"),
+        (Some(_), false) if opened.capabilities.is_foreign => {
+            return Err(AttemptError::Misconfigured(NOT_SWITCHYARD.to_owned()));
+        }
         (Some(_), false) => {
             // A node that refuses the header sends its error in the same write.
             if conversation.buffer.as_slice().starts_with(b"<stream:error") {
@@ -291,7 +355,8 @@ async fn request_tls(
     header: &ComponentHeader,
     deadline: Instant,
 ) -> Result<TcpStream, AttemptError> {
-    let no_tls = || AttemptError::Failed("the listener offers no TLS, which --ca requires".into());
+    let no_tls =
+        || AttemptError::Misconfigured("the listener offers no TLS, which --ca requires".into());
     let socket = connect(address, deadline).await?;
     let mut conversation = new_conversation(Transport::tcp(socket), deadline);
     conversation
@@ -332,7 +397,7 @@ async fn exchange_headers(
     conversation: &mut Initiator,
     own: &ComponentHeader,
 ) -> Result<(ClientHandshake, NodeCapabilities), AttemptError> {
-    let not_a_listener = || AttemptError::Failed("this is not a component listener".to_owned());
+    let not_a_listener = || AttemptError::Misconfigured(NOT_A_LISTENER.to_owned());
     conversation.write(own.open().as_bytes()).await?;
     let header = loop {
         let read = conversation

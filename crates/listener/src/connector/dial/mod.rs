@@ -16,12 +16,13 @@ use tokio::time::Instant;
 
 use self::attempt::{AcceptedConnection, OpenedStream, handshake};
 use super::header::ComponentHeader;
-use super::login::Authenticator;
+use super::secrets::PasswordFiles;
 use super::session::{ConnectorSession, DialReason};
+use super::status::ConnectorStatus;
 use crate::guard::{Printable, Secret};
 use crate::xmpp::Domain;
 
-pub(super) use attempt::{AttemptError, keep_lease, release, reset};
+pub(super) use attempt::{AttemptError, TIMED_OUT, check, keep_lease, open, release, reset};
 pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
 pub(super) use search::{Avoid, NodeSearch};
@@ -42,8 +43,8 @@ pub(super) struct NodeDialer {
     header: Arc<ComponentHeader>,
     /// The secret that the component has proved, or that a node has accepted last.
     secret: Secret,
-    /// For a command, whose session follows a rotation of the password file.
-    password_file: Option<Arc<Authenticator>>,
+    /// For a command, whose session follows a rotation of the password files.
+    password_files: Option<Arc<PasswordFiles>>,
     /// The secret before `secret`, which some nodes may still have.
     former_secret: Option<Secret>,
     /// The secrets that nodes have refused since the last connection.
@@ -83,7 +84,7 @@ impl NodeDialer {
     pub(super) fn new(
         domain: Domain,
         header: ComponentHeader,
-        (secret, password_file): (Secret, Option<Arc<Authenticator>>),
+        (secret, password_files): (Secret, Option<Arc<PasswordFiles>>),
         dial_context: Arc<DialContext>,
     ) -> Self {
         Self {
@@ -91,7 +92,7 @@ impl NodeDialer {
             domain,
             header: Arc::new(header),
             secret,
-            password_file,
+            password_files,
             former_secret: None,
             refusals: Vec::new(),
             state: State::Idle,
@@ -126,6 +127,13 @@ impl NodeDialer {
                 State::Idle
             }
             (State::Searching(task), Some(_)) => match ready!(task.as_mut().poll(cx)) {
+                // A handshake could displace the cluster's uplink from that server.
+                (mut search, Ok(opened))
+                    if opened.capabilities.is_foreign && session.has_command() =>
+                {
+                    let error = search.reject(opened);
+                    failed(search, error, session, now)
+                }
                 (search, Ok(opened)) => self.join(search, opened, session.begin_handshake()),
                 (search, Err(error)) => failed(search, error, session, now),
             },
@@ -172,18 +180,21 @@ impl NodeDialer {
     }
 
     /// The secret that the node at `address` has refused least often. `None` if it has refused each
-    /// twice, because its own may have changed once meanwhile.
+    /// once or, in a resumption, twice, because its own may have changed meanwhile.
     fn next_secret(&self, address: SocketAddr) -> Option<Secret> {
-        let current = self.password_file.as_ref()?.secret();
-        let known = [current, self.secret.clone()].into_iter();
+        let mut known = self.password_files.as_ref()?.secrets();
+        // The other files are for other components, unless the command's secret has moved there.
+        let earlier = [self.secret.clone()].into_iter();
+        known.splice(1..1, earlier.chain(self.former_secret.clone()));
         let count = |secret: &Secret| {
             let refusals = self.refusals.iter();
             refusals
                 .filter(|it| (it.0, &it.1) == (address, secret))
                 .count()
         };
-        let known = known.chain(self.former_secret.clone());
-        known.min_by_key(count).filter(|it| count(it) < 2)
+        let attempts = 1 + usize::from(self.last_node.is_some());
+        let next = known.into_iter().min_by_key(count);
+        next.filter(|it| count(it) < attempts)
     }
 
     fn join(&self, search: NodeSearch, opened: OpenedStream, token: Option<String>) -> State {
@@ -213,9 +224,7 @@ impl NodeDialer {
                 return AttemptError::Failed(failure.to_string());
             }
             // A rotation reaches the file and each node at different times.
-            AttemptError::Refused(ref failure)
-                if failure.is_wrong_secret() && self.last_node.is_some() =>
-            {
+            AttemptError::Refused(ref failure) if failure.is_wrong_secret() => {
                 self.refusals
                     .push((attempt.address, attempt.secret.clone()));
                 if self.next_secret(attempt.address).is_some() {
@@ -257,7 +266,12 @@ impl NodeDialer {
             ),
         }
         if joined.accepted.token.is_none() && !has_command {
-            self.dial_context.log_plain(&node);
+            let is_foreign = joined.accepted.capabilities.is_foreign;
+            self.dial_context.log_plain(&node, is_foreign);
+        }
+        self.dial_context.status.lock().resumptions += u64::from(self.last_node.is_some());
+        if let Some(files) = &self.password_files {
+            files.accepted_for_command(&attempt.secret);
         }
         self.last_node = Some(LastNode {
             node: attempt.node,
@@ -282,7 +296,9 @@ fn failed(
 ) -> State {
     match error {
         AttemptError::Refused(failure) => session.refused(failure, now),
-        AttemptError::Failed(cause) => session.attempt_failed(cause),
+        AttemptError::Failed(cause) | AttemptError::Misconfigured(cause) => {
+            session.attempt_failed(cause)
+        }
         AttemptError::TimedOut => {}
     }
     searching(search)
@@ -299,6 +315,7 @@ fn searching(mut search: NodeSearch) -> State {
 pub(super) struct DialContext {
     pub(super) nodes: Arc<[Arc<ConfiguredNode>]>,
     pub(super) timeout: Duration,
+    pub(super) status: ConnectorStatus,
     plain_log: Once,
     /// One entry for each [`ClosingGuard`].
     closing: Mutex<Vec<Domain>>,
@@ -319,6 +336,7 @@ impl DialContext {
                 .map(Arc::new)
                 .collect(),
             timeout,
+            status: ConnectorStatus::default(),
             plain_log: Once::new(),
             closing: Mutex::default(),
         }
@@ -337,13 +355,18 @@ impl DialContext {
     }
 
     /// `node` has accepted a component without resumption.
-    pub(super) fn log_plain(&self, node: &str) {
-        self.plain_log.call_once(|| {
-            tracing::warn!(
+    fn log_plain(&self, node: &str, is_foreign: bool) {
+        self.plain_log.call_once(|| match is_foreign {
+            true => tracing::warn!(
+                event = "connector_plain_proxy",
+                %node,
+                "Working as a plain proxy: this is not a Switchyard node"
+            ),
+            false => tracing::warn!(
                 event = "connector_plain_proxy",
                 %node,
                 "Working as a plain proxy: resumption needs cluster version 4"
-            );
+            ),
         });
     }
 }

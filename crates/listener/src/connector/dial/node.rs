@@ -68,7 +68,7 @@ impl ConfiguredNode {
     }
 
     /// The node's current addresses, or the previous ones while DNS is slow or fails.
-    pub(super) async fn resolve(self: Arc<Self>) -> Result<Vec<SocketAddr>, String> {
+    pub(in crate::connector) async fn resolve(self: Arc<Self>) -> Result<Vec<SocketAddr>, String> {
         if let Ok(ip) = self.address.host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(ip, self.address.port)]);
         }
@@ -104,7 +104,7 @@ impl ConfiguredNode {
     }
 
     /// Logs a failed attempt, rate-limited per address and cause. Returns its description.
-    pub(super) fn report(&self, address: Option<SocketAddr>, cause: &str) -> String {
+    pub(in crate::connector) fn report(&self, address: Option<SocketAddr>, cause: &str) -> String {
         let node = self.describe(address);
         let description = format!("{node}: {}", Printable(cause));
         let mut limits = self.log_limits.lock();

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::attempt::{AttemptError, OpenedStream, open};
 use super::node::ConfiguredNode;
-use crate::connector::header::ComponentHeader;
+use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD};
 
 /// The delay before the next node is tried in parallel: for a new component, and for a resumption.
 const FIRST_ATTEMPT_DELAY: Duration = Duration::from_millis(500);
@@ -19,6 +19,8 @@ const RESUME_ATTEMPT_DELAY: Duration = Duration::from_millis(150);
 /// The pause after a round doubles between these.
 const MIN_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// How long an address is skipped after [`NodeSearch::reject`].
+const REJECTION: Duration = Duration::from_secs(10);
 
 /// How to treat the address that the session has used last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub(in crate::connector) struct NodeSearch {
     nodes: Arc<[Arc<ConfiguredNode>]>,
     header: Arc<ComponentHeader>,
     avoid: Avoid,
+    /// Addresses of other servers, and until when they are skipped.
+    rejected: Vec<(SocketAddr, Instant)>,
     /// The rest of this round.
     queue: VecDeque<SearchStep>,
     /// The steps in `tasks`, oldest first.
@@ -61,6 +65,7 @@ impl NodeSearch {
             nodes,
             header,
             avoid,
+            rejected: Vec::new(),
             queue: VecDeque::new(),
             running: Vec::new(),
             tasks: JoinSet::new(),
@@ -105,6 +110,15 @@ impl NodeSearch {
                 Err(error) => return Err(error.reported(&self.nodes[step.0], step.1)),
             }
         }
+    }
+
+    /// Drops a stream to a server that is not a node, and skips its address for a while. Returns
+    /// the failure, which has been logged.
+    pub(super) fn reject(&mut self, opened: OpenedStream) -> AttemptError {
+        let (address, now) = (opened.address, Instant::now());
+        self.rejected.push((address, now + REJECTION));
+        let error = AttemptError::Misconfigured(NOT_SWITCHYARD.to_owned());
+        error.reported(&opened.node, Some(address))
     }
 
     /// Ends the search, and logs the nodes that have not responded.
@@ -162,10 +176,12 @@ impl NodeSearch {
 
     fn enqueue(&mut self, index: usize, addresses: &[SocketAddr]) {
         let is_only = self.nodes.len() == 1 && addresses.len() == 1;
+        self.rejected.retain(|it| Instant::now() < it.1);
         for &address in addresses.iter().rev() {
             let step = (index, Some(address));
             match self.avoid {
                 _ if self.queue.contains(&step) => {}
+                _ if self.rejected.iter().any(|it| it.0 == address) => {}
                 Avoid::Skip(avoided) if avoided == address && !is_only => {}
                 Avoid::TryLast(avoided) if avoided == address => self.queue.push_back(step),
                 _ => self.queue.push_front(step),

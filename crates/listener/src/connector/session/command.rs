@@ -84,6 +84,13 @@ impl ConnectorSession {
         }
     }
 
+    /// Sets the problem that each node of this session is told.
+    pub(in crate::connector) fn set_unfitness(&mut self, unfitness: Option<String>) {
+        if let Some(command) = &mut self.command {
+            command.unfitness = unfitness;
+        }
+    }
+
     /// Ends the instance. Nothing more is forwarded from the command, and the stanzas that wait for
     /// it bounce.
     pub(in crate::connector) fn finish(&mut self, now: Instant) {

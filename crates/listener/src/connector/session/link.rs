@@ -12,6 +12,7 @@ use super::elements::{FramedElement, RS, SM};
 use super::fifo::Fifo;
 use super::inbound::InboundBuffer;
 use super::lease::{CommandLease, NodeClock};
+use crate::component::unfit_element;
 use crate::connector::failure::StreamFailure;
 use crate::guard::Printable;
 use crate::xmpp::Tree;
@@ -68,6 +69,8 @@ pub(super) struct NodeLink {
     pub(super) clock: NodeClock,
     has_requested_drain: bool,
     has_explained: bool,
+    /// The text of the latest `<unfit/>`.
+    reported: Option<String>,
     stage: LinkStage,
     liveness: NodeLiveness,
     /// When the first and the latest `<isolated/>` of the current series arrived.
@@ -102,6 +105,7 @@ impl NodeLink {
             clock: NodeClock::Unset { last_input: now },
             has_requested_drain: false,
             has_explained: false,
+            reported: None,
             stage: LinkStage::Open,
             liveness: NodeLiveness::Active(now),
             isolated: None,
@@ -218,6 +222,15 @@ impl NodeLink {
             self.has_requested_drain = true;
             let request = format!("<drain xmlns='{RS}' seconds='{}'/>", limit.as_secs());
             self.unwritten.push(request.as_bytes());
+        }
+    }
+
+    /// Queues `<unfit/>` if `problem` has changed.
+    pub(super) fn report(&mut self, problem: Option<&str>) {
+        let is_open = self.can_send_controls() && self.stage == LinkStage::Open;
+        if is_open && self.reported.as_deref() != problem {
+            self.reported = problem.map(str::to_owned);
+            self.unwritten.push(unfit_element(problem).as_bytes());
         }
     }
 

@@ -114,6 +114,8 @@ struct CommandState {
     /// The machine was suspended after the latest handshake began.
     is_handshake_stale: bool,
     drain: Option<Duration>,
+    /// Why the connector could not take over, or could not move to another node.
+    unfitness: Option<String>,
     /// The last bytes for a connection that the command has ended.
     closing_bytes: Option<BytesMut>,
 }
@@ -318,6 +320,11 @@ impl ConnectorSession {
         link.send_controls(&mut self.inbound, now);
         if let Some(limit) = self.command.as_ref().and_then(|it| it.drain) {
             link.request_drain(limit);
+        }
+        if let Some(command) = &self.command
+            && self.capabilities.has_checks
+        {
+            link.report(command.unfitness.as_deref());
         }
         if !link.is_resumable && link.is_closed() && link.unwritten.is_empty() {
             self.close_by.get_or_insert(now + PLAIN_CLOSE_TIMEOUT);

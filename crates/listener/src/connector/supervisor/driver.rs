@@ -15,17 +15,23 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep}
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::fitness::Fitness;
 use super::machine::{DRAIN_LIMIT, InstanceEnding, StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
 use crate::connector::dial::{ConfiguredNode, DialContext};
 use crate::connector::failure::StreamFailure;
-use crate::connector::login::{Authenticator, Login};
+use crate::connector::login::Login;
 use crate::connector::relay::{SessionRelay, close_with};
+use crate::connector::secrets::PasswordFiles;
 use crate::connector::session::CONNECTOR_STOPPED;
+use crate::connector::status::CommandStage;
 use crate::connector::suspend::{SUSPEND_CHECK_INTERVAL, SuspendMeter};
 use crate::guard::LogLimit;
 use crate::wire::Transport;
 use crate::xmpp::Domain;
+
+/// How often a command that is not running is checked.
+const COMMAND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A command that [`Connector::supervise`](crate::Connector::supervise) starts and stops, with all
 /// its children.
@@ -36,6 +42,12 @@ pub trait Program {
     ///
     /// When no process was started.
     fn start(&mut self) -> io::Result<u32>;
+
+    /// Fails if [`Self::start`] is bound to. It is called while the command is not running.
+    #[doc(hidden)]
+    fn check(&self) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Asks the command to exit.
     fn terminate(&mut self);
@@ -75,7 +87,8 @@ pub(in crate::connector) struct SupervisorDriver<P> {
     program: P,
     domain: Domain,
     dial_context: Arc<DialContext>,
-    authenticator: Arc<Authenticator>,
+    files: Arc<PasswordFiles>,
+    fitness: Fitness,
     candidates: Receiver<CommandConnection>,
     /// A new connection, held until the rest of the command's previous one has been read.
     waiting: Option<CommandConnection>,
@@ -97,23 +110,28 @@ pub(in crate::connector) struct SupervisorDriver<P> {
     refusal_log: LogLimit,
     suspends: SuspendMeter,
     ticks: Interval,
+    check_ticks: Interval,
 }
 
 impl<P: Program> SupervisorDriver<P> {
     pub(in crate::connector) fn new(
         (domain, program): (Domain, P),
         dial_context: Arc<DialContext>,
-        authenticator: Arc<Authenticator>,
+        files: Arc<PasswordFiles>,
         candidates: Receiver<CommandConnection>,
     ) -> Self {
-        let mut ticks = interval(SUSPEND_CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let [ticks, check_ticks] = [SUSPEND_CHECK_INTERVAL, COMMAND_CHECK_INTERVAL].map(|period| {
+            let mut ticks = interval(period);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            ticks
+        });
         Self {
             supervisor: Supervisor::new(dial_context.timeout, Instant::now()),
             program,
+            fitness: Fitness::new(domain.clone(), dial_context.status.clone()),
             domain,
             dial_context,
-            authenticator,
+            files,
             candidates,
             waiting: None,
             relay: None,
@@ -130,12 +148,14 @@ impl<P: Program> SupervisorDriver<P> {
             refusal_log: LogLimit::default(),
             suspends: SuspendMeter::new(),
             ticks,
+            check_ticks,
         }
     }
 
     /// Runs until `stop` is cancelled and the command is gone.
     pub(in crate::connector) async fn run(mut self, stop: &CancellationToken) {
         let (mut own, mut relay) = (pin!(sleep(Duration::ZERO)), pin!(sleep(Duration::ZERO)));
+        self.check_command();
         let running = poll_fn(|cx| self.poll(cx, own.as_mut(), relay.as_mut()));
         stop.run_until_cancelled(running).await;
         self.is_shutting_down = true;
@@ -160,6 +180,9 @@ impl<P: Program> SupervisorDriver<P> {
             while self.supervisor.is_running() && self.ticks.poll_tick(cx).is_ready() {
                 self.check_signals();
             }
+            while self.check_ticks.poll_tick(cx).is_ready() {
+                self.check_command();
+            }
             if let Some(duration) = self.suspends.take() {
                 self.supervisor.suspended(duration);
             }
@@ -181,6 +204,8 @@ impl<P: Program> SupervisorDriver<P> {
                 Some(SupervisorAction::Exit) => return Poll::Ready(()),
                 Some(action) => self.act(action),
                 None => {
+                    let is_running = self.supervisor.is_running();
+                    self.fitness.observe(self.stage(), is_running);
                     let Some(deadline) = self.supervisor.deadline() else {
                         return Poll::Pending;
                     };
@@ -204,6 +229,7 @@ impl<P: Program> SupervisorDriver<P> {
         if self.token.is_none() {
             self.token = session.token().map(str::to_owned);
         }
+        self.fitness.observe_lease(session.lease());
         self.supervisor
             .observe(session.lease(), relay.has_component(), now);
         // A session without an instance only waits to bounce the command's backlog.
@@ -221,9 +247,34 @@ impl<P: Program> SupervisorDriver<P> {
                 failure.filter(|_| !is_expected),
                 relay.session.undelivered(),
             );
+            let failure = failure.filter(|_| !is_expected);
+            self.fitness.instance_ended(failure, self.token.is_some());
             self.supervisor.instance_ended(ending, now);
             (self.is_stopping, self.last_node) = (true, relay.last_node());
             self.discarding = Some(AbortOnDropHandle::new(tokio::spawn(relay.discard_input())));
+        }
+    }
+
+    fn stage(&self) -> CommandStage {
+        let is_registered = self.token.is_some() && self.supervisor.is_open();
+        match &self.relay {
+            Some(relay) if is_registered && relay.has_component() => CommandStage::Connected,
+            Some(_) if is_registered && self.supervisor.is_running() => CommandStage::Started,
+            Some(_) if is_registered => CommandStage::Standby,
+            _ => CommandStage::Unregistered,
+        }
+    }
+
+    /// Also passes the result, and that of the checks of the nodes, to the session.
+    fn check_command(&mut self) {
+        if !self.supervisor.is_running() {
+            let result = self.program.check();
+            self.supervisor.set_usable(result.is_ok(), Instant::now());
+            self.fitness.checked(result);
+        }
+        if let Some(relay) = &mut self.relay {
+            let unfitness = self.dial_context.status.lock().unfitness();
+            relay.session.set_unfitness(unfitness);
         }
     }
 
@@ -262,7 +313,7 @@ impl<P: Program> SupervisorDriver<P> {
             Arc::clone(&self.dial_context.nodes),
             self.last_node.as_ref(),
             &self.domain,
-            (self.authenticator.secret(), token),
+            (self.files.secrets(), token),
         ))
     }
 
@@ -280,6 +331,7 @@ impl<P: Program> SupervisorDriver<P> {
         match self.relay.as_mut().filter(|_| is_expected) {
             Some(relay) if relay.session.awaits_component() => {
                 relay.attach(candidate.0, &candidate.1);
+                self.fitness.connected();
                 tracing::info!(event = "command_connected", domain = %self.domain, "Command connected");
                 return true;
             }
@@ -318,19 +370,22 @@ impl<P: Program> SupervisorDriver<P> {
         if self.signal_error.is_none() {
             self.explain(&describe_exit(status));
         }
-        match self.is_stopping || self.signal_error.is_some() {
-            true => self.exit_status = Some(status),
-            false => tracing::warn!(
-                event = "command_exited",
-                domain = %self.domain, %status,
-                "The command has exited: giving up the role"
-            ),
+        if self.is_stopping || self.signal_error.is_some() {
+            self.exit_status = Some(status);
+            return;
         }
+        tracing::warn!(
+            event = "command_exited",
+            domain = %self.domain, %status,
+            "The command has exited: giving up the role"
+        );
+        self.fitness.exited(status);
     }
 
     fn released(&mut self) {
         self.supervisor.released(Instant::now());
-        if self.token.take().is_some() && !self.is_shutting_down {
+        self.check_command();
+        if self.token.take().is_some() && !self.is_shutting_down && self.fitness.is_usable() {
             tracing::info!(
                 event = "command_backoff",
                 domain = %self.domain, delay_ms = self.supervisor.pause().as_millis(),
@@ -345,14 +400,16 @@ impl<P: Program> SupervisorDriver<P> {
             SupervisorAction::Register => {
                 self.relay = Some(SessionRelay::for_command(
                     domain.clone(),
-                    Arc::clone(&self.authenticator),
+                    Arc::clone(&self.files),
                     Arc::clone(&self.dial_context),
                 ));
                 (self.is_stopping, self.has_logged_survivor) = (false, false);
+                self.check_command();
             }
             SupervisorAction::Start => match self.program.start() {
                 Ok(pid) => {
-                    tracing::info!(event = "command_started", %domain, pid, "Command started")
+                    tracing::info!(event = "command_started", %domain, pid, "Command started");
+                    self.fitness.started();
                 }
                 Err(error) => {
                     tracing::error!(
@@ -361,6 +418,7 @@ impl<P: Program> SupervisorDriver<P> {
                         "Cannot start the command: giving up the role"
                     );
                     self.explain(&format!("its command cannot be started: {error}"));
+                    self.fitness.start_failed(&error);
                     self.supervisor.command_gone(now);
                 }
             },
@@ -377,8 +435,12 @@ impl<P: Program> SupervisorDriver<P> {
                     StopReason::Exited => "its command exited",
                     StopReason::NotConnected => "its command did not connect within --timeout",
                     StopReason::LeaseEnds => "its connector could not renew its lease",
+                    StopReason::CannotStart => "its command cannot be started",
                     StopReason::Shutdown => CONNECTOR_STOPPED,
                 });
+                if reason == StopReason::NotConnected {
+                    self.fitness.timed_out();
+                }
                 self.is_stopping = true;
                 if let Some(relay) = &mut self.relay {
                     relay.session.finish(now);
@@ -433,7 +495,7 @@ impl<P: Program> SupervisorDriver<P> {
                 %domain,
                 "Cut off from the cluster: stopping the command before a standby is promoted"
             ),
-            StopReason::Exited | StopReason::Shutdown => {}
+            StopReason::Exited | StopReason::CannotStart | StopReason::Shutdown => {}
         }
     }
 

@@ -59,6 +59,7 @@ pub(super) enum StopReason {
     Exited,
     NotConnected,
     LeaseEnds,
+    CannotStart,
     Shutdown,
 }
 
@@ -139,6 +140,8 @@ pub(super) struct Supervisor {
     round: SupervisionRound,
     backoff: Duration,
     shutdown_at: Option<Instant>,
+    /// Since when the command is known to be unable to start.
+    unusable_since: Option<Instant>,
 }
 
 // === events ===
@@ -151,6 +154,7 @@ impl Supervisor {
             round: SupervisionRound::default(),
             backoff: MIN_BACKOFF,
             shutdown_at: None,
+            unusable_since: None,
         }
     }
 
@@ -199,6 +203,11 @@ impl Supervisor {
         self.round.is_unkillable = is_unkillable && self.is_running();
     }
 
+    /// Whether the command could start. While it could not, it gets no instance.
+    pub(super) fn set_usable(&mut self, is_usable: bool, now: Instant) {
+        self.unusable_since = (!is_usable).then(|| self.unusable_since.unwrap_or(now));
+    }
+
     pub(super) fn released(&mut self, now: Instant) {
         let register_at = now + self.round.pause;
         self.instance = InstancePhase::Absent { register_at };
@@ -239,7 +248,7 @@ impl Supervisor {
                 self.instance = InstancePhase::Finished;
                 SupervisorAction::Exit
             }
-            (InstancePhase::Absent { register_at }, _) if register_at <= now => {
+            _ if self.register_at().is_some_and(|at| at <= now) => {
                 (self.instance, self.round) = (InstancePhase::Open, SupervisionRound::default());
                 self.round.working_since = Some(now);
                 SupervisorAction::Register
@@ -280,10 +289,7 @@ impl Supervisor {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let own = match self.instance {
-            InstancePhase::Absent { register_at } => Some(register_at),
-            _ => self.kill_at(),
-        };
+        let own = self.register_at().or_else(|| self.kill_at());
         let all = [own, self.exit_at(), self.end().map(|(at, _)| at)];
         all.into_iter().flatten().min()
     }
@@ -334,7 +340,8 @@ impl Supervisor {
         self.round.pause
     }
 
-    const fn is_open(&self) -> bool {
+    /// Whether an instance is registered, or being registered.
+    pub(super) const fn is_open(&self) -> bool {
         matches!(
             self.instance,
             InstancePhase::Open | InstancePhase::Draining { .. }
@@ -365,6 +372,13 @@ impl Supervisor {
         }
     }
 
+    const fn register_at(&self) -> Option<Instant> {
+        match (self.instance, self.unusable_since) {
+            (InstancePhase::Absent { register_at }, None) => Some(register_at),
+            _ => None,
+        }
+    }
+
     const fn kill_at(&self) -> Option<Instant> {
         match self.round.process {
             ProcessPhase::Terminated { kill_at: at }
@@ -383,7 +397,8 @@ impl Supervisor {
             return None;
         }
         if self.round.process == ProcessPhase::NotStarted {
-            return Some((self.shutdown_at?, StopReason::Shutdown));
+            let shutdown = self.shutdown_at.map(|at| (at, StopReason::Shutdown));
+            return shutdown.or_else(|| Some((self.unusable_since?, StopReason::CannotStart)));
         }
         let lease_ends = self.before_lease_end(KILL_MARGIN + URGENT_GRACE);
         let all = [

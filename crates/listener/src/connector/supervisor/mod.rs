@@ -1,7 +1,9 @@
 //! Runs a command only while its instance takes traffic. `machine` owns the lease and decides,
 //! without I/O; `driver` carries the decisions out, with `role` once the session has ended.
+//! `fitness` records whether the command could take over.
 
 mod driver;
+mod fitness;
 mod machine;
 #[cfg(test)]
 mod model;

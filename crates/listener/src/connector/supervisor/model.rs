@@ -38,6 +38,7 @@ struct World {
     is_standby_policy: bool,
     /// The node sends permits.
     is_granting: bool,
+    is_usable: bool,
     registration: Registration,
     lease: Option<CommandLease>,
     command: Option<Running>,
@@ -57,6 +58,7 @@ impl World {
             now,
             is_standby_policy: !seed.is_multiple_of(4),
             is_granting: true,
+            is_usable: true,
             registration: Registration::None,
             lease: None,
             command: None,
@@ -99,6 +101,8 @@ impl World {
         if let Some(at) = self.shutdown_at {
             assert!(self.has_exited || self.now < at + 25 * SECOND, "no exit");
         }
+        let is_waiting = self.registration == Registration::Open && self.starts_in_round == 0;
+        assert!(self.is_usable || !is_waiting, "a standby that cannot start");
         let Some(command) = self.command else { return };
         if let Some(CommandLease::Until(end)) = self.lease {
             assert!(self.now < end, "it runs beside another copy");
@@ -155,6 +159,7 @@ impl World {
         match action {
             SupervisorAction::Register => {
                 assert!(before == Registration::None && self.shutdown_at.is_none());
+                assert!(self.is_usable);
                 assert!(
                     self.released_at
                         .is_none_or(|at| self.now >= at + SECOND / 2)
@@ -228,6 +233,7 @@ impl World {
             StopReason::LeaseEnds => {
                 matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now + 2 * SECOND)
             }
+            StopReason::CannotStart => !self.is_usable && self.starts_in_round == 0,
             StopReason::Shutdown => self.shutdown_at.is_some(),
         }
     }
@@ -290,6 +296,10 @@ impl World {
                 command.is_unkillable = true;
                 self.supervisor.set_unkillable(true);
             }
+            (29..32, _) => {
+                self.is_usable = self.random.u8(..3) > 0;
+                self.supervisor.set_usable(self.is_usable, now);
+            }
             (25..28, _) => {
                 let time = Duration::from_millis(self.random.u64(..15_000));
                 self.suspend(time);
@@ -318,7 +328,9 @@ fn contract_c7_a_command_runs_only_with_a_permit_and_is_gone_before_its_release(
             world.act();
         }
         // Without further faults, the command runs again.
-        world.is_granting = true;
+        (world.is_granting, world.is_usable) = (true, true);
+        world.supervisor.set_usable(true, world.now);
+        world.act();
         if world.command.is_some_and(|it| it.is_unkillable) {
             world.command_gone();
             world.act();
@@ -339,7 +351,7 @@ fn contract_c7_a_command_runs_only_with_a_permit_and_is_gone_before_its_release(
             }
         }
     }
-    assert_eq!(seen.len(), 12, "{seen:?}");
+    assert_eq!(seen.len(), 13, "{seen:?}");
 }
 
 #[test]

@@ -17,7 +17,8 @@ const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::connector) struct RoleClient {
     search: NodeSearch,
-    secret: Secret,
+    /// The first is tried. One that a node refuses goes to the end.
+    secrets: Vec<Secret>,
     token: String,
 }
 
@@ -26,7 +27,7 @@ impl RoleClient {
         nodes: Arc<[Arc<ConfiguredNode>]>,
         last_node: Option<&(Arc<ConfiguredNode>, SocketAddr)>,
         domain: &Domain,
-        (secret, token): (Secret, String),
+        (secrets, token): (Vec<Secret>, String),
     ) -> Self {
         let header = Arc::new(ComponentHeader::for_command(domain));
         // Only that node can remove a row that is still its own.
@@ -36,7 +37,7 @@ impl RoleClient {
         }
         Self {
             search,
-            secret,
+            secrets,
             token,
         }
     }
@@ -44,17 +45,24 @@ impl RoleClient {
     /// Tells the cluster that the command is gone. Returns when a node has released the instance,
     /// or has refused to; after a refusal, the lease has to expire.
     pub(in crate::connector) async fn release(mut self) {
+        let mut untried = 1..self.secrets.len();
         loop {
             let outcome = match self.search.next().await {
                 Ok(opened) => {
                     let (node, address) = (Arc::clone(&opened.node), opened.address);
-                    let released = dial::release(opened, &self.secret, &self.token).await;
+                    let released = dial::release(opened, &self.secrets[0], &self.token).await;
                     released.map_err(|error| error.reported(&node, Some(address)))
                 }
                 Err(error) => Err(error),
             };
-            if let Ok(()) | Err(AttemptError::Refused(_)) = outcome {
-                return;
+            match outcome {
+                Err(AttemptError::Refused(failure))
+                    if failure.is_wrong_secret() && untried.next().is_some() =>
+                {
+                    self.secrets.rotate_left(1);
+                }
+                Ok(()) | Err(AttemptError::Refused(_)) => return,
+                Err(_) => {}
             }
         }
     }
@@ -67,8 +75,11 @@ impl RoleClient {
                 continue;
             };
             let (node, address) = (Arc::clone(&opened.node), opened.address);
-            let Err(error) = dial::keep_lease(opened, &self.secret, &self.token).await;
+            let Err(error) = dial::keep_lease(opened, &self.secrets[0], &self.token).await;
             if let AttemptError::Refused(failure) = error.reported(&node, Some(address)) {
+                if failure.is_wrong_secret() {
+                    self.secrets.rotate_left(1);
+                }
                 if !failure.is_conflict() {
                     AttemptError::Failed(failure.to_string()).reported(&node, Some(address));
                 }

@@ -261,6 +261,7 @@ impl ConnectionLister {
                 .map(|it| rows::from_bounces(name(&it.domain), it)),
         );
         found.extend(meters.departures().into_iter().map(rows::from_departure));
+        found.extend(meters.unfit_connectors().into_iter().map(rows::from_report));
         for row in &mut found {
             row.node = self.registry.name().to_owned();
         }

@@ -1,10 +1,11 @@
 //! Builds the rows of the connection listing, and merges those of several nodes. No I/O.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use switchyard_listener::BlockReason;
+use switchyard_listener::internal::ConnectorReport;
 use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
 
@@ -19,6 +20,8 @@ use crate::units::{bytes, count, duration, millis};
 pub(super) const DOMAIN: &str = "domain";
 /// The kind of a row that records a disconnect. It is merged into its domain's row.
 const DEPARTURE: &str = "departure";
+/// The kind of a row for a connector that has said why it has no instance.
+const CONNECTOR: &str = "connector";
 
 /// `Connection.state`, in sort order: causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
@@ -27,6 +30,7 @@ enum State {
     Slow,
     Floods,
     Down,
+    Unfit,
     Awaited,
     Absent,
     Held,
@@ -112,7 +116,8 @@ fn state_of(stats: &ConnectionStats) -> (State, String) {
             BlockReason::Replies => "does not read its errors".to_owned(),
             BlockReason::Receiver(domain) => format!("waits for {domain}"),
         });
-    let symptoms = [slow, floods, held.map(|why| (State::Held, why))];
+    let unfit = stats.meter.unfitness().map(|why| (State::Unfit, why));
+    let symptoms = [slow, floods, unfit, held.map(|why| (State::Held, why))];
     let (states, reasons): (Vec<_>, Vec<_>) = symptoms.into_iter().flatten().unzip();
     (
         states.first().copied().unwrap_or(State::Ok),
@@ -181,6 +186,17 @@ pub(super) fn from_departure(departure: Departure) -> Connection {
     }
 }
 
+pub(super) fn from_report(report: ConnectorReport) -> Connection {
+    Connection {
+        kind: CONNECTOR.to_owned(),
+        name: report.domain.to_string(),
+        address: report.source.to_canonical().to_string(),
+        state: State::Unfit.to_string(),
+        why: report.problem.unwrap_or_default(),
+        ..Connection::default()
+    }
+}
+
 pub(super) fn from_awaited(instance: Component) -> Connection {
     let mut row = Connection {
         node: instance.node.clone(),
@@ -229,6 +245,12 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
         .into_iter()
         .partition(|row| row.kind == DOMAIN && !is_awaited(row));
     let mut departures: Vec<_> = rows.extract_if(.., |row| row.kind == DEPARTURE).collect();
+    // A connector reports to every node.
+    let mut reports = HashSet::new();
+    rows.retain(|row| {
+        row.kind != CONNECTOR
+            || reports.insert([&row.name, &row.address, &row.why].map(String::clone))
+    });
     rows.sort_by_key(|row| (is_awaited(row), row.waiting_bytes));
     let is_destination = |row: &Connection| {
         row.kind == ConnectionKind::Component.as_ref()

@@ -147,6 +147,7 @@ fn describe_state(it: &Connection) -> String {
             "{name}: instance {} is awaited, last on {node}",
             it.instance
         ),
+        ("connector", _) => format!("{name}: the connector at {address} is {state}"),
         ("domain", _) => format!("{name}: no connection is known"),
         (_, 0) => format!("{name} on {node}, from {address}: {state}"),
         (_, since) => format!(
@@ -164,6 +165,9 @@ fn describe_state(it: &Connection) -> String {
 
 /// The state and all statistics of one connection.
 pub(super) fn details(it: &Connection) -> String {
+    if it.kind == "connector" {
+        return describe_state(it);
+    }
     let tls = match &*it.tls {
         "" => "without TLS".to_owned(),
         version => format!("with TLS {version}"),

@@ -61,7 +61,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
     })?;
     traffic
         .connections
-        .retain(|it| matches!(&*it.kind, "component" | "domain"));
+        .retain(|it| matches!(&*it.kind, "component" | "connector" | "domain"));
     traffic.silent.retain(|node| {
         args.node.as_ref().is_none_or(|it| it == node) && !waiting.silent.contains(node)
     });

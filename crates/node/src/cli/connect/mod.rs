@@ -1,15 +1,18 @@
 //! `switchyard connect`: keeps components connected while nodes restart or fail.
 
+mod executable;
 mod helper;
 mod members;
+mod monitoring;
 mod process_group;
 mod signals;
 mod watchdog;
 
 use std::ffi::OsString;
+use std::future::pending;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +21,7 @@ use sd_notify::NotifyState;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::server_name;
 use switchyard_listener::{Connector, ConnectorConfig, Domain, NodeAddress, SecretSource};
+use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 
@@ -25,13 +29,15 @@ use self::helper::Helper;
 use self::process_group::ProcessGroup;
 use self::signals::ForwardedSignals;
 use super::exit::CommandError;
-use crate::config::{HostPort, read_secret_file};
+use crate::admin::http::HttpServer;
+use crate::config::{HostPort, LogFormat, read_secret_file};
 use crate::serve::{Signals, raise_file_limit, send_keep_alives};
 use crate::tls::CaFile;
 use crate::{allocator, logging};
 
 /// The exit code of a shell whose command cannot start.
 const CANNOT_EXECUTE: i32 = 127;
+const MAX_HTTP_CONNECTIONS: usize = 8;
 
 /// Arguments of `connect`.
 #[derive(Debug, clap::Args)]
@@ -39,11 +45,11 @@ pub(crate) struct ConnectArgs {
     /// IP address and port for components
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:5347", value_parser = parse_listen)]
     listen: SocketAddr,
-    /// File with the components' secret; read again for each component that connects
-    #[arg(long, value_name = "FILE")]
-    password_file: PathBuf,
+    /// File with a component's secret; repeat it for components with different secrets. Changes need no restart
+    #[arg(long = "password-file", value_name = "FILE", required = true)]
+    password_files: Vec<PathBuf>,
     /// Component listener of a node; repeat it in order of preference. A name may have several addresses
-    #[arg(long = "node", value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',')]
+    #[arg(long = "node", value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',', value_parser = parse_node)]
     nodes: Vec<HostPort>,
     /// Require TLS, and verify each node's certificate against its HOST with the CAs in this PEM file
     #[arg(long, value_name = "FILE")]
@@ -51,6 +57,18 @@ pub(crate) struct ConnectArgs {
     /// Keep a component connected for this long while no node is available. A command must connect within this time
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     timeout: u64,
+    /// Serve /healthz, /readyz and /metrics on this IP address and port, such as 127.0.0.1:7392
+    #[arg(long, value_name = "ADDR", value_parser = parse_http)]
+    http: Option<SocketAddr>,
+    /// Format of the connector's own log lines; json and logfmt include the event names
+    #[arg(
+        long,
+        value_name = "FORMAT",
+        value_enum,
+        default_value_t,
+        ignore_case = true
+    )]
+    log_format: LogFormat,
     /// Domain that COMMAND serves
     #[arg(long, value_name = "DOMAIN", requires = "command")]
     domain: Option<Domain>,
@@ -60,13 +78,29 @@ pub(crate) struct ConnectArgs {
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
-    let parsed = text.replacen("localhost:", "127.0.0.1:", 1).parse();
-    parsed.map_err(|_| "expected an IP address and a port, such as 127.0.0.1:5347")
+    socket_address(text).ok_or("expected an IP address and a port, such as 127.0.0.1:5347")
+}
+
+fn parse_http(text: &str) -> Result<SocketAddr, &'static str> {
+    socket_address(text).ok_or("expected an IP address and a port, such as 127.0.0.1:7392")
+}
+
+fn socket_address(text: &str) -> Option<SocketAddr> {
+    text.replacen("localhost:", "127.0.0.1:", 1).parse().ok()
+}
+
+fn parse_node(text: &str) -> Result<HostPort, String> {
+    text.parse().map_err(|error| {
+        let example = HostPort::with_default_port(text, 8888);
+        let example =
+            example.map_or_else(|_| "node1.internal:8888".to_owned(), |it| it.to_string());
+        format!("{error}; give the port of a node's component listener, such as {example}")
+    })
 }
 
 /// Serves components until SIGTERM or SIGINT.
 pub(crate) fn run(args: &ConnectArgs) -> Result<(), CommandError> {
-    logging::init_default().context("cannot start logging")?;
+    logging::init_default(args.log_format).context("cannot start logging")?;
     match Helper::of_this_process().zip(args.domain.as_ref()) {
         Some((Helper::Exec, domain)) => {
             let Err(error) = helper::exec(&args.command);
@@ -113,6 +147,10 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
         };
         anyhow!("cannot listen on {listen}: {error}{advice}")
     })?;
+    let http = match args.http {
+        Some(address) => Some(bind_http(address).await?),
+        None => None,
+    };
     let command = args.domain.clone().map(|domain| {
         let group = ProcessGroup::new(args.command.clone(), forwarded);
         group.map(|group| (domain, group))
@@ -125,6 +163,14 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
     );
     let _without_systemd = sd_notify::notify(&[NotifyState::Ready]);
     let stop = CancellationToken::new();
+    let (status, checks) = (connector.status(), connector.checks(args.domain.clone()));
+    let monitoring = async {
+        let Some(http) = http else {
+            return pending().await;
+        };
+        let (state, never) = (monitoring::http_state(status), CancellationToken::new());
+        http.serve(state, MAX_HTTP_CONNECTIONS, never).await
+    };
     let serving = async {
         match command {
             Some((domain, group)) => connector.supervise(domain, group, stop.clone()).await,
@@ -137,18 +183,43 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
     };
     tokio::select! {
         _ = async { tokio::join!(serving, stopping) } => Ok(()),
+        Err(error) = monitoring => Err(error).context("cannot serve HTTP"),
+        never = checks => match never {},
         never = send_keep_alives() => match never {},
     }
 }
 
-fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {
-    let path = args.password_file.clone();
-    let secret: SecretSource = Box::new(move || match read_secret_file(&path) {
+async fn bind_http(address: SocketAddr) -> anyhow::Result<HttpServer> {
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.with_context(|| format!("cannot listen on --http {address}"))?;
+    tracing::info!(
+        event = "connector_http_listening",
+        address = %listener.local_addr().unwrap_or(address),
+        "Serving health checks and metrics"
+    );
+    Ok(HttpServer::new(listener))
+}
+
+/// Fails unless the file is usable now.
+fn secret_source(path: &Path) -> Result<SecretSource, String> {
+    let path = path.to_owned();
+    let source: SecretSource = Box::new(move || match read_secret_file(&path) {
         Ok((secret, _mode)) => Ok(secret),
         // The path is not shown, because it may be the secret by mistake.
         Err(error) => Err(error.to_string()),
     });
-    secret().map_err(|error| anyhow!("--password-file: {error}"))?;
+    source().map(|_| source)
+}
+
+fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {
+    let mut secrets = args.password_files.iter().zip(1..).map(|(path, number)| {
+        secret_source(path).map_err(|error| match args.password_files.len() {
+            1 => anyhow!("--password-file: {error}"),
+            _ => anyhow!("--password-file number {number}: {error}"),
+        })
+    });
+    let secret = secrets.next().context("--password-file is missing")??;
+    let more_secrets = secrets.collect::<Result<_, _>>()?;
     let ca = args
         .ca
         .as_deref()
@@ -158,6 +229,7 @@ fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {
         node_address(node, tls.as_ref(), args).with_context(|| format!("--node {node}"))
     });
     let mut config = ConnectorConfig::new(args.listen, nodes.collect::<Result<_, _>>()?, secret);
+    config.more_secrets = more_secrets;
     config.timeout = Duration::from_secs(args.timeout);
     Ok(config)
 }

@@ -15,9 +15,9 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::helper::Helper;
-use super::members;
 use super::signals::ForwardedSignals;
 use super::watchdog::{KillOrder, Watchdog};
+use super::{executable, members};
 
 /// The group is polled, because no signal reports the exit of a process that is not the connector's
 /// child.
@@ -116,6 +116,11 @@ impl Program for ProcessGroup {
         });
         self.set_group(Some(leader));
         Ok(child.id())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let program = self.command.first();
+        program.map_or(Ok(()), |it| executable::check(it))
     }
 
     fn terminate(&mut self) {

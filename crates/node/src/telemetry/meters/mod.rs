@@ -8,6 +8,7 @@ mod recent_bounces;
 mod sampler;
 mod stream_status;
 mod trend;
+mod unfit;
 mod warnings;
 
 pub(crate) use bounces::DomainBounces;

@@ -1,9 +1,11 @@
 //! Samples all connections of a node every second, and exports the results as metrics.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use switchyard_listener::internal::ConnectorReport;
 use switchyard_listener::{Counts, Delivery, Domain, Outbox, Stanza, jid};
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +16,7 @@ use super::connection::{
 };
 use super::recent_bounces::BounceReason;
 use super::trend::{RateWindow, Rates};
+use super::unfit::UnfitConnectors;
 use super::warnings::WarningLog;
 use crate::events::{EventLog, EventSource};
 use crate::telemetry::metrics::{DeliveryTimes, MetricsRegistry};
@@ -73,6 +76,7 @@ pub(crate) struct Meters {
     added: Mutex<Vec<MeteredConnection>>,
     connections: Mutex<Vec<MeteredConnection>>,
     bounces: Mutex<Bounces>,
+    unfit: Mutex<UnfitConnectors>,
     totals: Mutex<NodeTotals>,
 }
 
@@ -201,6 +205,15 @@ impl Meters {
         self.sinks.departures.lock().list()
     }
 
+    pub(crate) fn note_report(&self, report: ConnectorReport) {
+        self.unfit.lock().add(report, Instant::now());
+    }
+
+    /// Returns the connectors that have said why they have no instance.
+    pub(crate) fn unfit_connectors(&self) -> Vec<ConnectorReport> {
+        self.unfit.lock().list(Instant::now())
+    }
+
     pub(crate) fn totals(&self) -> NodeTotals {
         *self.totals.lock()
     }
@@ -278,11 +291,26 @@ impl Meters {
             scrape.gauge("traces", "Active traces on this node", traces);
             let mut last = last.lock();
             last.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
-            let (_, all) = last.get_or_insert_with(|| (Instant::now(), meters.by_component()));
+            let read = || (meters.by_component(), meters.unfit_by_domain());
+            let (_, (all, unfit)) = last.get_or_insert_with(|| (Instant::now(), read()));
+            let help = "Connectors that could not take over, or could not move to another node";
+            scrape.gauges("connectors_unfit", help, "domain", unfit.clone());
             for ((name, help, _), values) in BY_COMPONENT.into_iter().zip(all.clone()) {
                 scrape.gauges(name, help, "domain", values);
             }
         });
+    }
+
+    fn unfit_by_domain(&self) -> BTreeMap<String, u64> {
+        let registered = self.connection_stats().into_iter();
+        let registered = registered.filter(|it| it.meter.unfitness().is_some());
+        let others = self.unfit_connectors().into_iter();
+        let names = registered.map(|it| it.observer.name.to_string());
+        let mut counts = BTreeMap::new();
+        for name in names.chain(others.map(|it| it.domain.to_string())) {
+            *counts.entry(name).or_default() += 1;
+        }
+        counts
     }
 
     fn by_component(&self) -> [GaugeValues; BY_COMPONENT.len()] {

@@ -5,6 +5,7 @@
 mod endings;
 mod events;
 mod fencing;
+mod fitness;
 mod lifecycle;
 mod outages;
 #[cfg(target_os = "linux")]
