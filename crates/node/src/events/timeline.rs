@@ -38,6 +38,8 @@ pub(super) struct Timeline {
     position: u64,
     /// The position at the last [`Self::trim`].
     trimmed: u64,
+    /// The time of the newest event that was discarded.
+    horizon: u64,
 }
 
 impl Default for Timeline {
@@ -53,6 +55,7 @@ impl Timeline {
             events: HashMap::new(),
             position: 0,
             trimmed: 0,
+            horizon: 0,
         }
     }
 
@@ -72,12 +75,15 @@ impl Timeline {
 
     /// Adds the events of another copy. True if that changed anything.
     pub(super) fn merge(&mut self, events: Vec<Event>) -> bool {
-        let before = self.position;
+        let (before, mut has_old) = (self.position, false);
         for event in events {
-            self.insert(event);
+            let is_old = event.time_ms <= self.horizon;
+            has_old |= self.insert(event) && is_old;
         }
         // Otherwise two copies could return a discarded event to each other for ever.
-        self.trim();
+        if has_old {
+            self.trim();
+        }
         self.position > before
     }
 
@@ -109,7 +115,7 @@ impl Timeline {
     fn newest_first(&self, is_wanted: impl Fn(&Event) -> bool) -> Vec<&Event> {
         let events = self.events.values().map(|(_, event)| event);
         let mut events: Vec<_> = events.filter(|it| is_wanted(it)).collect();
-        events.sort_unstable_by_key(|it| Reverse(order(it)));
+        events.sort_by_cached_key(|it| Reverse(order(it)));
         events
     }
 
@@ -134,7 +140,8 @@ impl Timeline {
             }
         }
         for id in discarded {
-            self.events.remove(&id);
+            let time = self.events.remove(&id).map_or(0, |(_, it)| it.time_ms);
+            self.horizon = self.horizon.max(time);
         }
     }
 }
