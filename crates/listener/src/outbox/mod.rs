@@ -225,6 +225,15 @@ impl Outbox {
         self.listener.as_ref()?.declarations().get(name).map(read)
     }
 
+    /// Whether the JID `raw` is at a declared name other than that of its component.
+    pub(crate) fn is_reserved_for_another(&self, raw: &[u8]) -> bool {
+        self.listener.as_ref().is_some_and(|listener| {
+            let (declarations, config) = (listener.declarations(), listener.load());
+            let owner = declarations.owner_of(raw, &config.hosts);
+            owner.is_some() && owner != self.declared.as_ref()
+        })
+    }
+
     /// The current rule on who may send to the component (contract L2), or `None` if all may.
     /// Callers must apply it before they push, because the outbox does not inspect stanzas.
     #[must_use]

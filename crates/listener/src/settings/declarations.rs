@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::access::AccessRule;
 use super::listener_config::{Balance, ConflictScope, InstanceOptions, ListenerConfig};
 use super::secrets::{SecretSet, Secrets};
-use crate::xmpp::{Component, Domain};
+use crate::xmpp::{Component, Domain, jid};
 
 /// The settings of one declared component (contract L5).
 #[derive(Debug, Clone)]
@@ -77,6 +77,14 @@ impl Declarations {
         };
         let declared = found.map(|(name, _)| name.clone());
         ComponentSettings { config, declared }
+    }
+
+    /// The declared name that owns the domain of the JID `raw`.
+    pub(crate) fn owner_of(&self, raw: &[u8], hosts: &[Domain]) -> Option<&Domain> {
+        if self.0.is_empty() {
+            return None;
+        }
+        Some(self.owner(&jid::prepared_domain(raw).ok()?, hosts)?.0)
     }
 
     /// The declaration of `domain`, or of its prefix under a served host.

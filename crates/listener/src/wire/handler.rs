@@ -6,7 +6,7 @@ use std::sync::Weak;
 
 use crate::outbox::{Delivery, Sender};
 use crate::xmpp::xml::{Framer, XmlError};
-use crate::xmpp::{SenderRule, Stanza, StanzaBatch, StreamError};
+use crate::xmpp::{SenderRule, Stanza, StanzaBatch, StanzaFault, StreamError};
 
 /// The protocol-specific part of a reader: handles stream-level elements, and decides which stanzas
 /// are valid and where they go.
@@ -53,6 +53,11 @@ pub(crate) trait StreamHandler: Send {
 
     /// The rule that the addresses of the peer's stanzas must satisfy.
     fn rule(&self) -> &SenderRule;
+
+    /// Why a stanza that satisfies [`Self::rule`] is refused all the same, if it is.
+    fn veto(&self, _buffer: &[u8], _stanza: &Stanza) -> Option<StanzaFault> {
+        None
+    }
 
     /// The session that routes the peer's valid stanzas.
     fn session(&mut self) -> &mut impl RouteSession;

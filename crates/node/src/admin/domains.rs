@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use parking_lot::Mutex;
 use switchyard_listener::Domain;
-use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
+use switchyard_registry::{Incarnation, Name, Policy, Registration, RegistrationId};
 use tokio::time::{Instant, sleep};
 
 use super::http::{Readiness, ReadinessCheck};
@@ -114,6 +114,10 @@ impl DomainMonitor {
         copies.collect()
     }
 
+    pub(crate) fn hosts(&self) -> &[Domain] {
+        self.switch.hosts()
+    }
+
     pub(crate) fn reach(&self, domain: &Domain) -> Reach {
         let (instances, takes_traffic) = self.instances(domain);
         let uplinks = self.uplinks_of(domain).into_iter();
@@ -204,9 +208,12 @@ impl DomainMonitor {
                 sink => sink.is_some(),
             })
         };
+        // Contract B1: only a node with a lease may choose the active instance.
+        let may_choose =
+            targets.selector.policy != Policy::Standby || self.switch.registry().has_valid_lease();
         (
             reachable().count() as u64,
-            reachable().any(|it| it.is_active),
+            may_choose && reachable().any(|it| it.is_active),
         )
     }
 

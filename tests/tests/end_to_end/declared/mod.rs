@@ -87,6 +87,26 @@ fn contract_l5_a_declared_name_takes_only_its_own_secret_on_every_listener() -> 
 }
 
 #[test]
+fn contract_l5_no_other_component_sends_from_a_declared_name() -> Result<()> {
+    let tables = table(IRC, "\"own\"", "") + &table(SMS, "\"x\"", "ping_timeout = \"infinity\"");
+    start(1, &format!("check_from = false\n{tables}"))?.run(|cluster| {
+        let mut bot = cluster[0].connect("bot.test")?;
+        let mut sms = log_in(cluster[0].config().spare, SMS, "x")?;
+        for from in [IRC, "a@IRC.host.test./b", "&#x69;rc.host.test"] {
+            sms.send(&format!("<presence id='p' from='{from}' to='bot.test'/>"))?;
+            sms.receive_error("p", "bad-request", "modify")?;
+        }
+        for from in [USER, SMS] {
+            sms.send(&format!(
+                "<message from='{from}' to='bot.test'><body>hi</body></message>"
+            ))?;
+            bot.receive_message("hi")?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_l5_a_reload_adds_changes_and_removes_one_component_and_no_other() -> Result<()> {
     let host = Host::start("")?;
     let keys = format!(

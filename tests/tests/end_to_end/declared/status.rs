@@ -2,9 +2,12 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use switchyard_tests::{Component, Host, HostFailure, Node, SECRET, TIMEOUT, eventually, http};
+use switchyard_tests::{
+    Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SHORT_LEASE, TIMEOUT,
+    eventually, http,
+};
 
-use super::{IRC, start, table};
+use super::{IRC, log_in, start, table};
 
 /// Waits until the row of [`IRC`] has `state` and contains `words`, and checks that all views agree.
 fn expect(node: &Node, state: &str, words: &[&str]) -> Result<()> {

@@ -9,7 +9,7 @@ use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
 use crate::wire::{ReadEnd, StreamHandler, note_stream_error};
 use crate::xmpp::xml::Framer;
-use crate::xmpp::{SenderRule, Stanza};
+use crate::xmpp::{SenderRule, Stanza, StanzaCondition, StanzaFault};
 
 /// The reader's handler for a component's open stream.
 pub(super) struct ComponentHandler<S> {
@@ -100,6 +100,18 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
 
     fn rule(&self) -> &SenderRule {
         &self.rule
+    }
+
+    /// `check_from = false` does not extend to other declared names (contract L5).
+    #[inline]
+    fn veto(&self, buffer: &[u8], stanza: &Stanza) -> Option<StanzaFault> {
+        let from = stanza.from.filter(|_| !self.rule.check_from)?.of(buffer);
+        self.outbox
+            .is_reserved_for_another(from)
+            .then(|| StanzaFault {
+                condition: StanzaCondition::BadRequest,
+                text: "the \"from\" is at the domain of another [[component]]".into(),
+            })
     }
 
     fn session(&mut self) -> &mut impl RouteSession {

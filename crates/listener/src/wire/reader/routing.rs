@@ -80,7 +80,7 @@ impl<H: StreamHandler> Reader<H> {
             if !self.rewritten.stanzas.is_empty() {
                 self.route_rewritten().await;
             }
-            let checked = self.handler.rule().check_after(chunk, stanza, passed);
+            let checked = self.check(chunk, stanza, passed);
             if matches!(checked, Ok(Forwarding::AsItIs)) {
                 passed = Some(stanza);
                 continue;
@@ -105,6 +105,20 @@ impl<H: StreamHandler> Reader<H> {
         ControlFlow::Continue(())
     }
 
+    /// `passed` is an earlier stanza in `buffer` that passed unchanged.
+    #[inline]
+    fn check(
+        &self,
+        buffer: &[u8],
+        stanza: &Stanza,
+        passed: Option<&Stanza>,
+    ) -> Result<Forwarding, StanzaFault> {
+        let forwarding = self.handler.rule().check_after(buffer, stanza, passed)?;
+        self.handler
+            .veto(buffer, stanza)
+            .map_or(Ok(forwarding), Err)
+    }
+
     /// Adds `stanza` to the rewritten run, unless it is faulty.
     fn rewrite(&mut self, chunk: &Bytes, stanza: &Stanza) {
         let start = self.rewritten.bytes.len();
@@ -114,7 +128,7 @@ impl<H: StreamHandler> Reader<H> {
         // Bytes inherited from the stream header count against the rate limit (contract G3).
         let added = rewritten.span.len().saturating_sub(stanza.span.len());
         self.shaper.charge(added);
-        match self.handler.rule().check(&self.rewritten.bytes, &rewritten) {
+        match self.check(&self.rewritten.bytes, &rewritten, None) {
             Ok(_) => self.rewritten.stanzas.push(rewritten),
             Err(fault) => {
                 self.bounce(&self.rewritten.bytes, &rewritten, &fault);
@@ -186,7 +200,7 @@ impl<H: StreamHandler> Reader<H> {
         // The error carries the same addresses, so it must pass the same checks.
         if let Some(found) = found
             .pop()
-            .filter(|it| self.handler.rule().check(&error, it).is_ok())
+            .filter(|it| self.check(&error, it, None).is_ok())
         {
             self.rewrite(&error.freeze(), &found);
         }

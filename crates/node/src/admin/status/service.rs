@@ -77,9 +77,20 @@ impl StatusService {
             }
         }
         let now_ms = millis(UNIX_EPOCH.elapsed().unwrap_or_default());
-        let assessed = all.into_iter().filter_map(|(name, facts)| {
+        // The secret of a prefix also admits each of its full names, which has a row of its own.
+        let hosts = self.monitor.hosts();
+        let has_full_name = |name| {
+            hosts.iter().any(|it| {
+                all.get(&*format!("{name}.{it}"))
+                    .is_some_and(|full| full.copies.is_none())
+            })
+        };
+        let listed = all
+            .iter()
+            .filter(|(name, it)| !it.rows.is_empty() || !has_full_name(**name));
+        let assessed = listed.filter_map(|(name, facts)| {
             let reach = self.monitor.reach(&Domain::prepare(name).ok()?);
-            Some(assess(name, reach, &facts, now_ms))
+            Some(assess(name, reach, facts, now_ms))
         });
         let mut domains: Vec<_> = assessed.collect();
         domains.sort_by_key(|it| std::cmp::Reverse(it.level()));
