@@ -28,8 +28,8 @@ impl InstanceRouter for Switch {
             return is_reserved.then_some("is served by the router itself");
         }
         self.registry().claims().is_server_domain(domain).then_some(
-            "belongs to the XMPP server of an uplink: use another name, or declare it as a \
-             [[component]]",
+            "belongs to the XMPP server of an uplink: use another name, declare it as a \
+             [[component]], or see \"switchyard components release\" if it has moved here",
         )
     }
 

@@ -11,8 +11,10 @@ use tokio::time::Instant;
 use crate::DomainKey;
 use crate::table::{AwayDomains, AwayEntry, RegistryTable};
 
-/// For how long a domain counts as a server's after its last stanza.
-const SERVER_HOURS: u32 = 7 * 24;
+/// A stanza makes a domain count as a server's for this long, unless it does so for
+/// [`MIN_SERVER_HOURS`] already. An active domain therefore costs one entry a day.
+const SERVER_HOURS: u32 = 8 * 24;
+const MIN_SERVER_HOURS: u32 = 7 * 24;
 /// At this many marks, only domains that are away get a new one (contract G3). The older half is
 /// not renewed, so there is room again within two hours.
 const MAX_SERVER_MARKS: usize = 8192;
@@ -67,7 +69,7 @@ impl Claims {
     /// Whether [`Self::add_sender`] would record anything.
     pub(super) fn is_new_sender(&self, table: &RegistryTable, domain: &DomainKey) -> bool {
         !self.parents.contains(domain)
-            && table.away.server_hours(domain.as_str()) < SERVER_HOURS
+            && table.away.server_hours(domain.as_str()) <= MIN_SERVER_HOURS
             && !self.senders.contains(domain)
             && !self.is_claimed(table, domain)
             && (self.senders.len() < MAX_UNPUBLISHED_SENDERS
@@ -133,7 +135,7 @@ impl Claims {
         };
         let expected = (self.expected.iter())
             .filter(|(domain, _)| table.instances(domain).is_empty() && !is_current(domain));
-        entries.extend(expected.map(|(domain, hold_ms)| (domain.clone(), *hold_ms)));
+        entries.extend(expected.map(|(domain, hold_ms)| AwayDomains::entry(domain, *hold_ms)));
         let released = self.released.keys();
         entries.extend(released.flat_map(|it| table.away.release_entries(it)));
         let is_full = is_full(&table.away);
@@ -287,6 +289,17 @@ mod tests {
         claims.settle(&world.table, now);
         publish(&mut claims, &mut world.table, now);
         assert!(!claims.is_server_domain(&world.table, "a.test"));
+    }
+
+    #[test]
+    fn a_released_domain_can_be_expected_again_with_any_hold() {
+        let (mut table, mut claims) = (RegistryTable::default(), Claims::default());
+        let (named, now) = ([(DomainKey::prepared("a.test"), 1)], Instant::now());
+        for domains in [&named[..], &[], &named] {
+            claims.expect(domains.iter().cloned().collect(), now);
+            publish(&mut claims, &mut table, now);
+        }
+        assert!(table.away.absence("a.test").is_some());
     }
 
     #[test]

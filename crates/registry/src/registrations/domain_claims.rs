@@ -28,6 +28,8 @@ pub(crate) enum ReleaseError {
 const MAX_DOMAINS_PER_ENTRY: usize = 1000;
 /// Well below the hour for which the table remembers a domain.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Bounds the entries that remote users can cause (contract G3). Each invalidates cached routes.
+const WRITE_PAUSE: Duration = Duration::from_millis(500);
 /// How often a release checks whether the domain's last connection has ended.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -150,7 +152,10 @@ impl DomainClaims {
             claims.mark_unchanged();
             let began = Instant::now();
             let pause = match self.publish_once().await {
-                Ok(true) => continue,
+                Ok(true) => {
+                    sleep(WRITE_PAUSE).await;
+                    continue;
+                }
                 Ok(false) => {
                     // Limits this task to 5 % of a core, however often a server wakes it.
                     sleep(began.elapsed().min(RELEASE_INTERVAL) * 20).await;

@@ -24,6 +24,14 @@ impl AwayDomains {
         })
     }
 
+    /// The entry that makes `domain` away, whether or not it has been released before.
+    pub(crate) fn entry(domain: &DomainKey, hold_ms: u32) -> AwayEntry {
+        (
+            domain.clone(),
+            hold_ms + u32::from(hold_ms == RELEASED_HOLD_MS),
+        )
+    }
+
     /// For how many more hours `domain` counts as a server's. Zero if it does not.
     pub(crate) fn server_hours(&self, domain: &str) -> u32 {
         let mark = self.get(&format!("{SERVER}{domain}"));

@@ -89,3 +89,19 @@ fn contract_a9_all_views_show_a_gateway_that_is_down_short_of_copies_or_taken_ov
         )
     })
 }
+
+#[test]
+fn contract_a9_a_standby_domain_is_down_without_a_quorum() -> Result<()> {
+    let mut cluster = Cluster::prepare_linked(2, SHORT_LEASE)?;
+    for node in &mut cluster[..] {
+        node.configure(|it| it.more = table(IRC, "\"own\"", "ping_timeout = \"infinity\""))?;
+    }
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let address = cluster[0].listener(Listener::Disconnect);
+        let _irc = eventually("a login", TIMEOUT, || log_in(address, IRC, "own"))?;
+        expect(&cluster[0], "ok", &[])?;
+        cluster[1].kill();
+        expect(&cluster[0], "down", &["no instance takes traffic"])
+    })
+}

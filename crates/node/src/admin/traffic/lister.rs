@@ -120,8 +120,10 @@ impl ConnectionLister {
             let is_unknown = row
                 .bounced
                 .contains_key::<str>(Undeliverable::UnknownDomain.into());
+            // With federation, the row may be for a remote server that cannot be reached.
+            let is_doubtful = is_unknown || self.federation.is_enabled();
             !self.switch.domains().contains(&domain)
-                && (!is_unknown || self.registry.claims().is_server_domain(domain.as_str()))
+                && (!is_doubtful || self.registry.claims().is_server_domain(domain.as_str()))
         };
         row.kind == rows::DOMAIN
             && row.instance.is_empty()
