@@ -5,8 +5,8 @@ pub use crate::component::{
     CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
 };
 pub use crate::connector::{
-    CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus, ConnectorStep,
-    SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time,
+    COMMAND_NOT_CONNECTED, CheckResults, CommandStage, CommandStatus, ConnectorState,
+    ConnectorStatus, ConnectorStep, SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time,
 };
 pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;

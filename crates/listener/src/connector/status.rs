@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+/// What a connector reports while its instance takes traffic that nobody reads yet.
+pub const COMMAND_NOT_CONNECTED: &str = "the command has not connected";
+
 /// A handle to a connector's current [`ConnectorState`].
 #[derive(Debug, Clone, Default)]
 pub struct ConnectorStatus(Arc<Mutex<ConnectorState>>);
@@ -97,8 +100,8 @@ impl ConnectorState {
             ("secret", self.checks.secret.clone()),
         ];
         conditions.extend(self.command.as_ref().map(|command| {
-            let unconnected = (command.stage == CommandStage::Started)
-                .then(|| "the command has not connected".to_owned());
+            let unconnected =
+                (command.stage == CommandStage::Started).then(|| COMMAND_NOT_CONNECTED.to_owned());
             ("command", command.problem().cloned().or(unconnected))
         }));
         conditions
@@ -106,9 +109,13 @@ impl ConnectorState {
 
     /// Why the command could not take over, or could not move to another node.
     pub(super) fn unfitness(&self) -> Option<String> {
-        let own = self.command.as_ref()?.problem();
-        let checks = &self.checks;
-        (own.or(checks.listener.as_ref()).or(checks.secret.as_ref())).cloned()
+        let (command, checks) = (self.command.as_ref()?, &self.checks);
+        let problem = (command.problem().or(checks.listener.as_ref())).or(checks.secret.as_ref());
+        match (command.stage, problem) {
+            (CommandStage::Started, None) => Some(COMMAND_NOT_CONNECTED.to_owned()),
+            (CommandStage::Started, Some(it)) => Some(format!("{COMMAND_NOT_CONNECTED}; {it}")),
+            _ => problem.cloned(),
+        }
     }
 
     /// The same, but only while there is no instance through which to report it.

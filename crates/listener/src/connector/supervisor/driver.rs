@@ -205,7 +205,10 @@ impl<P: Program> SupervisorDriver<P> {
                 Some(action) => self.act(action),
                 None => {
                     let is_running = self.supervisor.is_running();
-                    self.fitness.observe(self.stage(), is_running);
+                    if self.fitness.observe(self.stage(), is_running) {
+                        self.report_fitness();
+                        continue;
+                    }
                     let Some(deadline) = self.supervisor.deadline() else {
                         return Poll::Pending;
                     };
@@ -272,6 +275,10 @@ impl<P: Program> SupervisorDriver<P> {
             self.supervisor.set_usable(result.is_ok(), Instant::now());
             self.fitness.checked(result);
         }
+        self.report_fitness();
+    }
+
+    fn report_fitness(&mut self) {
         if let Some(relay) = &mut self.relay {
             let unfitness = self.dial_context.status.lock().unfitness();
             relay.session.set_unfitness(unfitness);

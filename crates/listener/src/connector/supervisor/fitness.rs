@@ -43,13 +43,17 @@ impl Fitness {
         self.is_usable
     }
 
-    pub(super) fn observe(&mut self, stage: CommandStage, is_running: bool) {
-        if std::mem::replace(&mut self.published, (stage, is_running)) != self.published {
+    /// True if either has changed.
+    pub(super) fn observe(&mut self, stage: CommandStage, is_running: bool) -> bool {
+        let has_changed =
+            std::mem::replace(&mut self.published, (stage, is_running)) != self.published;
+        if has_changed {
             self.status.update_command(|it| {
                 (it.stage, it.is_running) = (stage, is_running);
                 it.refusal.take_if(|_| stage != CommandStage::Unregistered);
             });
         }
+        has_changed
     }
 
     /// Only `standby` grants limited leases, and nothing else keeps a second copy from starting.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use switchyard_listener::internal::COMMAND_NOT_CONNECTED;
+
 use super::proto::{DomainStatus, Instance};
 use crate::admin::domains::Reach;
 use crate::admin::traffic::proto::{Connection, Remote};
@@ -79,7 +81,7 @@ pub(super) fn assess(
         problems.extend(facts.crash_loop(now_ms));
     }
     problems.extend(facts.rows.iter().filter_map(|it| trouble(it)));
-    let state = match reach.takes_traffic && !has_no_uplink {
+    let state = match reach.takes_traffic && !has_no_uplink && !facts.waits_for_commands() {
         false => DomainState::Down,
         true if problems.is_empty() => DomainState::Ok,
         true => DomainState::Warning,
@@ -108,6 +110,12 @@ impl DomainFacts<'_> {
     fn endings(&self) -> impl Iterator<Item = &Event> {
         let events = self.events.iter().rev().copied();
         events.filter(|it| matches!(&*it.kind, "disconnected" | "hung"))
+    }
+
+    /// Whether each active instance is a connector whose command has not connected.
+    fn waits_for_commands(&self) -> bool {
+        let mut active = self.rows.iter().filter(|it| it.role == "active");
+        active.clone().next().is_some() && active.all(|it| is_starting(it))
     }
 
     fn why_absent(&self, reach: Reach, now_ms: u64) -> String {
@@ -156,10 +164,16 @@ fn machine(row: &Connection) -> String {
     )
 }
 
+fn is_starting(row: &Connection) -> bool {
+    row.why.contains(COMMAND_NOT_CONNECTED)
+}
+
 /// What is wrong with one instance. Bounces and backpressure are often another party's fault.
 fn trouble(row: &Connection) -> Option<String> {
     let (machine, why) = (machine(row), &row.why);
     match &*row.state {
+        _ if is_starting(row) => Some(format!("on {machine}, {why}")),
+        "unfit" if row.role == "active" => Some(format!("{machine} could not recover: {why}")),
         "unfit" => Some(format!("{machine} could not take over: {why}")),
         "awaited" => Some(format!("an instance on {} is awaited: it {why}", row.node)),
         _ if row.slow => Some(format!("{machine} is slow: {why}")),

@@ -27,6 +27,17 @@ fn wait_for_unfit(node: &Node, reasons: &[&str]) -> Result<()> {
     })
 }
 
+fn wait_for_status(node: &Node, state: &str, words: &str) -> Result<()> {
+    eventually(&format!("the state {state}"), TIMEOUT, || {
+        let row = &node.query(&["status"])?["domains"][0];
+        ensure!(
+            row["state"] == state && row["problems"].to_string().contains(words),
+            "{row}"
+        );
+        Ok(())
+    })
+}
+
 #[test]
 fn contract_c8_a_standby_stands_by_only_while_its_command_can_start() -> Result<()> {
     start(2, &replicas("standby"))?.run(|cluster| {
@@ -34,14 +45,17 @@ fn contract_c8_a_standby_stands_by_only_while_its_command_can_start() -> Result<
         active
             .connector
             .wait_unready("the command has not connected")?;
+        wait_for_status(&cluster[1], "down", "the command has not connected")?;
         let _bot = active.activated()?;
         active.connector.wait_ready()?;
+        wait_for_status(&cluster[1], "ok", "")?;
         let script = cluster.dir().join("gateway").display().to_string();
         let nodes = [0, 1].map(|it| cluster[it].config().spare);
         let standby = Connector::start(nodes, &["--domain", BOT, "--", &script])?;
         standby.wait_for_log("Cannot start the command")?;
         standby.wait_unready("gateway: No such file")?;
         wait_for_unfit(&cluster[0], &["gateway: No such file"])?;
+        wait_for_status(&cluster[1], "warning", "could not take over: cannot start")?;
         ensure!(!standby.log().contains("Instance registered"));
 
         fs::write(&script, "#!/bin/sh\nexec sleep 600\n")?;
@@ -89,7 +103,8 @@ fn contract_c8_a_standby_whose_last_run_never_connected_is_unfit() -> Result<()>
         let node = cluster[0].config().spare;
         let failing = Connector::start([node], &["--domain", BOT, "--", "false"])?;
         failing.wait_for_log("The command has exited")?;
-        let _bot = Copy::start(cluster, &[0])?;
+        let mut active = Copy::start(cluster, &[0])?;
+        let _bot = active.activated()?;
         failing.wait_for_metric(r#"role{role="standby"} 1"#)?;
         failing.wait_unready("ended before it connected (exit status: 1)")?;
         wait_for_unfit(&cluster[0], &["exit status: 1"])
@@ -106,7 +121,8 @@ fn contract_c8_a_registered_standby_reports_a_stale_ca_or_secret() -> Result<()>
     let tls =
         format!("\ntls = {{mode = 'starttls', verify_mode = 'none', certfile = {certfile:?}}}");
     start(1, &(replicas("standby") + &tls))?.run(|cluster| {
-        let _active = Copy::start(cluster, &[0])?;
+        let mut active = Copy::start(cluster, &[0])?;
+        let _bot = active.activated()?;
         let node = format!("localhost:{}", cluster[0].config().spare.port());
         let path = used.to_str().context("not UTF-8")?;
         let standby = Connector::start([node], &["--ca", path, "--domain", BOT, "--", "true"])?;
