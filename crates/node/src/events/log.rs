@@ -131,19 +131,6 @@ impl EventLog {
         self.latest(limit, |it| domain.is_none_or(|domain| it.domain == domain))
     }
 
-    #[allow(dead_code, reason = "for `status`")]
-    pub(crate) fn last_takeover(&self, domain: &str) -> Option<Event> {
-        let is_wanted = |it: &Event| it.domain == domain && it.is(EventKind::Takeover);
-        self.latest(1, is_wanted).pop()
-    }
-
-    /// How a connection of `domain` last ended.
-    #[allow(dead_code, reason = "for `status`")]
-    pub(crate) fn last_ending(&self, domain: &str) -> Option<Event> {
-        self.latest(1, |it| it.domain == domain && it.is_ending())
-            .pop()
-    }
-
     pub(crate) fn latest(&self, limit: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<Event> {
         self.0.timeline.lock().latest(limit, is_wanted)
     }

@@ -9,6 +9,7 @@ use switchyard_listener::internal::COMMAND_NOT_CONNECTED;
 use super::proto::{DomainStatus, Instance};
 use crate::admin::domains::Reach;
 use crate::admin::traffic::proto::{Connection, Remote};
+use crate::events::EventKind;
 use crate::events::proto::Event;
 use crate::units::duration;
 use crate::uplink::{UplinkState, is_open_failure};
@@ -86,7 +87,7 @@ pub(super) fn assess(
         true if problems.is_empty() => DomainState::Ok,
         true => DomainState::Warning,
     };
-    let takeover = facts.events.iter().rfind(|it| it.kind == "takeover");
+    let takeover = facts.events.iter().rfind(|it| it.is(EventKind::Takeover));
     DomainStatus {
         domain: domain.to_owned(),
         state: state.to_string(),
@@ -109,7 +110,7 @@ impl DomainFacts<'_> {
     /// Newest first.
     fn endings(&self) -> impl Iterator<Item = &Event> {
         let events = self.events.iter().rev().copied();
-        events.filter(|it| matches!(&*it.kind, "disconnected" | "hung"))
+        events.filter(|it| it.is_ending())
     }
 
     /// Whether each active instance is a connector whose command has not connected.

@@ -13,7 +13,10 @@ const LISTENER: &str = "[[listen.component]]\nport = 8888\n";
 const IRC: &str = "[[component]]\ndomain = \"IRC.test\"\npassword = \"x\"\n";
 
 fn read(text: &str) -> Result<Loaded, ConfigError> {
-    parse(Path::new("n.toml"), &format!("{LISTENER}{text}"))
+    parse(
+        Path::new("n.toml"),
+        &format!("{LISTENER}{text}\n[node]\nname = \"n\""),
+    )
 }
 
 #[test]
