@@ -165,7 +165,11 @@ impl ClusterSnapshot {
             (
                 count_where(|it| it.state == "down"),
                 "connection(s) down",
-                Level::Warning,
+                // It may be why a domain is down.
+                match domains(DomainState::Down) {
+                    0 => Level::Warning,
+                    _ => Level::Problem,
+                },
             ),
             (found(Level::Warning), "warning(s)", Level::Warning),
             (
