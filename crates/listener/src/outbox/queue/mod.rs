@@ -283,16 +283,13 @@ impl Outbox {
         self.awaited.store(bytes, Ordering::Relaxed);
     }
 
-    /// Waits until the outbox is not empty and nothing was written for `time`.
+    /// Waits until the writer holds a batch and nothing was written for `time`. A queue that the
+    /// writer has not taken proves nothing, because the node may have been too busy to run it.
     pub(crate) async fn until_stalled(&self, time: Duration) {
         loop {
             let written = self.meter.bytes_out();
             sleep(time).await;
-            let is_empty = {
-                let state = self.state.lock();
-                state.queue.is_empty() && state.taken == 0
-            };
-            if !is_empty && self.meter.bytes_out() == written {
+            if self.state.lock().taken > 0 && self.meter.bytes_out() == written {
                 return;
             }
         }
