@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::thread;
 use std::time::Duration;
 
@@ -12,7 +13,9 @@ use switchyard_tests::{Cluster, Node, TIMEOUT, eventually, http};
 use super::usage::{metric, resident};
 
 /// Parts shrink before the budget is full, so only the excess of each stalled pair can fill it.
-const PAIRS: usize = 400;
+/// That excess depends on timing, so these groups stall one after the other until it is full.
+const GROUPS: [Range<usize>; 4] = [0..400, 400..550, 550..700, 700..PAIRS];
+const PAIRS: usize = 850;
 const OUTBOXES: u64 = 4 << 20;
 const WAITING: u64 = 28 << 20;
 /// The bound in `docs/reference/limits.md`.
@@ -51,11 +54,19 @@ fn stall_pairs(nodes: usize) -> Result<()> {
         // This also pages in the code for routing.
         healthy_pair(first, last, "-early")?;
         let before = [resident(first)?, resident(last)?];
-        flood(first, last, &senders)?;
-        for (node, before) in [first, last].into_iter().zip(before) {
+        let mut counted = [0; 2];
+        for group in GROUPS {
+            flood(first, &senders, group)?;
+            let held = |node| metric(node, "switchyard_outbox_bytes");
+            counted = [held(first)?, held(last)?];
+            if counted.iter().all(|it| *it >= OUTBOXES) {
+                break;
+            }
+        }
+        for ((node, before), counted) in [first, last].into_iter().zip(before).zip(counted) {
             let growth = resident(node)?.saturating_sub(before) * 1024;
-            let counted = metric(node, "switchyard_outbox_bytes")?;
             println!("{}: grew by {growth}; {counted} in outboxes", node.name());
+            ensure!(counted >= OUTBOXES, "the budget is not full");
             ensure!(growth < MAX_GROWTH, "grew by {growth}");
         }
         healthy_pair(first, last, "-late")
@@ -68,11 +79,10 @@ fn message(pair: &str, body: &str) -> String {
     )
 }
 
-/// Writes until `node` reads from none of the senders, and its budget and that of `last` are full.
-/// The kernel takes more of an outbox at any time, so a pause in reading alone proves nothing.
-fn flood(node: &Node, last: &Node, senders: &[TcpStream]) -> Result<()> {
+/// Writes until `node` reads from none of the senders in `group`.
+fn flood(node: &Node, senders: &[TcpStream], group: Range<usize>) -> Result<()> {
     let mut floods = Vec::new();
-    for (pair, socket) in senders.iter().enumerate() {
+    for (pair, socket) in group.clone().zip(&senders[group]) {
         SockRef::from(socket).set_send_buffer_size(32 * 1024)?;
         socket.set_nonblocking(true)?;
         let burst = message(&pair.to_string(), &"x".repeat(230)).repeat(200);
@@ -95,10 +105,6 @@ fn flood(node: &Node, last: &Node, senders: &[TcpStream]) -> Result<()> {
         );
         let is_queued = metric(node, "switchyard_waiting_bytes")? > 0;
         ensure!(read == before && is_queued, "{read} stanzas were read");
-        for node in [node, last] {
-            let counted = metric(node, "switchyard_outbox_bytes")?;
-            ensure!(counted >= OUTBOXES, "the budget is not full: {counted}");
-        }
         Ok(())
     })
 }
