@@ -140,7 +140,7 @@ pub(crate) trait PingSource: Send + Sync + Sized + 'static {
 
     fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool;
 
-    fn queue(&self, delivery: Delivery, ledger: &mut Ledger) {
+    fn queue(&self, delivery: Delivery, _lengths: &[u32], ledger: &mut Ledger) {
         ledger.push(delivery);
     }
 
@@ -165,8 +165,8 @@ impl<S: PingSource> Prober for PingWriter<S> {
         self.0.is_paused(outbox, waker)
     }
 
-    fn queue(&mut self, delivery: Delivery, ledger: &mut Ledger) {
-        self.0.queue(delivery, ledger);
+    fn queue(&mut self, delivery: Delivery, lengths: &[u32], ledger: &mut Ledger) {
+        self.0.queue(delivery, lengths, ledger);
     }
 
     fn poll_probe(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) {

@@ -1,27 +1,17 @@
 //! Splits a delivery back into its stanzas.
 
 use bytes::{Bytes, BytesMut};
-use switchyard_listener::xml::{Framer, Limits};
+pub(crate) use switchyard_listener::internal::{FramedDelivery, StanzaBuffer, stanzas_in};
 use switchyard_listener::{Delivery, Progress, Stanza, StanzaKind, jid};
-
-/// Parses all stanzas of `delivery`. Only deliveries that are undeliverable, traced, or for a
-/// component with an access rule pay this cost.
-pub(crate) fn stanzas_in(delivery: &[u8]) -> Vec<Stanza> {
-    let mut stanzas = Vec::new();
-    Framer::for_stanzas(Limits::forwarded())
-        .lenient()
-        .read_elements(delivery, usize::MAX, &mut stanzas);
-    stanzas
-}
 
 /// Splits `delivery` wherever `key` changes from one stanza to the next.
 pub(crate) fn split<K: PartialEq>(
-    mut delivery: Delivery,
+    delivery: FramedDelivery,
     mut key: impl FnMut(&Stanza) -> K,
 ) -> Vec<(K, Delivery)> {
     let mut runs: Vec<(K, Progress)> = Vec::new();
-    for stanza in stanzas_in(&delivery.bytes) {
-        let (key, bytes) = (key(&stanza), stanza.span.of(&delivery.bytes).len());
+    for stanza in delivery.stanzas() {
+        let (key, bytes) = (key(stanza), stanza.span.of(&delivery.bytes).len());
         match runs.last_mut() {
             Some((last, size)) if *last == key => {
                 size.stanzas += 1;
@@ -30,6 +20,7 @@ pub(crate) fn split<K: PartialEq>(
             _ => runs.push((key, Progress { stanzas: 1, bytes })),
         }
     }
+    let mut delivery = delivery.into_delivery();
     runs.into_iter()
         .map(|(key, size)| (key, delivery.take_first(size)))
         .collect()

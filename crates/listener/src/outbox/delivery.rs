@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
-use super::{CloseReason, Delivery, Origin, Outbox, Sender};
+use super::{CloseReason, Delivery, Origin, Outbox, Sender, stanzas_in};
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
-use crate::xmpp::xml::{Framer, Limits};
 
 impl Origin {
     /// The gap between the numbers of consecutive runs. It exceeds the stanza count of any run.
@@ -149,12 +148,7 @@ impl Delivery {
         if self.bytes.len() <= max_bytes {
             return None;
         }
-        let mut stanzas = Vec::new();
-        Framer::for_stanzas(Limits::forwarded()).read_elements(
-            &self.bytes,
-            usize::MAX,
-            &mut stanzas,
-        );
+        let stanzas = stanzas_in(&self.bytes);
         let long = stanzas
             .iter()
             .filter(|stanza| stanza.span.len() > max_bytes);
@@ -209,15 +203,9 @@ impl fmt::Debug for Delivery {
 
 impl Delivery {
     /// The length of each stanza.
-    pub(crate) fn stanza_lengths(&self) -> Vec<usize> {
-        if self.count == 1 {
-            return vec![self.bytes.len()];
-        }
-        let mut stanzas = Vec::with_capacity(self.count as usize);
-        let mut framer = Framer::for_stanzas(Limits::forwarded()).lenient();
-        framer.read_elements(&self.bytes, usize::MAX, &mut stanzas);
+    pub(crate) fn stanza_lengths(&self) -> Vec<u32> {
         let mut start = 0;
-        let ends = stanzas.iter().map(|it| it.span.end as usize);
+        let ends = stanzas_in(&self.bytes).into_iter().map(|it| it.span.end);
         ends.map(|end| end - std::mem::replace(&mut start, end))
             .collect()
     }

@@ -2,6 +2,7 @@
 //!
 //! | What | Owner | File |
 //! |---|---|---|
+//! | a stanza that is being routed | [`FramedDelivery`] | `framed.rs` |
 //! | a stanza that waits for the writer | [`Outbox`], one per connection | `queue/` |
 //! | an unacknowledged stanza | [`Ledger`], held by the writer | `ledger/` |
 //! | a stanza that TCP has acknowledged, until a ping confirms it | [`Unconfirmed`] | `ledger/` |
@@ -20,6 +21,7 @@ mod account;
 mod compactor;
 mod delivery;
 mod fence;
+mod framed;
 mod ledger;
 mod queue;
 mod receipt;
@@ -42,6 +44,7 @@ use crate::xmpp::{StreamCondition, StreamError};
 pub(crate) use account::{LARGE_BYTES, Loan};
 pub use account::{OpenConnection, OutboxAccount, Share};
 pub use compactor::Compactor;
+pub use framed::{FramedDelivery, StanzaBuffer, stanzas_in};
 pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};
 pub(crate) use queue::DeliverySink;
 pub use queue::PushError;
@@ -91,7 +94,8 @@ pub struct Outbox {
 }
 
 struct OutboxState {
-    queue: VecDeque<Delivery>,
+    /// Each with the lengths of its stanzas, if they are known and the writer may need them.
+    queue: VecDeque<(Delivery, Box<[u32]>)>,
     /// Sum of the lengths in `queue`.
     bytes: usize,
     /// The part of `bytes` that is replies.

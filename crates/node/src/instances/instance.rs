@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::overlap::{InstanceOverlap, OpenIds};
 use super::tag::Tag;
-use super::unanswered::{UnansweredRequests, digest, response_ids};
-use crate::stanzas::{is_request, is_response, stanzas_in};
+use super::unanswered::{UnansweredRequests, digest};
+use crate::stanzas::{FramedDelivery, StanzaBuffer, is_request, is_response, stanzas_in};
 
 /// Only a drain needs the list of open requests. Responses are routed by their tags, so this limit
 /// and [`EXPIRY`] lose none.
@@ -127,10 +127,13 @@ impl InstanceState {
         }
     }
 
-    /// A quick test that avoids parsing. False if no stanza in `stanzas` can be
-    /// [stray](Self::is_stray).
-    pub(crate) fn may_have_strays(&mut self, stanzas: &[u8], now: impl Fn() -> Instant) -> bool {
-        if self.overlap.is_none() || response_ids(stanzas).next().is_none() {
+    /// A quick test. False if no stanza in `delivery` can be [stray](Self::is_stray).
+    pub(crate) fn may_have_strays(
+        &mut self,
+        delivery: &FramedDelivery,
+        now: impl Fn() -> Instant,
+    ) -> bool {
+        if self.overlap.is_none() || delivery.iqs().next().is_none() {
             return false;
         }
         self.expire(now());
@@ -146,12 +149,10 @@ impl InstanceState {
                 .is_some_and(|(overlap, id)| overlap.is_foreign(digest(id.of(bytes))))
     }
 
-    /// Records the requests among `stanzas`, which the instance's outbox has accepted.
-    pub(crate) fn record_requests(&mut self, stanzas: &[u8], now: Instant) {
-        for stanza in stanzas_in(stanzas) {
-            if is_request(stanzas, &stanza) {
-                self.unanswered.insert(stanzas, &stanza, now);
-            }
+    /// Records `requests`, which the instance's outbox has accepted.
+    pub(crate) fn record_requests(&mut self, bytes: &[u8], requests: &[Stanza], now: Instant) {
+        for request in requests {
+            self.unanswered.insert(bytes, request, now);
         }
     }
 
@@ -178,12 +179,12 @@ impl InstanceState {
         stanzas: &[Stanza],
         mut requester: impl FnMut(&Stanza) -> Requester,
         now: Instant,
-    ) -> Option<Bytes> {
+    ) -> Option<StanzaBuffer> {
         self.expire(now);
-        let (mut out, mut written) = (Vec::new(), 0);
-        let copy = |stanzas: &[Stanza], out: &mut Vec<u8>| {
-            for stanza in stanzas {
-                out.extend_from_slice(stanza.span.of(bytes));
+        let (mut out, mut written) = (StanzaBuffer::default(), 0);
+        let copy = |stanzas: &[Stanza], out: &mut StanzaBuffer| {
+            for run in stanzas.chunk_by(|a, b| a.span.end == b.span.start) {
+                out.extend(bytes, run);
             }
         };
         let iqs = stanzas.iter().enumerate();
@@ -221,26 +222,34 @@ impl InstanceState {
         }
         (written > 0).then(|| {
             copy(&stanzas[written..], &mut out);
-            out.into()
+            out
         })
     }
 
-    /// Closes the requests that `stanzas` respond to. Returns `stanzas` with the original ids, if
-    /// any had a tag.
-    pub(crate) fn receive(&mut self, stanzas: &[u8], now: impl Fn() -> Instant) -> Option<Bytes> {
-        let mut restored = None;
-        if !self.tags.is_empty() && Tag::may_be_in(stanzas) {
-            // Routing has chosen this instance by the rest of the tag.
-            for stanza in stanzas_in(stanzas) {
-                if is_response(stanzas, &stanza) && self.has_own_tag(stanzas, &stanza) {
-                    Tag::remove(restored.get_or_insert_with(|| stanzas.to_vec()), &stanza);
+    /// Closes the requests that `delivery` responds to, and restores their ids. Returns its former
+    /// bytes, if any id had a tag.
+    pub(crate) fn receive(
+        &mut self,
+        delivery: &mut FramedDelivery,
+        now: impl Fn() -> Instant,
+    ) -> Option<Bytes> {
+        // Routing has chosen this instance by the rest of the tag.
+        let is_tagged =
+            |bytes: &[u8], it: &Stanza| is_response(bytes, it) && self.has_own_tag(bytes, it);
+        let has_tags =
+            !self.tags.is_empty() && delivery.iqs().any(|it| is_tagged(&delivery.bytes, it));
+        let tagged = has_tags.then(|| {
+            delivery.edit(|bytes, stanza| {
+                if is_tagged(bytes, stanza) {
+                    Tag::remove(bytes, stanza);
                 }
-            }
-        }
+            })
+        });
         if self.has_open_requests() {
-            let now = now();
+            let (bytes, now) = (&delivery.bytes, now());
             self.expire(now);
-            for id in response_ids(restored.as_deref().unwrap_or(stanzas)).map(digest) {
+            let responses = delivery.iqs().filter(|it| is_response(bytes, it));
+            for id in responses.filter_map(|it| Some(digest(it.id?.of(bytes)))) {
                 if let Some(index) = self.open.iter().position(|(open, _)| *open == id) {
                     self.open.remove(index);
                 } else if let Some((count, expiry)) = self.unlisted {
@@ -251,7 +260,7 @@ impl InstanceState {
                 self.stay_open_until(now + QUIET_PERIOD);
             }
         }
-        restored.map(Bytes::from)
+        tagged
     }
 
     /// Undoes [`Self::receive`] for stanzas that were not written, so that only this instance can
@@ -270,10 +279,10 @@ impl InstanceState {
     /// Undoes [`Self::send`] for stanzas that return to the client.
     pub(crate) fn untag(&self, stanzas: &[u8]) -> Option<Bytes> {
         let mut plain = None;
-        for stanza in stanzas_in(stanzas) {
+        for mut stanza in stanzas_in(stanzas) {
             let is_tagged = Tag::of(stanzas, &stanza).is_some_and(|it| self.tags.contains(&it));
             if is_tagged && is_request(stanzas, &stanza) {
-                Tag::remove(plain.get_or_insert_with(|| stanzas.to_vec()), &stanza);
+                Tag::remove(plain.get_or_insert_with(|| stanzas.to_vec()), &mut stanza);
             }
         }
         plain.map(Bytes::from)

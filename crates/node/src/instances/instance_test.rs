@@ -1,19 +1,28 @@
 use std::time::Duration;
 
+use bytes::Bytes;
 use fastrand::Rng;
-use switchyard_listener::Domain;
+use switchyard_listener::{Delivery, Domain};
 use switchyard_registry::{InstanceId, NodeId, RegistrationId};
 use tokio::time::Instant;
 
 use super::instance::{DrainStep, InstanceState, Requester};
 use super::tag::Tag;
-use crate::stanzas::stanzas_in;
+use crate::stanzas::{FramedDelivery, StanzaBuffer, stanzas_in};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn tag() -> Tag {
     let instance = InstanceId((NodeId(1), RegistrationId(1)));
     Tag::new(&Domain::prepare("a.test").unwrap(), instance)
+}
+
+/// The instance receives `xml`. Returns what it reads, if that differs.
+fn receive(instance: &mut InstanceState, xml: &[u8], now: Instant) -> Option<Bytes> {
+    let mut delivery = FramedDelivery::from(Delivery::reply(Bytes::copy_from_slice(xml), 1));
+    assert_eq!(instance.receive(&mut delivery, || now)?, xml);
+    assert_eq!(delivery.stanzas(), stanzas_in(&delivery.bytes));
+    Some(delivery.into_delivery().bytes)
 }
 
 /// Sends a request, and returns the response to it.
@@ -25,7 +34,7 @@ fn send_request(
 ) -> Vec<u8> {
     let xml = format!("<iq type='get' id='{id}'/>").into_bytes();
     let sent = instance.send(&xml, &stanzas_in(&xml), |_| requester, now);
-    let sent = sent.map_or(xml, Vec::from);
+    let sent = sent.map_or(xml, |it| it.into_parts().0.into());
     let restored = instance.untag(&sent).unwrap_or_else(|| sent.clone().into());
     assert!(restored.starts_with(format!("<iq type='get' id='{id}'").as_bytes()));
     let sent = String::from_utf8(sent).unwrap();
@@ -52,7 +61,7 @@ fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
                 last_busy = last_busy.max(second);
                 if rng.u8(..8) == 0 {
                     let (id, response) = open.swap_remove(rng.usize(..open.len()));
-                    let restored = instance.receive(&response, || now);
+                    let restored = receive(&mut instance, &response, now);
                     let written = restored.as_deref().unwrap_or(&response);
                     assert!(written.starts_with(format!("<iq type='result' id='{id}'").as_bytes()));
                     let again = instance.retag(written, &Domain::prepare("a.test").unwrap());
@@ -106,12 +115,12 @@ fn contract_b5_a_drain_waits_for_more_requests_than_its_list_holds() {
         .map(|id| send_request(&mut instance, id, sole, start))
         .collect();
     let last = responses.pop().unwrap();
-    instance.receive(&responses.concat(), || start);
+    receive(&mut instance, &responses.concat(), start);
     instance.drain(start + 600 * SECOND);
     let is_closed = |second: &u32| {
         let now = start + *second * SECOND;
         if *second == 50 {
-            instance.receive(&last, || now);
+            receive(&mut instance, &last, now);
         }
         instance.poll_drain(true, false, now) == DrainStep::Close
     };
@@ -120,14 +129,14 @@ fn contract_b5_a_drain_waits_for_more_requests_than_its_list_holds() {
 
 #[test]
 fn contract_b2_an_id_that_looks_tagged_comes_back_unchanged() {
-    let (mut tagged, now) = (Vec::new(), Instant::now());
+    let (mut tagged, now) = (StanzaBuffer::default(), Instant::now());
     let other = Tag::new(
         &Domain::prepare("a.test").unwrap(),
         InstanceId((NodeId(9), RegistrationId(9))),
     );
     let plain = b"<iq type='get' id='1'/>";
     other.write(plain, &stanzas_in(plain)[0], &mut tagged);
-    let tagged = String::from_utf8(tagged).unwrap();
+    let tagged = String::from_utf8(tagged.into_parts().0.into()).unwrap();
     for request in [tagged.replace("swyd", "&#115;wyd"), tagged.clone()] {
         let (mut instance, request) = (InstanceState::default(), request.as_bytes());
         let sent = instance.send(
@@ -136,13 +145,13 @@ fn contract_b2_an_id_that_looks_tagged_comes_back_unchanged() {
             |_| Requester::Sole(tag()),
             now,
         );
-        let sent = String::from_utf8(sent.expect("it needs a tag").into()).unwrap();
+        let sent = String::from_utf8(sent.expect("it needs a tag").into_parts().0.into()).unwrap();
         let response = sent
             .replace("&#115;", "s")
             .replace("'get'", "'result'")
             .into_bytes();
         assert_eq!(Tag::of(&response, &stanzas_in(&response)[0]), Some(tag()));
-        let restored = instance.receive(&response, || now).unwrap();
+        let restored = receive(&mut instance, &response, now).unwrap();
         assert_eq!(Tag::of(&restored, &stanzas_in(&restored)[0]), Some(other));
     }
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::{ConnectionId, Delivery, Outbox};
+use switchyard_listener::{ConnectionId, Outbox};
 use switchyard_registry::{Incarnation, Name, NodeId, Placement, RegistrationId, TokenDigest};
 use tokio::time::Instant;
 
 use super::instance::InstanceState;
-use super::unanswered::may_have_request;
 use crate::peer::ConnectionRef;
+use crate::stanzas::{FramedDelivery, is_request};
 
 /// An instance's connection to this node.
 #[derive(Debug)]
@@ -86,22 +86,23 @@ impl LocalInstance {
     /// Queues `delivery` with `push`, and records its requests if that succeeds (contract B5).
     pub(crate) fn deliver<E>(
         &self,
-        delivery: Delivery,
-        push: impl FnOnce(Delivery) -> Result<(), E>,
+        delivery: FramedDelivery,
+        push: impl FnOnce(FramedDelivery) -> Result<(), E>,
     ) -> Result<(), E> {
-        if !may_have_request(&delivery.bytes) {
+        let requests = delivery.iqs().filter(|it| is_request(&delivery.bytes, it));
+        let requests: Vec<_> = requests.copied().collect();
+        if requests.is_empty() {
             return push(delivery);
         }
         // Hold the lock, so that a quick response cannot arrive before the request is recorded.
-        let (mut state, stanzas) = (self.state.lock(), delivery.bytes.clone());
-        push(delivery).map(|()| state.record_requests(&stanzas, Instant::now()))
+        let (mut state, bytes) = (self.state.lock(), delivery.bytes.clone());
+        push(delivery).map(|()| state.record_requests(&bytes, &requests, Instant::now()))
     }
 
     /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes
     /// if they changed.
-    pub(crate) fn receive(&self, delivery: &mut Delivery) -> Option<bytes::Bytes> {
-        let restored = self.state.lock().receive(&delivery.bytes, Instant::now)?;
-        Some(std::mem::replace(&mut delivery.bytes, restored))
+    pub(crate) fn receive(&self, delivery: &mut FramedDelivery) -> Option<bytes::Bytes> {
+        self.state.lock().receive(delivery, Instant::now)
     }
 }
 

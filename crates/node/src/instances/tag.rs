@@ -11,7 +11,7 @@ use memchr::memmem;
 use switchyard_listener::{Domain, Stanza};
 use switchyard_registry::InstanceId;
 
-use crate::stanzas::is_response;
+use crate::stanzas::{StanzaBuffer, is_response};
 
 const PREFIX: &str = "swyd-";
 const DIGITS: usize = 16;
@@ -56,15 +56,8 @@ impl Tag {
     }
 
     /// Appends `stanza` to `out` with this tag before its id.
-    pub(crate) fn write(self, bytes: &[u8], stanza: &Stanza, out: &mut Vec<u8>) {
-        let xml = stanza.span.of(bytes);
-        let Some(id) = stanza.id else {
-            return out.extend_from_slice(xml);
-        };
-        let (head, tail) = xml.split_at((id.start - stanza.span.start) as usize);
-        for part in [head, self.text().as_bytes(), tail] {
-            out.extend_from_slice(part);
-        }
+    pub(crate) fn write(self, bytes: &[u8], stanza: &Stanza, out: &mut StanzaBuffer) {
+        out.push_with_id_prefix(bytes, stanza, self.text().as_bytes());
     }
 
     fn text(self) -> String {
@@ -88,14 +81,17 @@ impl Tag {
         after_id.is_some_and(|it| it.starts_with(&[b' '; Self::LEN])) && is_response(bytes, stanza)
     }
 
-    /// Removes the tag of `stanza` and returns its original id. Spaces after the attribute keep the
-    /// stanza's length, because links report partial writes by byte offset.
-    pub(crate) fn remove<'a>(bytes: &'a mut [u8], stanza: &Stanza) -> Option<&'a [u8]> {
-        Self::of(bytes, stanza)?;
-        let with_quote = bytes.get_mut(stanza.id?.start as usize..=stanza.id?.end as usize)?;
-        with_quote[..Self::LEN].fill(b' ');
-        with_quote.rotate_left(Self::LEN);
-        Some(&with_quote[..with_quote.len() - Self::LEN - 1])
+    /// Removes the tag of `stanza`, if it has one. Spaces after the attribute keep the stanza's
+    /// length, because links report partial writes by byte offset.
+    pub(crate) fn remove(bytes: &mut [u8], stanza: &mut Stanza) {
+        if Self::of(bytes, stanza).is_some()
+            && let Some(id) = &mut stanza.id
+            && let Some(with_quote) = bytes.get_mut(id.start as usize..=id.end as usize)
+        {
+            with_quote[..Self::LEN].fill(b' ');
+            with_quote.rotate_left(Self::LEN);
+            id.end -= Self::LEN as u32;
+        }
     }
 }
 

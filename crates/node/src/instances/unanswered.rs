@@ -1,14 +1,10 @@
 //! The iq requests that an instance has received and not responded to (contract B5). No I/O.
-//!
-//! Every delivery is scanned for iqs, so the scan avoids parsing whole stanzas.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use fnv::FnvHasher;
-use memchr::{memchr, memmem};
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Delivery, Span, Stanza, jid};
 use tokio::time::Instant;
@@ -145,42 +141,6 @@ pub(super) fn digest(id: &[u8]) -> u64 {
     hasher.finish()
 }
 
-static IQ: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(b"<iq"));
-
-/// False if the well-formed `stanzas` contain no `<iq>` other than responses.
-pub(super) fn may_have_request(stanzas: &[u8]) -> bool {
-    IQ.find_iter(stanzas)
-        .any(|at| response_id(&stanzas[at + 3..]).is_none())
-}
-
-/// The id of each `<iq>` result or error in the well-formed `stanzas`, as written. Nested ones
-/// count too.
-pub(super) fn response_ids(stanzas: &[u8]) -> impl Iterator<Item = &[u8]> {
-    IQ.find_iter(stanzas)
-        .filter_map(|at| response_id(&stanzas[at + 3..]))
-}
-
-/// `rest` follows the name in a start tag.
-fn response_id(mut rest: &[u8]) -> Option<&[u8]> {
-    let (mut id, mut is_response) = (None, false);
-    while rest.first()?.is_ascii_whitespace() && !(is_response && id.is_some()) {
-        rest = rest.trim_ascii_start();
-        if matches!(rest.first()?, b'/' | b'>') {
-            break;
-        }
-        let (name, value) = rest.split_at(memchr(b'=', rest)?);
-        let (quote, value) = value[1..].trim_ascii_start().split_first()?;
-        let (value, after) = value.split_at(memchr(*quote, value)?);
-        match name.trim_ascii_end() {
-            b"id" => id = Some(value),
-            b"type" => is_response = matches!(value, b"result" | b"error"),
-            _ => {}
-        }
-        rest = &after[1..];
-    }
-    id.filter(|_| is_response)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -233,13 +193,5 @@ mod tests {
         (0..20_000).for_each(|id| insert(&mut unanswered, 0, id, now));
         assert!((MAX_BYTES / 2..=MAX_BYTES).contains(&unanswered.size));
         assert!(!unanswered.is_empty(now + EXPIRY / 2) && unanswered.is_empty(now + EXPIRY));
-    }
-
-    #[test]
-    fn only_responses_have_their_ids_found() {
-        let xml = "<iq id='get' type='get'/><iq to=\"a' id='no\" type = \"error\"\n id = 'a>b'/><iqx id='x' type='result'/>\
-                   <message id='m' type='error'/><iq type='result' ><a id='child'/></iq><iq type='result' id='last'/>";
-        let ids: Vec<_> = response_ids(xml.as_bytes()).collect();
-        assert_eq!(ids, [&b"a>b"[..], b"last"]);
     }
 }

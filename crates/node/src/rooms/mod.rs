@@ -37,7 +37,7 @@ pub use fuzzing::RoomsDriver;
 pub(crate) use gates::ReleasedDelivery;
 pub(crate) use join::{Join, JoinChange, JoinId, JoinLocation, JoinPhase};
 pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest};
-pub(crate) use rejoin::{Rejoin, RoomRouter};
+pub(crate) use rejoin::{Recorded, Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use restart::RecordKeeper;
 pub(crate) use state::Rooms;

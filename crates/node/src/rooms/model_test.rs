@@ -319,6 +319,24 @@ impl World {
             }
             _ => self.reconcile(node),
         }
+        self.check_steadiness(&self.nodes[node]);
+    }
+
+    /// Messages skip a steady record, so it must have nothing to do for them.
+    fn check_steadiness(&self, rooms: &Rooms) {
+        let joins = rooms.since(0).filter_map(|(_, change)| match change {
+            JoinChange::Put(join) => Some(join),
+            JoinChange::End(..) => None,
+        });
+        let (joins, domain) = (Vec::from_iter(joins), Domain::prepare("muc.test").unwrap());
+        for stream in joins.iter().map(|it| it.location.stream) {
+            let has_work = joins.iter().any(|it| {
+                rooms.is_on_other_stream(&it.occupant, stream)
+                    || rooms.must_wait(&it.occupant, stream)
+                    || it.phase == super::JoinPhase::Replayed
+            });
+            assert_eq!(rooms.is_steady(&domain, stream), !has_work);
+        }
     }
 
     fn reconcile(&mut self, node: usize) {

@@ -42,7 +42,7 @@ pub(super) struct Notices {
 struct EndedJoin {
     id: JoinId,
     /// Present while the other occupants may still list it.
-    nick: Option<String>,
+    nick: Option<Arc<str>>,
     /// The stream whose room had accepted it, and announces its leave.
     stream: Option<InstanceStreamId>,
 }
@@ -52,7 +52,7 @@ impl Notices {
     pub(super) fn ended(&mut self, join: &Join, was_listed: bool) {
         let ended = EndedJoin {
             id: join.id,
-            nick: was_listed.then(|| join.presence.nick()).flatten(),
+            nick: was_listed.then(|| join.presence.nick.clone()).flatten(),
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
         };
         self.ended.insert(Arc::clone(&join.occupant), ended);

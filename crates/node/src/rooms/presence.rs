@@ -34,7 +34,11 @@ pub(crate) struct Occupant {
 
 /// A presence for an occupant address. It can hold a password, so it has no `Debug`.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Presence(Bytes);
+pub(crate) struct Presence {
+    xml: Bytes,
+    /// The prepared nickname.
+    pub(super) nick: Option<Arc<str>>,
+}
 
 /// What a user sends to a room.
 pub(crate) enum UserRequest {
@@ -51,7 +55,7 @@ pub(crate) enum UserRequest {
 /// A presence that a room sends to a user.
 pub(crate) struct RoomNotice {
     /// The nickname that it is about.
-    pub(super) nick: Option<String>,
+    pub(super) nick: Option<Arc<str>>,
     /// It has status 110.
     pub(super) is_self: bool,
     /// It has status 201.
@@ -186,8 +190,8 @@ impl UserRequest {
         let to = stanza.recipient_in(buffer);
         let request = match (stanza.kind, &*stanza.type_in(buffer)) {
             _ if !jid::has_local(to) || is_response(buffer, stanza) => return None,
-            (StanzaKind::Presence, "") if resource_of(to).is_some() => {
-                Self::available(stanza.span.of(buffer))?
+            (StanzaKind::Presence, "") => {
+                Self::available(stanza.span.of(buffer), resource_of(to)?)?
             }
             (StanzaKind::Presence, "unavailable" | "error") => Self::Leave,
             (StanzaKind::Message, "error") if is_session_gone(stanza.span.of(buffer)) => {
@@ -202,19 +206,35 @@ impl UserRequest {
         Some((Occupant::new(stanza.sender_in(buffer), to)?, request))
     }
 
+    /// False if [`Self::parse`] returns nothing but [`Self::Other`] for `stanza`.
+    #[inline]
+    pub(super) fn may_change_join(buffer: &[u8], stanza: &Stanza) -> bool {
+        match stanza.kind {
+            StanzaKind::Presence => true,
+            StanzaKind::Message => match stanza.kind_attribute.map(|it| it.of(buffer)) {
+                None | Some(b"groupchat" | b"chat") => false,
+                Some(_) => stanza.type_in(buffer) == "error",
+            },
+            StanzaKind::Iq | StanzaKind::Other => false,
+        }
+    }
+
     /// The occupant that `stanza` takes out of a room, if any. This is cheap for other stanzas.
     pub(crate) fn leaving_occupant(buffer: &[u8], stanza: &Stanza) -> Option<Arc<Occupant>> {
         (stanza.kind == StanzaKind::Presence && stanza.type_in(buffer) == "unavailable")
             .then(|| Occupant::new(stanza.sender_in(buffer), stanza.recipient_in(buffer)))?
     }
 
-    fn available(xml: &[u8]) -> Option<Self> {
+    fn available(xml: &[u8], nick: Arc<str>) -> Option<Self> {
         let tree = Tree::read(xml)?;
         let kept = match xml.len() {
             ..=MAX_STANZA => without_join_element(xml)?,
             _ => format!("<presence {}/>", addresses(&tree, ["from", "to"])).into_bytes(),
         };
-        let presence = Presence(kept.into());
+        let presence = Presence {
+            xml: kept.into(),
+            nick: Some(nick),
+        };
         Some(match tree.child("x", MUC) {
             Some(_) => Self::Join(presence.with_join_element(password(&tree))?),
             None => Self::Update(presence),
@@ -270,7 +290,7 @@ impl RoomNotice {
     /// Whether it is about its recipient, whose recorded presence is `own`. Old room services do
     /// not send status 110.
     pub(super) fn is_about_user(&self, own: Option<&Presence>) -> bool {
-        self.is_self || self.nick.is_some() && own.is_some_and(|it| it.nick() == self.nick)
+        self.is_self || self.nick.is_some() && own.is_some_and(|it| it.nick == self.nick)
     }
 
     /// Whether it says that its recipient is out of the room.
@@ -287,49 +307,48 @@ impl RoomNotice {
 
 impl Presence {
     /// A join from another node's record.
-    pub(crate) const fn stored(stanza: Bytes) -> Self {
-        Self(stanza)
+    pub(crate) fn stored(xml: Bytes) -> Self {
+        let stanzas = stanzas_in(&xml);
+        let nick = stanzas
+            .first()
+            .and_then(|it| resource_of(it.recipient_in(&xml)));
+        Self { xml, nick }
     }
 
     pub(crate) const fn bytes(&self) -> &Bytes {
-        &self.0
-    }
-
-    /// The prepared nickname.
-    pub(super) fn nick(&self) -> Option<String> {
-        resource_of(stanzas_in(&self.0).first()?.recipient_in(&self.0))
+        &self.xml
     }
 
     /// The same presence for another nickname.
     pub(super) fn renamed(&self, nick: &str) -> Option<Self> {
-        let (xml, nick) = (&self.0[..], jid::prepared_resource(nick).ok()?);
+        let (xml, nick) = (&self.xml[..], jid::prepared_resource(nick).ok()?);
         let to = stanzas_in(xml).first()?.to?;
         let room = jid::bare_prepared(to.of(xml)).ok()?;
         let address = format!("{room}/{nick}");
         let (before, after) = (&xml[..to.start as usize], &xml[to.end as usize..]);
         let renamed = [before, escape(&*address).as_bytes(), after].concat();
-        Some(Self(renamed.into()))
+        Some(Self::stored(renamed.into()))
     }
 
     /// Turns this update into a join, with the password of `join`.
     pub(super) fn rejoining(&self, join: &Self) -> Option<Self> {
-        self.with_join_element(password(&Tree::read(&join.0)?))
+        self.with_join_element(password(&Tree::read(&join.xml)?))
     }
 
     /// The presence with which the user leaves.
     pub(super) fn leave(&self) -> Bytes {
-        let addresses = addresses(&Tree::read(&self.0).unwrap_or_default(), ["from", "to"]);
+        let addresses = addresses(&Tree::read(&self.xml).unwrap_or_default(), ["from", "to"]);
         format!("<presence type='unavailable' {addresses}/>").into()
     }
 
     /// The presence that tells the user that a technical fault has ended the occupancy.
     pub(super) fn removal(&self) -> Bytes {
-        removal(&self.0, ["to", "from"], 0)
+        removal(&self.xml, ["to", "from"], 0)
     }
 
     /// The user's self-ping (XEP-0410).
     pub(super) fn ping(&self) -> Bytes {
-        let addresses = addresses(&Tree::read(&self.0).unwrap_or_default(), ["from", "to"]);
+        let addresses = addresses(&Tree::read(&self.xml).unwrap_or_default(), ["from", "to"]);
         format!("<iq type='get' id='{OWN_ID}' {addresses}><ping xmlns='urn:xmpp:ping'/></iq>")
             .into()
     }
@@ -337,7 +356,7 @@ impl Presence {
     /// The request that destroys a room which is still locked, and changes no other (XEP-0045
     /// §10.1.3).
     pub(super) fn cancel_creation(&self) -> Bytes {
-        let tree = Tree::read(&self.0).unwrap_or_default();
+        let tree = Tree::read(&self.xml).unwrap_or_default();
         let [from, to] = ["from", "to"].map(|it| escape(tree.attribute(it).unwrap_or_default()));
         let room = to.split('/').next().unwrap_or_default();
         format!(
@@ -348,7 +367,7 @@ impl Presence {
     }
 
     pub(super) fn has_password(&self) -> bool {
-        Tree::read(&self.0).is_some_and(|it| password(&it).is_some_and(|it| !it.is_empty()))
+        Tree::read(&self.xml).is_some_and(|it| password(&it).is_some_and(|it| !it.is_empty()))
     }
 
     /// Without `<history/>`, a room would send its default history again.
@@ -358,7 +377,7 @@ impl Presence {
             "<x xmlns='{MUC}'><history maxchars='0' maxstanzas='0'/>{}</x>",
             password.unwrap_or_default()
         );
-        let xml = &self.0[..];
+        let xml = &self.xml[..];
         let stanza = *stanzas_in(xml).first()?;
         let join = match xml.strip_suffix(b"/>") {
             Some(tag) => {
@@ -370,7 +389,10 @@ impl Presence {
                 [content, element.as_bytes(), end_tag].concat()
             }
         };
-        (join.len() <= 2 * MAX_STANZA).then(|| Self(join.into()))
+        (join.len() <= 2 * MAX_STANZA).then(|| Self {
+            xml: join.into(),
+            nick: self.nick.clone(),
+        })
     }
 }
 
@@ -384,9 +406,9 @@ fn removal(presence: &[u8], names: [&str; 2], bounces: u32) -> Bytes {
     .into()
 }
 
-fn resource_of(address: &[u8]) -> Option<String> {
+fn resource_of(address: &[u8]) -> Option<Arc<str>> {
     let parts = jid::split(address);
-    Some(jid::prepared_resource(parts.resource()?).ok()?.into_owned())
+    Some(jid::prepared_resource(parts.resource()?).ok()?.into())
 }
 
 fn password(presence: &Tree) -> Option<&str> {
@@ -457,7 +479,7 @@ mod tests {
              <e xmlns='urn:e'><x xmlns='{MUC}'/></e></presence>"
         ));
         assert_eq!(
-            join.renamed("n'\"&").unwrap().0,
+            join.renamed("n'\"&").unwrap().xml,
             format!(
                 "<presence from='U@a.test/r' to=\"r@b.test/n&apos;&quot;&amp;\" id='1' xmlns:m='{MUC}'>\
                  <show>dnd</show><e xmlns='urn:e'><x xmlns='{MUC}'/></e><x xmlns='{MUC}'>\
@@ -478,7 +500,7 @@ mod tests {
              <x xmlns='{MUC}'><password>p</password></x></presence>"
         ));
         assert_eq!(
-            join.0,
+            join.xml,
             format!(
                 "<presence from='u@a.test/r' to='r@b.test/n'><x xmlns='{MUC}'>\
                  <history maxchars='0' maxstanzas='0'/><password>p</password></x></presence>"

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
@@ -18,6 +19,8 @@ const MAX_BYTES: usize = 32 * 1024 * 1024;
 const MAX_CONFIRMED_BYTES: usize = MAX_BYTES / 8 * 7;
 /// How many ended joins are remembered, so that a node with an old copy cannot bring them back.
 const MAX_ENDED: usize = 64 * 1024;
+
+type Nicknames = BTreeSet<(Option<Arc<str>>, JoinId)>;
 
 /// What a merge did.
 pub(super) enum MergeResult {
@@ -35,7 +38,10 @@ pub(super) struct JoinRecord {
     ended_order: VecDeque<JoinId>,
     by_occupant: HashMap<Arc<Occupant>, JoinId>,
     /// The joins of each room, with their nicknames.
-    by_room: HashMap<Box<str>, BTreeSet<(Option<String>, JoinId)>>,
+    by_room: HashMap<Box<str>, Nicknames>,
+    /// How many joins of each domain each stream has. Those being replayed count under `None`, and
+    /// refused ones do not count.
+    places: HashMap<Domain, HashMap<Option<InstanceStreamId>, usize>>,
     /// The latest change of each join.
     log: BTreeMap<u64, JoinId>,
     head: u64,
@@ -63,10 +69,10 @@ impl JoinRecord {
     }
 
     /// Whether a confirmed join has `nick` in `room`.
-    pub(super) fn has_nick(&self, room: &str, nick: &str) -> bool {
+    pub(super) fn has_nick(&self, room: &str, nick: &Arc<str>) -> bool {
         let [first, last] = [0, u64::MAX].map(|time| {
             let node = NodeId(time);
-            (Some(nick.to_owned()), JoinId { time, node })
+            (Some(Arc::clone(nick)), JoinId { time, node })
         });
         let joins = self.by_room.get(room);
         joins.is_some_and(|it| it.range(first..=last).any(|it| self.is_confirmed(it.1)))
@@ -75,6 +81,12 @@ impl JoinRecord {
     /// Whether a room has accepted the join, and none has refused it since.
     pub(super) fn is_confirmed(&self, id: JoinId) -> bool {
         self.confirmed.contains(id)
+    }
+
+    /// Whether each join of `domain` is refused, or at `stream` and not being replayed.
+    pub(super) fn is_steady(&self, domain: &Domain, stream: InstanceStreamId) -> bool {
+        let mut places = self.places.get(domain).into_iter().flat_map(HashMap::keys);
+        places.all(|it| *it == Some(stream))
     }
 
     /// The id for a join at wall-clock `time`.
@@ -146,19 +158,56 @@ impl JoinRecord {
             JoinPhase::Replayed => !self.unconfirmed.contains(join.id),
         };
         match &earlier {
-            Some(known) if known.id != join.id => self.end(known.id, known.location.stream),
-            _ => self.take(join.id),
-        };
+            // A takeover changes each join twice in this way, so it leaves the indexes alone.
+            Some(known)
+                if (known.id, &known.presence) == (join.id, &join.presence)
+                    && is_confirmed == self.is_confirmed(join.id) =>
+            {
+                self.count_place(known, -1);
+                join.occupant = Arc::clone(&known.occupant);
+                join.presence = known.presence.clone();
+            }
+            Some(known) if known.id != join.id => {
+                self.end(known.id, known.location.stream);
+                self.index(&join, is_confirmed);
+            }
+            _ => {
+                self.take(join.id);
+                self.index(&join, is_confirmed);
+            }
+        }
+        self.count_place(&join, 1);
+        let position = self.append(join.id);
+        if let Some((_, outdated)) = self.joins.insert(join.id, (join, position)) {
+            self.log.remove(&outdated);
+        }
+        MergeResult::Stored(earlier)
+    }
+
+    fn index(&mut self, join: &Join, is_confirmed: bool) {
         match is_confirmed {
             true => self.confirmed.add(join.id, &join.occupant, join.size()),
             false => self.unconfirmed.add(join.id, &join.occupant, join.size()),
         }
         self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
         let room = self.by_room.entry(join.occupant.room.clone()).or_default();
-        room.insert((join.presence.nick(), join.id));
-        let position = self.append(join.id);
-        self.joins.insert(join.id, (join, position));
-        MergeResult::Stored(earlier)
+        room.insert((join.presence.nick.clone(), join.id));
+    }
+
+    fn count_place(&mut self, join: &Join, change: isize) {
+        if join.phase == JoinPhase::Refused {
+            return;
+        }
+        let place = (join.phase != JoinPhase::Replayed).then_some(join.location.stream);
+        let places = self.places.entry(join.occupant.domain.clone()).or_default();
+        let count = places.entry(place).or_default();
+        *count = count.saturating_add_signed(change);
+        if *count == 0 {
+            places.remove(&place);
+        }
+        if places.is_empty() {
+            self.places.remove(&join.occupant.domain);
+        }
     }
 
     fn end(&mut self, id: JoinId, stream: InstanceStreamId) -> Option<Join> {
@@ -181,9 +230,10 @@ impl JoinRecord {
     fn take(&mut self, id: JoinId) -> Option<Join> {
         let (join, position) = self.joins.remove(&id)?;
         self.log.remove(&position);
+        self.count_place(&join, -1);
         self.by_occupant.remove(&join.occupant);
         if let Some(room) = self.by_room.get_mut(&join.occupant.room) {
-            room.remove(&(join.presence.nick(), id));
+            room.remove(&(join.presence.nick.clone(), id));
             if room.is_empty() {
                 self.by_room.remove(&join.occupant.room);
             }

@@ -3,23 +3,24 @@
 
 use std::convert::Infallible;
 use std::mem::take;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Stanza};
+use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Stanza, jid};
 use tokio::time::{Instant, sleep_until};
 
 use super::gates::ReleasedDelivery;
 use super::join::JoinLocation;
-use super::presence::UserRequest;
+use super::presence::{Occupant, UserRequest};
 use super::state::Rooms;
 use super::view::DomainView;
 use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
 use crate::signal::Signal;
-use crate::stanzas::{split, stanzas_in};
+use crate::stanzas::{FramedDelivery, split};
 use crate::telemetry::metrics::Count;
 use crate::undeliverable::{Rejections, Undeliverable};
 
@@ -55,6 +56,36 @@ pub(crate) trait RoomRouter: Send + Sync {
 
     /// Makes this node responsible for a delivery from another node.
     fn adopt(&self, delivery: &mut Delivery);
+}
+
+/// A delivery that has passed the record. The egress takes no other, so no path to an instance can
+/// skip [`Rejoin::deliver_after_joins`].
+pub(crate) struct Recorded(FramedDelivery);
+
+impl Recorded {
+    pub(crate) fn into_framed(self) -> FramedDelivery {
+        self.0
+    }
+}
+
+impl From<ReleasedDelivery> for Recorded {
+    fn from(released: ReleasedDelivery) -> Self {
+        Self(released.delivery.into())
+    }
+}
+
+impl Deref for Recorded {
+    type Target = FramedDelivery;
+
+    fn deref(&self) -> &FramedDelivery {
+        &self.0
+    }
+}
+
+impl DerefMut for Recorded {
+    fn deref_mut(&mut self) -> &mut FramedDelivery {
+        &mut self.0
+    }
 }
 
 /// This node's [`Rooms`], shared between tasks (contract J).
@@ -225,13 +256,13 @@ impl Rejoin {
         &self,
         router: &dyn RoomRouter,
         instance: Option<&LocalInstance>,
-        delivery: Delivery,
-        push: impl FnOnce(Delivery) -> T,
+        delivery: FramedDelivery,
+        push: impl FnOnce(Recorded) -> T,
         taken: (T, fn(&T) -> bool),
     ) -> T {
         match instance.filter(|it| it.rejoins()) {
             Some(instance) => self.push_behind_joins(router, instance, delivery, push, taken),
-            None => push(delivery),
+            None => push(Recorded(delivery)),
         }
     }
 
@@ -239,19 +270,10 @@ impl Rejoin {
         &self,
         router: &dyn RoomRouter,
         instance: &LocalInstance,
-        delivery: Delivery,
-        push: impl FnOnce(Delivery) -> T,
+        delivery: FramedDelivery,
+        push: impl FnOnce(Recorded) -> T,
         (taken, is_taken): (T, fn(&T) -> bool),
     ) -> T {
-        let (bytes, access) = (&delivery.bytes, instance.outbox.access());
-        let is_denied = |stanza: &Stanza| {
-            let rule = access.as_ref();
-            rule.is_some_and(|it| it.decide(stanza.sender_in(bytes)) == Decision::Deny)
-        };
-        let stanzas = stanzas_in(bytes).into_iter().filter(|it| !is_denied(it));
-        let requests: Vec<_> = stanzas
-            .filter_map(|it| UserRequest::parse(bytes, &it))
-            .collect();
         let topology = &self.cluster.topology;
         let location = JoinLocation {
             moves: 0,
@@ -260,6 +282,15 @@ impl Rejoin {
             revision: topology.revision(),
             hold: instance.hold,
         };
+        // Messages and iqs matter only while a join is elsewhere or being replayed.
+        let domains = recipient_domains(&delivery);
+        let is_steady = |rooms: &Rooms| {
+            domains
+                .iter()
+                .all(|it| rooms.is_steady(it, location.stream))
+        };
+        let was_steady = is_steady(&self.state.lock().rooms);
+        let mut requests = requests_in(&delivery, instance, was_steady);
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
         // The lock is held throughout, so that the instance's response finds the join in the
@@ -274,6 +305,9 @@ impl Rejoin {
                 self.reconcile(router, joins);
             }
             let rooms = &mut joins.rooms;
+            if was_steady && !is_steady(rooms) {
+                requests = requests_in(&delivery, instance, false);
+            }
             for (occupant, request) in &requests {
                 rooms.resume_wait(occupant, &location);
                 if !matches!(request, UserRequest::Join(_))
@@ -298,7 +332,7 @@ impl Rejoin {
                     hold(router, rooms, (&first.domain, location.stream), delivery);
                     taken
                 }
-                _ => push(delivery),
+                _ => push(Recorded(delivery)),
             };
             if is_taken(&result) {
                 for request in requests {
@@ -310,17 +344,48 @@ impl Rejoin {
     }
 }
 
+/// The domains that `delivery` is for: usually one.
+fn recipient_domains(delivery: &FramedDelivery) -> Vec<Domain> {
+    let (mut domains, mut last): (_, &[u8]) = (Vec::new(), b"");
+    for stanza in delivery.stanzas() {
+        let spelling = jid::domain_of(stanza.recipient_in(&delivery.bytes));
+        if std::mem::replace(&mut last, spelling) != spelling {
+            domains.extend(jid::prepared_domain(spelling));
+        }
+    }
+    domains
+}
+
+/// The requests that the access rule of `instance` admits. With `only_changes`, those that can
+/// change a join.
+fn requests_in(
+    delivery: &FramedDelivery,
+    instance: &LocalInstance,
+    only_changes: bool,
+) -> Vec<(Arc<Occupant>, UserRequest)> {
+    let (bytes, access) = (&delivery.bytes, instance.outbox.access());
+    let is_wanted = |stanza: &&Stanza| {
+        (!only_changes || UserRequest::may_change_join(bytes, stanza))
+            && (access.as_ref())
+                .is_none_or(|it| it.decide(stanza.sender_in(bytes)) != Decision::Deny)
+    };
+    let stanzas = delivery.stanzas().iter().filter(is_wanted);
+    stanzas
+        .filter_map(|it| UserRequest::parse(bytes, it))
+        .collect()
+}
+
 /// Takes `delivery` over, and puts the stanzas that must wait behind their gates.
 fn hold(
     router: &dyn RoomRouter,
     rooms: &mut Rooms,
     (domain, stream): (&Domain, InstanceStreamId),
-    mut delivery: Delivery,
+    mut delivery: FramedDelivery,
 ) {
     // A link cannot report on stanzas that are written out of order.
-    if let Some(receipt) = delivery.receipt.take() {
+    if let Some(receipt) = delivery.take_receipt() {
         receipt.written();
-        router.adopt(&mut delivery);
+        router.adopt(delivery.unframed());
     }
     let bytes = delivery.bytes.clone();
     let parts = split(delivery, |stanza| {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::Delivery;
+use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
 use super::gates::ReleasedDelivery;
@@ -31,6 +31,12 @@ impl Rooms {
         if self.record.find(occupant).map(|it| it.phase) == Some(JoinPhase::Requested) {
             self.leave(occupant, now);
         }
+    }
+
+    /// Whether `stream` has accepted or been asked for each join of `domain`, so that no stanza for
+    /// it can move a join or must wait.
+    pub(crate) fn is_steady(&self, domain: &Domain, stream: InstanceStreamId) -> bool {
+        self.record.is_steady(domain, stream)
     }
 
     /// Whether the stanzas of `occupant` for `stream` must wait for a replayed join.
@@ -162,10 +168,7 @@ impl Rooms {
                     it.update.take()
                 });
                 let mut presence = update.unwrap_or_else(|| join.presence.clone());
-                if let Some(nick) = notice
-                    .nick
-                    .filter(|it| presence.nick().as_ref() != Some(it))
-                {
+                if let Some(nick) = notice.nick.filter(|it| presence.nick.as_ref() != Some(it)) {
                     presence = presence.renamed(&nick).unwrap_or(presence);
                 }
                 self.set(join, JoinPhase::Joined, Some(presence), now);
@@ -196,7 +199,7 @@ impl Rooms {
     fn refused(&mut self, join: Join, notice: &RoomNotice, error: RoomError, now: Instant) -> bool {
         let is_replayed = join.phase == JoinPhase::Replayed;
         let is_nick_change =
-            |it: &Presence| it.nick() == notice.nick && it.nick() != join.presence.nick();
+            |it: &Presence| it.nick == notice.nick && it.nick != join.presence.nick;
         let update = self.update_progress(join.id, |it| {
             it.update.take_if(|it| !is_replayed || is_nick_change(it))
         });
@@ -245,9 +248,9 @@ impl Rooms {
     ) {
         if (join.phase, phase) == (JoinPhase::Replayed, JoinPhase::Refused)
             && self.record.is_confirmed(join.id)
-            && let Some(nick) = join.presence.nick()
+            && let Some(nick) = &join.presence.nick
         {
-            self.notices.departed(&join.occupant, &nick);
+            self.notices.departed(&join.occupant, nick);
         }
         join.phase = phase;
         join.presence = presence.unwrap_or(join.presence);

@@ -57,7 +57,7 @@ impl Rejoin {
         source: &PresenceSource,
         bytes: &Bytes,
         stanzas: &[Stanza],
-    ) -> Option<Bytes> {
+    ) -> Option<Vec<Stanza>> {
         let (rejoins, is_replaying) = match source.rejoining() {
             Some(_) => (true, self.is_replaying.load(Ordering::Acquire)),
             None => (false, false),
@@ -99,17 +99,14 @@ impl Rejoin {
                 stream.is_none_or(|it| rooms.replays.observe(it, (bytes, stanza), now))
                     && notice.is_none_or(|(stream, notice)| rooms.notice(stream, notice, now))
             });
-            let stanzas = stanzas.iter().map(|it| bytes.slice_ref(it.span.of(bytes)));
-            stanzas
-                .zip(decisions)
-                .partition(|(_, is_routed)| *is_routed)
+            let decided = stanzas.iter().zip(decisions);
+            decided.partition(|(_, is_routed)| *is_routed)
         });
         for (stanza, _) in &withheld {
-            let stanza = Delivery::reply(stanza.clone(), 1);
+            let stanza = Delivery::reply(bytes.slice_ref(stanza.span.of(bytes)), 1);
             router.discard(&stanza, "the user stays in the room");
         }
-        let routed = || routed.iter().flat_map(|it| it.0.iter().copied()).collect();
-        (!withheld.is_empty()).then(routed)
+        (!withheld.is_empty()).then(|| routed.into_iter().map(|it| *it.0).collect())
     }
 
     /// Updates the record from the stanzas that `source` resends under `<uncertain/>`. Call

@@ -1,26 +1,22 @@
 //! Selects the stanzas of a delivery that a component must not receive (contract L2, G2, B2).
 
-use switchyard_listener::{AccessRule, Decision, Delivery, DeliveryPart, Progress, Span, Stanza};
+use switchyard_listener::{AccessRule, Decision, DeliveryPart, Progress, Span, Stanza};
 use tokio::time::Instant;
 
 use crate::instances::LocalInstance;
-use crate::stanzas::stanzas_in;
+use crate::stanzas::FramedDelivery;
 
 /// The stanzas for which `is_rejected` holds.
 pub(super) fn select(
-    delivery: &Delivery,
-    is_rejected: impl FnMut(&Stanza) -> bool,
+    delivery: &FramedDelivery,
+    mut is_rejected: impl FnMut(&Stanza) -> bool,
 ) -> Vec<DeliveryPart> {
-    parts(
-        stanzas_in(&delivery.bytes)
-            .into_iter()
-            .filter(is_rejected)
-            .map(|it| it.span),
-    )
+    let rejected = delivery.stanzas().iter().filter(|it| is_rejected(it));
+    parts(rejected.map(|it| it.span))
 }
 
 /// The stanzas whose sender `rule` denies. Consecutive stanzas of one sender share one decision.
-pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<DeliveryPart> {
+pub(super) fn denied(delivery: &FramedDelivery, rule: &AccessRule) -> Vec<DeliveryPart> {
     let mut last = None;
     select(delivery, |stanza| {
         let from = stanza.sender_in(&delivery.bytes);
@@ -30,9 +26,9 @@ pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<DeliveryPart
 }
 
 /// The responses to requests of an instance that has left.
-pub(super) fn orphans(delivery: &Delivery, instance: &LocalInstance) -> Vec<DeliveryPart> {
+pub(super) fn orphans(delivery: &FramedDelivery, instance: &LocalInstance) -> Vec<DeliveryPart> {
     let mut state = instance.state.lock();
-    if !state.may_have_strays(&delivery.bytes, Instant::now) {
+    if !state.may_have_strays(delivery, Instant::now) {
         return Vec::new();
     }
     select(delivery, |it| state.is_stray(&delivery.bytes, it))
@@ -62,7 +58,7 @@ fn parts(stanzas: impl Iterator<Item = Span>) -> Vec<DeliveryPart> {
 mod tests {
     use bytes::Bytes;
     use switchyard_listener::{
-        AccessClass, AccessClause, AccessPattern, AccessScope, JidPart, PartTest,
+        AccessClass, AccessClause, AccessPattern, AccessScope, Delivery, JidPart, PartTest,
     };
 
     use super::*;
@@ -83,10 +79,10 @@ mod tests {
         ])
     }
 
-    fn delivery(senders: &str) -> Delivery {
+    fn delivery(senders: &str) -> FramedDelivery {
         let stanza = |sender| format!("<message from='{sender}@a.example' to='b.example'/>");
         let stanzas: Vec<String> = senders.split_whitespace().map(stanza).collect();
-        Delivery::reply(Bytes::from(stanzas.concat()), stanzas.len() as u32)
+        Delivery::reply(Bytes::from(stanzas.concat()), stanzas.len() as u32).into()
     }
 
     #[test]
@@ -94,7 +90,10 @@ mod tests {
         assert!(denied(&delivery("alice carol"), &rule()).is_empty());
         let mut mixed = delivery("bob alice alice Bob bob carol");
         let denied = mixed.take_out(&denied(&mixed, &rule()));
-        for (part, expected) in [(mixed, "alice alice carol"), (denied, "bob Bob bob")] {
+        for (part, expected) in [
+            (mixed.into_delivery(), "alice alice carol"),
+            (denied, "bob Bob bob"),
+        ] {
             let expected = delivery(expected);
             assert_eq!(part.bytes, expected.bytes);
             assert_eq!(part.count, expected.count);

@@ -220,7 +220,7 @@ fn delegating_user(bytes: &[u8], stanza: &Stanza) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stanzas::stanzas_in;
+    use crate::stanzas::{StanzaBuffer, stanzas_in};
 
     fn bot() -> Domain {
         Domain::prepare("bot.example").unwrap()
@@ -302,10 +302,13 @@ mod tests {
         let mut all = candidates(Policy::Standby, &[0, 1, 2]);
         all[0].placement.is_draining = true;
         let tagged = |domain: &str, kind: &str| {
-            let (xml, mut out) = (format!("<iq type='{kind}' id=\"a'&amp;\"/>"), Vec::new());
+            let (xml, mut out) = (
+                format!("<iq type='{kind}' id=\"a'&amp;\"/>"),
+                StanzaBuffer::default(),
+            );
             let tag = Tag::new(&Domain::prepare(domain).unwrap(), all[2].instance);
             tag.write(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0], &mut out);
-            String::from_utf8(out).unwrap()
+            String::from_utf8(out.into_parts().0.into()).unwrap()
         };
         assert_eq!(choice(&all, &tagged("bot.example", "error")), Some(2));
         assert_eq!(choice(&all, &tagged("bot.example", "get")), Some(1));
@@ -313,8 +316,9 @@ mod tests {
         assert_eq!(choice(&all[..1], &tagged("bot.example", "result")), None);
 
         let mut bytes = tagged("bot.example", "result").into_bytes();
-        let stanza = stanzas_in(&bytes)[0];
-        assert_eq!(Tag::remove(&mut bytes, &stanza).unwrap(), b"a'&amp;");
+        let mut stanza = stanzas_in(&bytes)[0];
+        Tag::remove(&mut bytes, &mut stanza);
+        assert_eq!(stanza.id.unwrap().of(&bytes), b"a'&amp;");
         assert_eq!(
             bytes,
             format!("<iq type='result' id=\"a'&amp;\"{:22}/>", "").as_bytes()
@@ -359,11 +363,11 @@ mod tests {
             });
             assert_eq!(chosen.collect::<String>(), expected, "{policy}");
         }
-        let (xml, mut out) = (b"<iq id='1'/>", Vec::new());
+        let (xml, mut out) = (b"<iq id='1'/>", StanzaBuffer::default());
         let tag = Tag::new(&bot(), InstanceId((NodeId(11), RegistrationId(7))));
         tag.write(xml, &stanzas_in(xml)[0], &mut out);
         assert_eq!(
-            String::from_utf8(out).unwrap(),
+            String::from_utf8(out.into_parts().0.into()).unwrap(),
             "<iq id='swyd-faaba128faef72f3-1'/>"
         );
     }

@@ -61,7 +61,7 @@ impl RouteBatch {
     ) -> Vec<Result<Self, Delivery>> {
         let bytes = delivery.bytes.clone();
         let mut last: Option<(&[u8], bool)> = None;
-        let runs = split(delivery, |stanza| {
+        let runs = split(delivery.into(), |stanza| {
             let to = domain_of(stanza.recipient_in(&bytes));
             last.take_if(|(last, _)| *last != to);
             let (_, by_source) = last.get_or_insert_with(|| {

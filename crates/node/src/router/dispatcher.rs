@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use memchr::memmem;
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{
     Delivery, Domain, Origin, Outbox, Receipt, Sender, Stanza, Timestamp, jid,
@@ -22,10 +21,10 @@ use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{Resolver, RouteRequest};
 use super::route::{Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::federation::{BounceSink, S2sFailureKind};
-use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration, Tag};
+use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
 use crate::peer::{ConnectionRef, LinkBatch, ReturnReason};
 use crate::rooms::Rejoin;
-use crate::stanzas::{rewrite_addresses, stanzas_in};
+use crate::stanzas::{FramedDelivery, rewrite_addresses, stanzas_in};
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::{Rejections, Undeliverable};
@@ -131,7 +130,7 @@ impl Dispatcher {
         index: usize,
         seen: DispatchGeneration,
         envelope: &Envelope,
-        delivery: Delivery,
+        delivery: FramedDelivery,
     ) -> Result<(), (Delivery, SendRefusal)> {
         self.bouncing(|rejected| self.offer(targets, index, seen, envelope, delivery, rejected))
     }
@@ -142,7 +141,7 @@ impl Dispatcher {
         targets: &Targets,
         target: &RouteTarget,
         envelope: &Envelope,
-        delivery: Delivery,
+        delivery: FramedDelivery,
     ) -> Result<(), (Delivery, Blocked)> {
         self.bouncing(|rejected| self.offer_to(targets, target, envelope, delivery, rejected))
     }
@@ -169,7 +168,7 @@ impl Dispatcher {
         index: usize,
         seen: DispatchGeneration,
         envelope: &Envelope,
-        delivery: Delivery,
+        delivery: FramedDelivery,
         rejected: &mut Rejections,
     ) -> Result<(), (Delivery, SendRefusal)> {
         let target = &targets.all[index];
@@ -183,10 +182,10 @@ impl Dispatcher {
                 domain: envelope.to.clone(),
                 kind: QueueKind::Instance(slow),
             }) {
-                return Err((delivery, SendRefusal::Slow(slow)));
+                return Err((delivery.into_delivery(), SendRefusal::Slow(slow)));
             }
             if self.pending.generation() != seen.queues {
-                return Err((delivery, SendRefusal::Stale));
+                return Err((delivery.into_delivery(), SendRefusal::Stale));
             }
         }
         let is_held = several.is_some_and(|it| it.held.is_some());
@@ -203,7 +202,7 @@ impl Dispatcher {
         targets: &Targets,
         target: &RouteTarget,
         envelope: &Envelope,
-        delivery: Delivery,
+        delivery: FramedDelivery,
         rejected: &mut Rejections,
     ) -> Result<(), (Delivery, Blocked)> {
         if let RouteTarget::Uplink {
@@ -221,7 +220,7 @@ impl Dispatcher {
             && targets.selector.policy == Policy::Standby
             && !self.cluster.topology.has_lease()
         {
-            return Err((delivery, Blocked::Gone));
+            return Err((delivery.into_delivery(), Blocked::Gone));
         }
         let is_held = target.component().is_some_and(|it| it.held.is_some());
         let instance = target.component().and_then(|it| it.local.as_deref());
@@ -267,7 +266,7 @@ impl Dispatcher {
                         index,
                         seen,
                         &batch.envelope,
-                        batch.delivery,
+                        batch.delivery.into(),
                         rejected,
                     )
                     .err()?;
@@ -288,7 +287,7 @@ impl Dispatcher {
         batch: RouteBatch,
         ceiling: Ceiling,
     ) -> Option<RouteBatch> {
-        let attempt = self.egress.tracer.attempt(&batch.delivery);
+        let attempt = self.egress.tracer.attempt(&batch.delivery, None);
         let refused = self.pending.push_below(ceiling, key, batch);
         if refused.is_none() {
             attempt.record(|| {
@@ -378,13 +377,22 @@ impl Dispatcher {
     /// fenced.
     pub(super) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
         let mut replies = VecDeque::new();
-        self.build_errors(delivery, why, &mut replies);
+        self.build_errors(delivery, None, why, &mut replies);
         self.send_replies(replies);
     }
 
+    /// Like [`Self::bounce`].
+    pub(super) fn bounce_framed(self: &Arc<Self>, delivery: &FramedDelivery, why: Undeliverable) {
+        let mut replies = VecDeque::new();
+        self.build_errors(delivery, delivery.known_stanzas(), why, &mut replies);
+        self.send_replies(replies);
+    }
+
+    /// `known` are the stanzas of `delivery`, if it is framed.
     fn build_errors(
         &self,
         delivery: &Delivery,
+        known: Option<&[Stanza]>,
         why: Undeliverable,
         replies: &mut VecDeque<Replies>,
     ) {
@@ -392,18 +400,22 @@ impl Dispatcher {
             return self.egress.discard(delivery, why.error().1);
         }
         let sender = delivery.origin.as_ref().map(|origin| &*origin.sender);
-        let (mut framer, mut stanzas) = (Framer::for_stanzas(Limits::forwarded()), Vec::new());
-        // A bounce to a strict listener leaves out a payload that the listener filters.
-        if !sender.is_some_and(|it| it.outbox.is_strict()) {
-            framer = framer.lenient();
-        }
-        framer.read_elements(&delivery.bytes, usize::MAX, &mut stanzas);
+        let mut parsed = Vec::new();
+        let stanzas: &[Stanza] = match known {
+            // A bounce to a strict listener leaves out a payload that the listener filters, which
+            // only a strict framer marks.
+            _ if sender.is_some_and(|it| it.outbox.is_strict()) => {
+                let mut framer = Framer::for_stanzas(Limits::forwarded());
+                framer.read_elements(&delivery.bytes, usize::MAX, &mut parsed);
+                &parsed
+            }
+            Some(known) => known,
+            None => &stanzas_in(&delivery.bytes),
+        };
         let is_remote = |address: &[u8]| {
             jid::prepared_domain(address).is_ok_and(|it| !self.resolver.domains.contains(&it))
         };
-        let removals = self
-            .rejoin
-            .watch_bounces(delivery, &stanzas, why, is_remote);
+        let removals = self.rejoin.watch_bounces(delivery, stanzas, why, is_remote);
         replies.extend(removals.map(|it| (None, it)));
         if delivery.is_fenced() {
             let why = "the sender's connection broke before the stanza was acknowledged";
@@ -425,7 +437,7 @@ impl Dispatcher {
             substitutes,
         } = bounce::errors(
             delivery,
-            &stanzas,
+            stanzas,
             why,
             is_remote,
             is_spared,
@@ -518,25 +530,19 @@ impl Dispatcher {
                 }
             }
             for (delivery, why) in rejected {
-                self.build_errors(&delivery, why, &mut queue);
+                self.build_errors(&delivery, None, why, &mut queue);
             }
         }
     }
 
     /// Queues `replies` for the connection of `outbox`. Returns them, with their tags, if it has
     /// ended.
-    fn reply_directly(&self, outbox: &Outbox, mut replies: Delivery) -> Option<Delivery> {
+    fn reply_directly(&self, outbox: &Outbox, replies: Delivery) -> Option<Delivery> {
+        let mut replies = FramedDelivery::from(replies);
         if outbox.close_reason().is_some() {
             return self.egress.reply_to(outbox, replies).err();
         }
-        let has_responses =
-            memmem::find(&replies.bytes, b"<iq").is_some() || Tag::may_be_in(&replies.bytes);
-        let stanzas = if has_responses {
-            stanzas_in(&replies.bytes)
-        } else {
-            Vec::new()
-        };
-        let instance = stanzas.iter().find_map(|stanza| {
+        let instance = replies.iqs().find_map(|stanza| {
             let to = jid::prepared_domain(stanza.recipient_in(&replies.bytes)).ok()?;
             Some((self.cluster.locals.with_outbox(to.as_str(), outbox)?, to))
         });

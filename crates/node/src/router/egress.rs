@@ -18,9 +18,10 @@ use super::route::{ComponentTarget, RouteSink, RouteTarget, Targets};
 use crate::federation::{BounceSink, Federation};
 use crate::instances::LocalInstance;
 use crate::peer::{DeliveryOutcome, InstanceSetHash, LinkBatch, SendError};
-use crate::stanzas::{canonical_sender, rewrite_addresses};
+use crate::rooms::Recorded;
+use crate::stanzas::{FramedDelivery, canonical_sender, rewrite_addresses};
 use crate::telemetry::metrics::Count;
-use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
+use crate::telemetry::trace::{PendingStep, TraceAction, TraceEvent, Tracer};
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::units;
 use crate::uplink::Uplink;
@@ -62,10 +63,11 @@ impl Egress {
         &self,
         (targets, target): (&Targets, &RouteTarget),
         envelope: &Envelope,
-        delivery: Delivery,
+        delivery: Recorded,
         returns: &Arc<impl BounceSink>,
         rejected: &mut Rejections,
     ) -> Sent {
+        let delivery = delivery.into_framed();
         match target {
             RouteTarget::Component(component) => match self.announce(targets, component) {
                 Ok(()) => self.send_to_component(
@@ -75,17 +77,23 @@ impl Egress {
                     delivery,
                     rejected,
                 ),
-                Err(blocked) => Err((delivery, blocked)),
+                Err(blocked) => Err((delivery.into_delivery(), blocked)),
             },
             RouteTarget::Uplink {
                 uplink,
                 sink: Some(sink),
                 ..
-            } => self.send_to_uplink(uplink, sink, envelope, delivery, rejected),
-            RouteTarget::Uplink { sink: None, .. } => Err((delivery, Blocked::Gone)),
-            RouteTarget::Server(federation) => {
-                self.send_to_server(federation, envelope, delivery, returns, rejected)
+            } => self.send_to_uplink(uplink, sink, envelope, delivery.into_delivery(), rejected),
+            RouteTarget::Uplink { sink: None, .. } => {
+                Err((delivery.into_delivery(), Blocked::Gone))
             }
+            RouteTarget::Server(federation) => self.send_to_server(
+                federation,
+                envelope,
+                delivery.into_delivery(),
+                returns,
+                rejected,
+            ),
         }
     }
 
@@ -110,7 +118,7 @@ impl Egress {
             };
             let serves = (serves_all || component.is_active).then_some(serves);
             announcements.replay(component.stream, serves, |stanza| {
-                let delivery = self.announcement(stanza, 1);
+                let delivery = self.announcement(stanza, 1).into();
                 let envelope = Envelope {
                     needs_inspection: true,
                     ..Envelope::new(announcements.domain.clone(), 0)
@@ -145,11 +153,11 @@ impl Egress {
         };
         // The replay task retries those that do not fit.
         let _blocked = self.announce(targets, component);
-        let (mut delivery, mut rejected) = (self.announcement(stanzas, count), Vec::new());
+        let (mut delivery, mut rejected) = (self.announcement(stanzas, count).into(), Vec::new());
         self.apply_rules(outbox, &mut delivery, &mut rejected);
         if delivery.count > 0 {
             // If the stream has ended, its successor gets them.
-            let _closed = outbox.push_reply(delivery);
+            let _closed = outbox.push_reply(delivery.into_delivery());
         }
     }
 
@@ -174,7 +182,7 @@ impl Egress {
         component: &ComponentTarget,
         set_hash: InstanceSetHash,
         envelope: &Envelope,
-        mut delivery: Delivery,
+        mut delivery: FramedDelivery,
         rejected: &mut Rejections,
     ) -> Sent {
         if component.is_internal
@@ -183,11 +191,11 @@ impl Egress {
                 .as_ref()
                 .is_some_and(|it| it.sender.is_outside)
         {
-            rejected.push((delivery, Undeliverable::UnknownDomain));
+            rejected.push((delivery.into_delivery(), Undeliverable::UnknownDomain));
             return Ok(());
         }
         let Some(sink) = &component.sink else {
-            return Err((delivery, Blocked::Gone));
+            return Err((delivery.into_delivery(), Blocked::Gone));
         };
         if envelope.needs_inspection {
             let parts =
@@ -226,7 +234,7 @@ impl Egress {
     pub(super) fn apply_rules(
         &self,
         outbox: &Outbox,
-        delivery: &mut Delivery,
+        delivery: &mut FramedDelivery,
         rejected: &mut Rejections,
     ) {
         reject(
@@ -268,7 +276,7 @@ impl Egress {
             sink,
             InstanceSetHash::default(),
             &envelope.to,
-            delivery,
+            delivery.into(),
             &self.metrics.to_remote,
         )
     }
@@ -302,7 +310,7 @@ impl Egress {
             delivery.bytes = respell_for_stream(&bytes, from, to);
         }
         delivery.bytes = for_servers(&delivery.bytes).unwrap_or(delivery.bytes);
-        self.push_to_outbox(&outbox, delivery, &self.metrics.to_remote)
+        self.push_to_outbox(&outbox, delivery.into(), &self.metrics.to_remote)
             .map_err(|(delivery, blocked)| {
                 let blocked = if let Blocked::Gone = blocked {
                     Blocked::Reopening(outbox)
@@ -320,7 +328,7 @@ impl Egress {
         sink: &RouteSink,
         set_hash: InstanceSetHash,
         to: &Domain,
-        delivery: Delivery,
+        delivery: FramedDelivery,
         local: &Count,
     ) -> Sent {
         let (link, destination) = match sink {
@@ -328,12 +336,12 @@ impl Egress {
             RouteSink::Outbox(outbox) => return self.push_to_outbox(outbox, delivery, local),
             RouteSink::Link(link, destination) => (link, destination),
         };
-        let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
+        let (count, attempt) = (delivery.count, self.attempt(&delivery));
         match link.try_send(LinkBatch::new(
             destination.clone(),
             to.clone(),
             set_hash,
-            delivery,
+            delivery.into_delivery(),
         )) {
             Ok(()) => {
                 attempt.record(|| {
@@ -352,9 +360,18 @@ impl Egress {
         }
     }
 
-    fn push_to_outbox(&self, outbox: &Arc<Outbox>, delivery: Delivery, counter: &Count) -> Sent {
-        let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
-        match outbox.push(delivery) {
+    fn attempt(&self, delivery: &FramedDelivery) -> PendingStep<'_> {
+        self.tracer.attempt(delivery, delivery.known_stanzas())
+    }
+
+    fn push_to_outbox(
+        &self,
+        outbox: &Arc<Outbox>,
+        delivery: FramedDelivery,
+        counter: &Count,
+    ) -> Sent {
+        let (count, attempt) = (delivery.count, self.attempt(&delivery));
+        match outbox.push_framed(delivery) {
             Ok(()) => {
                 attempt.record(|| queued_event(outbox));
                 counter.add(count.into());
@@ -373,9 +390,9 @@ impl Egress {
     pub(super) fn accept_from_peer(
         &self,
         instance: &LocalInstance,
-        mut delivery: Delivery,
+        delivery: Recorded,
     ) -> DeliveryOutcome {
-        let outbox = &*instance.outbox;
+        let (outbox, mut delivery) = (&*instance.outbox, delivery.into_framed());
         for outcome in [DeliveryOutcome::Denied, DeliveryOutcome::Filtered] {
             let is_filter = outcome == DeliveryOutcome::Filtered;
             let parts = if is_filter {
@@ -389,7 +406,7 @@ impl Egress {
             drop(delivery.take_out(&parts));
             match &delivery.receipt {
                 _ if delivery.count == 0 => {
-                    delivery.refuse();
+                    delivery.into_delivery().refuse();
                     return outcome;
                 }
                 Some(receipt) if is_filter => receipt.filtered(&parts),
@@ -397,11 +414,11 @@ impl Egress {
                 None => {}
             }
         }
-        let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
+        let (count, attempt) = (delivery.count, self.attempt(&delivery));
         instance.receive(&mut delivery);
         let pushed = match Uplink::domain_in(&instance.name) {
-            Some(_) => outbox.push_from_peer(delivery),
-            None => instance.deliver(delivery, |it| outbox.push_from_peer(it)),
+            Some(_) => outbox.push_framed_from_peer(delivery),
+            None => instance.deliver(delivery, |it| outbox.push_framed_from_peer(it)),
         };
         let (delivery, outcome) = match pushed {
             Ok(()) => {
@@ -425,7 +442,11 @@ impl Egress {
     /// # Errors
     ///
     /// Returns the replies if the connection has ended.
-    pub(super) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
+    pub(super) fn reply_to(
+        &self,
+        outbox: &Outbox,
+        mut replies: FramedDelivery,
+    ) -> Result<(), Delivery> {
         let parts = denied(outbox, &replies);
         if !parts.is_empty() {
             self.discard(
@@ -436,7 +457,7 @@ impl Egress {
         if replies.count == 0 {
             return Ok(());
         }
-        outbox.push_reply(replies)
+        outbox.push_reply(replies.into_delivery())
     }
 
     /// Counts stanzas that are neither delivered nor bounced.
@@ -448,7 +469,7 @@ impl Egress {
     }
 
     /// The stanzas that a `strict` listener filters. Counts and logs them.
-    fn filtered(&self, outbox: &Outbox, delivery: &Delivery) -> Vec<DeliveryPart> {
+    fn filtered(&self, outbox: &Outbox, delivery: &FramedDelivery) -> Vec<DeliveryPart> {
         if !outbox.is_strict() {
             return Vec::new();
         }
@@ -471,7 +492,7 @@ impl Egress {
 }
 
 fn reject(
-    delivery: &mut Delivery,
+    delivery: &mut FramedDelivery,
     parts: &[DeliveryPart],
     why: Undeliverable,
     rejected: &mut Rejections,
@@ -481,13 +502,13 @@ fn reject(
     }
 }
 
-fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<DeliveryPart> {
+fn denied(outbox: &Outbox, delivery: &FramedDelivery) -> Vec<DeliveryPart> {
     outbox
         .access()
         .map_or_else(Vec::new, |rule| admission::denied(delivery, &rule))
 }
 
-fn denied_or_orphaned(instance: &LocalInstance, delivery: &Delivery) -> Vec<DeliveryPart> {
+fn denied_or_orphaned(instance: &LocalInstance, delivery: &FramedDelivery) -> Vec<DeliveryPart> {
     let denied = denied(&instance.outbox, delivery);
     let orphans = admission::orphans(delivery, instance);
     if denied.is_empty() || orphans.is_empty() {

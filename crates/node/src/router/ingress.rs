@@ -22,6 +22,7 @@ use crate::instances::{
 use crate::peer::{
     DeliveryOutcome, Destination, LinkBatch, LinkPeer, LocalDelivery, ReturnReason, ReturnSink,
 };
+use crate::rooms::Recorded;
 use crate::task::spawn;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
@@ -133,17 +134,17 @@ impl LocalDelivery for Switch {
                 .uplinks
                 .record_sent(domain, &delivery.bytes);
         }
-        if to.is_from_version_1() {
-            return accept_from_version_1(&self.dispatcher, &instance, delivery);
-        }
-        let accept = |it| self.dispatcher.egress.accept_from_peer(&instance, it);
+        let accept = |it| match to.is_from_version_1() {
+            true => accept_from_version_1(&self.dispatcher, &instance, it),
+            false => self.dispatcher.egress.accept_from_peer(&instance, it),
+        };
         let is_taken = |it: &DeliveryOutcome| {
             matches!(it, DeliveryOutcome::Accepted | DeliveryOutcome::Congested)
         };
         self.dispatcher.rejoin.deliver_after_joins(
             &self.dispatcher,
             Some(&instance),
-            delivery,
+            delivery.into(),
             accept,
             (DeliveryOutcome::Accepted, is_taken),
         )
@@ -182,7 +183,7 @@ fn accept_open_ids(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
 fn accept_from_version_1(
     dispatcher: &Arc<Dispatcher>,
     instance: &LocalInstance,
-    mut delivery: Delivery,
+    mut delivery: Recorded,
 ) -> DeliveryOutcome {
     let mut rejected = Vec::new();
     dispatcher
@@ -191,13 +192,13 @@ fn accept_from_version_1(
     match rejected[..] {
         [] => return dispatcher.egress.accept_from_peer(instance, delivery),
         [(_, Undeliverable::Denied)] if delivery.count == 0 => {
-            delivery.refuse();
+            delivery.into_framed().into_delivery().refuse();
             return DeliveryOutcome::Denied;
         }
         _ => {}
     }
-    let receipt = delivery.receipt.take();
-    dispatcher.adopt(&mut delivery);
+    let receipt = delivery.take_receipt();
+    dispatcher.adopt(delivery.unframed());
     let outcome = if delivery.count == 0 {
         DeliveryOutcome::Accepted
     } else {

@@ -164,25 +164,25 @@ impl RoomRouter for Arc<Dispatcher> {
     }
 
     fn release(&self, released: ReleasedDelivery, rejected: &mut Rejections) -> Option<Delivery> {
-        let ReleasedDelivery {
-            domain,
-            stream,
-            delivery,
-        } = released;
+        let (domain, stream) = (released.domain.clone(), released.stream);
         let targets = self.resolver.instances(&domain);
         let is_meant =
             |it: &ComponentTarget| it.local.is_some() && Some(it.stream.id(it.node)) == stream;
         let mut all = targets.all.iter();
         let Some(target) = all.find(|it| it.component().is_some_and(is_meant)) else {
-            return Some(delivery);
+            return Some(released.delivery);
         };
         let envelope = Envelope {
             needs_inspection: true,
             ..Envelope::new(domain, 0)
         };
-        let sent = self
-            .egress
-            .try_send((&targets, target), &envelope, delivery, self, rejected);
+        let sent = self.egress.try_send(
+            (&targets, target),
+            &envelope,
+            released.into(),
+            self,
+            rejected,
+        );
         sent.err().map(|(delivery, _)| delivery)
     }
 

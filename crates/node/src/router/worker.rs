@@ -261,7 +261,7 @@ impl Worker {
     ) -> StepResult {
         let sent = self
             .dispatcher
-            .send(targets, index, seen, envelope, delivery);
+            .send(targets, index, seen, envelope, delivery.into());
         if !matches!(
             sent,
             Err((_, SendRefusal::Blocked(Blocked::Gone) | SendRefusal::Stale))
@@ -328,7 +328,10 @@ impl Worker {
         if let Route::Send(targets) = route
             && let Some(target) = targets.all.iter().find(is_it)
         {
-            return match self.dispatcher.send_to(targets, target, envelope, delivery) {
+            return match self
+                .dispatcher
+                .send_to(targets, target, envelope, delivery.into())
+            {
                 Ok(()) => Ok(()),
                 Err((delivery, Blocked::Full(sink))) => {
                     let blocker = Blocker::Full(sink, delivery.bytes.len());

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::compactor::{COPIED_BELOW, unshare};
-use super::{CloseReason, Delivery, LARGE_BYTES, Loan, Outbox, OutboxState};
+use super::{CloseReason, Delivery, FramedDelivery, LARGE_BYTES, Loan, Outbox, OutboxState};
 use crate::meter::{Backlog, BlockReason};
 
 /// Small deliveries are copied once this much is queued, so that memory stays proportional to the
@@ -32,12 +32,17 @@ const SHRINK_ABOVE: usize = 1024;
 /// slot.
 const BOUNCE_OVERHEAD: usize = 256;
 /// Bytes charged for the queue slot of a reply. The queue grows by doubling.
-const SLOT_SIZE: usize = 2 * size_of::<Delivery>();
+const SLOT_SIZE: usize = 2 * size_of::<(Delivery, Box<[u32]>)>();
 
 /// Receives the deliveries that a writer takes from an outbox.
 pub(crate) trait DeliverySink {
     fn has_room(&self) -> bool;
     fn push(&mut self, delivery: Delivery);
+
+    /// `lengths` are those of the stanzas in `delivery`, or empty if they are not known.
+    fn push_measured(&mut self, delivery: Delivery, _lengths: &[u32]) {
+        self.push(delivery);
+    }
 }
 
 /// Returns a delivery that an outbox rejected.
@@ -79,6 +84,12 @@ impl Outbox {
     /// [`PushError::Full`] while the outbox is congested: retry after [`Self::wait_for_room`].
     /// [`PushError::Closed`] once it is closed.
     pub fn push(&self, delivery: Delivery) -> Result<(), PushError> {
+        self.push_framed(delivery.into())
+    }
+
+    /// Like [`Self::push`].
+    #[doc(hidden)]
+    pub fn push_framed(&self, delivery: FramedDelivery) -> Result<(), PushError> {
         self.push_from(PushSource::Local, delivery)
     }
 
@@ -88,6 +99,12 @@ impl Outbox {
     ///
     /// [`PushError::Full`] at the hard limit, and [`PushError::Closed`] once the outbox is closed.
     pub fn push_from_peer(&self, delivery: Delivery) -> Result<(), PushError> {
+        self.push_framed_from_peer(delivery.into())
+    }
+
+    /// Like [`Self::push_from_peer`].
+    #[doc(hidden)]
+    pub fn push_framed_from_peer(&self, delivery: FramedDelivery) -> Result<(), PushError> {
         self.push_from(PushSource::Peer, delivery)
     }
 
@@ -98,7 +115,7 @@ impl Outbox {
     ///
     /// Returns the reply once the outbox is closed.
     pub fn push_reply(&self, reply: Delivery) -> Result<(), Delivery> {
-        self.push_from(PushSource::Reply, reply)
+        self.push_from(PushSource::Reply, reply.into())
             .map_err(PushError::into_delivery)
     }
 
@@ -158,7 +175,15 @@ impl Outbox {
         }
     }
 
-    fn push_from(&self, source: PushSource, mut delivery: Delivery) -> Result<(), PushError> {
+    fn push_from(&self, source: PushSource, delivery: FramedDelivery) -> Result<(), PushError> {
+        // Only a writer that expects replies puts pings between the stanzas of a delivery.
+        let lengths = match delivery.known_stanzas() {
+            Some(stanzas @ [_, _, ..]) if self.needs_input.load(Ordering::Relaxed) => {
+                stanzas.iter().map(|it| it.span.len() as u32).collect()
+            }
+            _ => Box::default(),
+        };
+        let mut delivery = delivery.into_delivery();
         let writer = {
             let mut state = self.state.lock();
             if state.closed.is_some() {
@@ -181,7 +206,7 @@ impl Outbox {
             if is_excess || account.needs_loan(length) {
                 delivery.bytes = account.lend(delivery.bytes);
             }
-            state.push(delivery);
+            state.push(delivery, lengths);
             if state.bytes >= self.limits.soft || state.cost + state.taken >= account.part() {
                 self.set_congested(true);
             }
@@ -268,7 +293,10 @@ impl Outbox {
         let state = &mut *self.state.lock();
         state.queue.shrink_to_fit();
         if !state.is_draining && std::mem::take(&mut state.has_slices) {
-            state.queue.iter_mut().for_each(|it| unshare(&mut it.bytes));
+            state
+                .queue
+                .iter_mut()
+                .for_each(|(it, _)| unshare(&mut it.bytes));
         }
     }
 
@@ -301,8 +329,12 @@ impl Outbox {
         if state.replies == 0 {
             return 0;
         }
-        let ahead = state.queue.iter().rev().skip_while(|it| !it.is_reply());
-        ahead.map(|it| u64::from(it.count)).sum()
+        let ahead = state
+            .queue
+            .iter()
+            .rev()
+            .skip_while(|(it, _)| !it.is_reply());
+        ahead.map(|(it, _)| u64::from(it.count)).sum()
     }
 
     /// The queued bytes, excluding those that the writer has taken.
@@ -315,7 +347,7 @@ impl Outbox {
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
-        state.stalled + state.queue.iter().map(Delivery::backlog).sum()
+        state.stalled + state.queue.iter().map(|(it, _)| it.backlog()).sum()
     }
 }
 
@@ -399,7 +431,8 @@ impl Outbox {
         (state.bytes, state.replies, state.cost) = (0, 0, 0);
         state.share.set(0);
         state.compactor.shrink();
-        std::mem::take(&mut state.queue).into()
+        let queue = std::mem::take(&mut state.queue);
+        queue.into_iter().map(|(it, _)| it).collect()
     }
 
     /// True once the connection has ended and every accepted stanza was written or returned to the
@@ -451,23 +484,23 @@ impl OutboxState {
         }
     }
 
-    fn push(&mut self, delivery: Delivery) {
+    fn push(&mut self, delivery: Delivery, lengths: Box<[u32]>) {
         self.bytes += delivery.bytes.len();
         self.replies += delivery.reply_bytes();
         self.cost += delivery.cost();
         self.share.set(self.cost + self.taken);
-        self.queue.push_back(delivery);
+        self.queue.push_back((delivery, lengths));
     }
 
     fn take_into(&mut self, batch: &mut impl DeliverySink) {
         let (before, replies) = (self.cost, self.replies);
         while batch.has_room()
-            && let Some(delivery) = self.queue.pop_front()
+            && let Some((delivery, lengths)) = self.queue.pop_front()
         {
             self.bytes -= delivery.bytes.len();
             self.replies -= delivery.reply_bytes();
             self.cost -= delivery.cost();
-            batch.push(delivery);
+            batch.push_measured(delivery, &lengths);
         }
         (self.taken, self.taken_replies) = (before - self.cost, replies - self.replies);
         self.share.set(before);

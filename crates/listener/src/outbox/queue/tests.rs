@@ -409,7 +409,7 @@ fn small_deliveries_do_not_keep_large_buffers_alive() {
         .queue
         .iter()
         .zip(state.queue.iter().skip(1))
-        .filter(|(one, next)| one.bytes.as_ptr_range().end == next.bytes.as_ptr())
+        .filter(|((one, _), (next, _))| one.bytes.as_ptr_range().end == next.bytes.as_ptr())
         .count();
     assert!(copied > 1000, "{copied}");
     drop(state);

@@ -14,8 +14,9 @@ pub(crate) trait Prober: Send + Sync {
     /// Whether the writer must take nothing from `outbox` until `waker` is woken.
     fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool;
 
-    /// Queues `delivery`, and may put probes between its stanzas.
-    fn queue(&mut self, delivery: Delivery, ledger: &mut Ledger) {
+    /// Queues `delivery`, and may put probes between its stanzas. `lengths` are theirs, or empty if
+    /// they are not known.
+    fn queue(&mut self, delivery: Delivery, _lengths: &[u32], ledger: &mut Ledger) {
         ledger.push(delivery);
     }
 
@@ -32,6 +33,10 @@ impl DeliverySink for Probed<'_> {
     }
 
     fn push(&mut self, delivery: Delivery) {
-        self.0.queue(delivery, self.1);
+        self.push_measured(delivery, &[]);
+    }
+
+    fn push_measured(&mut self, delivery: Delivery, lengths: &[u32]) {
+        self.0.queue(delivery, lengths, self.1);
     }
 }

@@ -82,12 +82,18 @@ impl Stanza {
         self.hazard.is_some()
     }
 
-    /// A copy with all spans shifted forward `by` bytes.
+    /// A copy with all spans shifted forward `by` bytes, modulo 2³².
     #[inline(always)]
     pub(crate) fn moved(self, by: u32) -> Self {
+        self.map_offsets(|it| it.wrapping_add(by))
+    }
+
+    /// A copy with `map` applied to both ends of each span.
+    #[inline(always)]
+    pub(crate) fn map_offsets(self, map: impl Fn(u32) -> u32) -> Self {
         let moved = |span: Span| Span {
-            start: span.start + by,
-            end: span.end + by,
+            start: map(span.start),
+            end: map(span.end),
         };
         Self {
             kind: self.kind,

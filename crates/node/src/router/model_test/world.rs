@@ -240,7 +240,7 @@ impl World {
             |_| Requester::Tagged(tag),
             tokio::time::Instant::now(),
         );
-        let response = str::from_utf8(&request.unwrap())
+        let response = str::from_utf8(&request.unwrap().into_parts().0)
             .unwrap()
             .replace("'get'", "'result'");
         self.stanzas.push(StanzaRecord {
@@ -531,12 +531,9 @@ impl World {
                             ..Default::default()
                         })
                         .unwrap();
-                        let restored = receiver
-                            .local
-                            .state
-                            .lock()
-                            .receive(&bytes, tokio::time::Instant::now);
-                        written.push(restored.unwrap_or(bytes));
+                        let mut delivery = switchyard_listener::Delivery::reply(bytes, 1).into();
+                        receiver.local.receive(&mut delivery);
+                        written.push(delivery.into_delivery().bytes);
                     } else {
                         reject(&link, seq, Reason::Lost);
                     }

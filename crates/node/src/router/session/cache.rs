@@ -11,6 +11,7 @@ use switchyard_listener::{Domain, Stanza, filter, jid};
 use crate::router::batch::Envelope;
 use crate::router::dispatcher::DispatchGeneration;
 use crate::router::route::{Route, Wait};
+use crate::stanzas::StanzaBuffer;
 
 /// A connection caches up to `MAX_NAMES` spellings, or `MIN_NAMES` when the node has `NODE_NAMES`
 /// in all.
@@ -35,15 +36,9 @@ pub(super) struct CacheEntry {
     /// When the route was resolved.
     pub(super) generation: DispatchGeneration,
     /// Stanzas being coalesced, by target.
-    pub(super) buffers: Vec<CoalesceBuffer>,
+    pub(super) buffers: Vec<StanzaBuffer>,
     /// The sender timed out on the full receiver, which has taken nothing from it since.
     pub(super) is_stalled: bool,
-}
-
-#[derive(Default)]
-pub(super) struct CoalesceBuffer {
-    pub(super) bytes: Vec<u8>,
-    pub(super) count: u32,
 }
 
 impl RouteCache {

@@ -24,7 +24,7 @@ use switchyard_listener::{
 use tokio::time::{Instant, timeout};
 
 use self::backpressure::{Backpressure, BackpressureAction, RefusedBatch, TrafficTracker};
-use self::cache::{CoalesceBuffer, RouteCache, StanzaRun};
+use self::cache::{RouteCache, StanzaRun};
 pub(crate) use self::context::SessionContext;
 use self::epochs::Epochs;
 use self::source::IqSource;
@@ -34,7 +34,7 @@ use super::egress::Blocked;
 use super::pending::{QueueKey, QueueKind};
 use super::route::{Route, Wait};
 use crate::rooms::PresenceSource;
-use crate::stanzas::stanzas_in;
+use crate::stanzas::{FramedDelivery, StanzaBuffer};
 use crate::undeliverable::Undeliverable;
 
 /// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with
@@ -173,19 +173,21 @@ impl RouterSession {
         }
     }
 
+    fn framed(&mut self, bytes: Bytes, stanzas: Vec<Stanza>) -> FramedDelivery {
+        FramedDelivery::new(self.delivery(bytes, stanzas.len() as u32), stanzas)
+    }
+
     /// Appends a run to the buffer of its target. True when that buffer is full.
-    fn coalesce(&mut self, slot: usize, target: usize, count: usize, bytes: &[u8]) -> bool {
+    fn coalesce(&mut self, slot: usize, target: usize, bytes: &[u8], run: &[Stanza]) -> bool {
         let buffers = &mut self.cache.entries[slot].buffers;
         if buffers.is_empty() {
             self.dirty.push(slot);
         }
         if buffers.len() <= target {
-            buffers.resize_with(target + 1, CoalesceBuffer::default);
+            buffers.resize_with(target + 1, StanzaBuffer::default);
         }
-        let buffer = &mut buffers[target];
-        buffer.bytes.extend_from_slice(bytes);
-        buffer.count += count as u32;
-        buffer.bytes.len() >= MAX_TARGET_BYTES
+        buffers[target].extend(bytes, run);
+        buffers[target].len() >= MAX_TARGET_BYTES
     }
 
     async fn flush_entry(&mut self, slot: usize) {
@@ -193,9 +195,10 @@ impl RouterSession {
         for (target, buffer) in buffers
             .into_iter()
             .enumerate()
-            .filter(|(_, it)| it.count > 0)
+            .filter(|(_, it)| !it.is_empty())
         {
-            let delivery = self.delivery(buffer.bytes.into_boxed_slice().into(), buffer.count);
+            let (bytes, stanzas) = buffer.into_parts();
+            let delivery = self.framed(bytes, stanzas);
             if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
                 self.retry_or_queue(slot, delivery, refusal).await;
             }
@@ -216,7 +219,7 @@ impl RouterSession {
         &mut self,
         slot: usize,
         target: usize,
-        delivery: Delivery,
+        delivery: FramedDelivery,
     ) -> Result<(), (Delivery, SendRefusal)> {
         let (dispatcher, entry) = (&self.context.dispatcher, &mut self.cache.entries[slot]);
         match &entry.route {
@@ -226,10 +229,10 @@ impl RouterSession {
                 Ok(())
             }
             Route::Bounce(why) => {
-                dispatcher.bounce(&delivery, *why);
+                dispatcher.bounce_framed(&delivery, *why);
                 Ok(())
             }
-            _ => Err((delivery, SendRefusal::Stale)),
+            _ => Err((delivery.into_delivery(), SendRefusal::Stale)),
         }
     }
 
@@ -279,7 +282,7 @@ impl RouterSession {
             {
                 entry.generation = now;
             }
-            (batch.delivery, refusal) = match self.try_send(slot, 0, batch.delivery) {
+            (batch.delivery, refusal) = match self.try_send(slot, 0, batch.delivery.into()) {
                 Ok(()) => return,
                 Err(refused) => refused,
             };
@@ -331,20 +334,17 @@ impl RouteSession for RouterSession {
             bytes,
             stanzas,
         );
-        let kept = kept.map(|bytes| (stanzas_in(&bytes), bytes));
-        let (stanzas, bytes) = kept
-            .as_ref()
-            .map_or((stanzas, bytes), |(stanzas, bytes)| (stanzas, bytes));
+        let stanzas = kept.as_deref().unwrap_or(stanzas);
         let send = || IqSource::send(&mut self.iq_source, resolver, outbox, bytes, stanzas);
         let tagged = self.is_component.then(send).flatten();
-        let tagged = tagged.map(|bytes| (stanzas_in(&bytes), bytes));
-        if let Some((kept, _)) = tagged.as_ref().filter(|it| it.0.len() < stanzas.len()) {
+        let tagged = tagged.map(StanzaBuffer::into_parts);
+        if let Some((_, kept)) = tagged.as_ref().filter(|it| it.1.len() < stanzas.len()) {
             let dropped = &self.context.dispatcher.egress.metrics.dropped;
             dropped.add((stanzas.len() - kept.len()) as u64);
         }
         let (stanzas, bytes) = tagged
             .as_ref()
-            .map_or((stanzas, bytes), |(stanzas, bytes)| (stanzas, bytes));
+            .map_or((stanzas, bytes), |(bytes, stanzas)| (stanzas, bytes));
         let now = Timestamp::now();
         if self.dirty.is_empty() {
             self.read_at = now;
@@ -391,8 +391,8 @@ impl RouteSession for RouterSession {
             };
             match entry.route {
                 Route::Send(_) if is_burst && !is_uplink && range.len() < SHORT_RUN => {
-                    buffered += range.len();
-                    if self.coalesce(slot, target, run.len, &bytes[range]) {
+                    buffered += range.len() + size_of_val(members);
+                    if self.coalesce(slot, target, bytes, members) {
                         self.flush().await;
                     }
                 }
@@ -412,7 +412,7 @@ impl RouteSession for RouterSession {
                     if range.len() >= SHORT_RUN {
                         self.flush().await;
                     }
-                    let delivery = self.delivery(bytes.slice(range), run.len as u32);
+                    let delivery = self.framed(bytes.slice(range), members.to_vec());
                     if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
                         Box::pin(self.retry_or_queue(slot, delivery, refusal)).await;
                     }

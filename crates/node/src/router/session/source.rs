@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{Outbox, Stanza, StanzaKind};
 use tokio::time::Instant;
 
 use crate::instances::{LocalInstance, Requester, RouteGeneration, Tag};
 use crate::router::resolver::Resolver;
+use crate::stanzas::StanzaBuffer;
 
 /// The connection's instance, with the decision for the last source domain.
 pub(super) struct IqSource {
@@ -28,7 +28,7 @@ impl IqSource {
         outbox: &Outbox,
         bytes: &[u8],
         stanzas: &[Stanza],
-    ) -> Option<Bytes> {
+    ) -> Option<StanzaBuffer> {
         let mut iqs = stanzas
             .iter()
             .filter(|it| it.kind == StanzaKind::Iq)

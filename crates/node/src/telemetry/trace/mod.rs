@@ -7,4 +7,4 @@ mod tracer;
 
 pub(crate) use event::{TraceAction, TraceEvent, TraceRecord};
 pub(crate) use filter::{JidPattern, TraceFilter};
-pub(crate) use tracer::{Trace, TraceAccess, Tracer};
+pub(crate) use tracer::{PendingStep, Trace, TraceAccess, Tracer};

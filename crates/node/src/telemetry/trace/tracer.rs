@@ -69,7 +69,15 @@ pub(crate) struct Trace {
 
 /// A run of stanzas, captured before it is handed over. The time is taken early, because the next
 /// step can happen before this one is known to have succeeded.
-pub(crate) struct PendingStep<'a>(Option<(&'a Tracer, Bytes, u32, SystemTime)>);
+pub(crate) struct PendingStep<'a>(Option<CapturedRun<'a>>);
+
+struct CapturedRun<'a> {
+    tracer: &'a Tracer,
+    bytes: Bytes,
+    count: u32,
+    stanzas: Option<Vec<Stanza>>,
+    time: SystemTime,
+}
 
 impl Tracer {
     /// Starts a trace. A full pool evicts its oldest trace, so that forgotten traces cannot block
@@ -129,16 +137,16 @@ impl Tracer {
         }
     }
 
-    /// Captures `delivery` and the time, for a step that may fail.
+    /// Captures `delivery` and the time, for a step that may fail. `known` are its stanzas, if it is
+    /// framed.
     #[inline]
-    pub(crate) fn attempt(&self, delivery: &Delivery) -> PendingStep<'_> {
-        PendingStep(self.is_on().then(|| {
-            (
-                self,
-                delivery.bytes.clone(),
-                delivery.count,
-                SystemTime::now(),
-            )
+    pub(crate) fn attempt(&self, delivery: &Delivery, known: Option<&[Stanza]>) -> PendingStep<'_> {
+        PendingStep(self.is_on().then(|| CapturedRun {
+            tracer: self,
+            bytes: delivery.bytes.clone(),
+            count: delivery.count,
+            stanzas: known.map(<[_]>::to_vec),
+            time: SystemTime::now(),
         }))
     }
 
@@ -207,8 +215,12 @@ impl PendingStep<'_> {
     /// Records the step, once it has succeeded.
     #[inline]
     pub(crate) fn record(self, event: impl Fn() -> TraceEvent) {
-        if let Some((tracer, run, count, time)) = self.0 {
-            tracer.search(time, TracedRun::Whole(&run, count), &event);
+        if let Some(it) = self.0 {
+            let run = match &it.stanzas {
+                Some(stanzas) => TracedRun::Framed(&it.bytes, stanzas),
+                None => TracedRun::Whole(&it.bytes, it.count),
+            };
+            it.tracer.search(it.time, run, &event);
         }
     }
 }

@@ -179,9 +179,8 @@ impl PingSource for Pings {
             && !self.unconfirmed.has_room(open.stanzas, open.bytes)
     }
 
-    fn queue(&self, delivery: Delivery, ledger: &mut Ledger) {
-        let (lengths, now) = (delivery.stanza_lengths(), Instant::now());
-        let state = &mut *self.state.lock();
+    fn queue(&self, delivery: Delivery, lengths: &[u32], ledger: &mut Ledger) {
+        let (state, now) = (&mut *self.state.lock(), Instant::now());
         // The ledger drops the deliveries that their sending node has revoked.
         if ledger.is_written() {
             state.position.stanzas = ledger.written_stanzas();
@@ -194,23 +193,36 @@ impl PingSource for Pings {
             return ledger.push(delivery);
         }
         state.policy.start();
-        // The ping in front of each part, and the size of each part except the last.
-        let (mut pings, mut sizes) = (vec![self.next(state, now)], Vec::new());
+        if let Some(ping) = self.next(state, now) {
+            ledger.push(ping);
+        }
+        // A ping that is due between two stanzas is also due after the last.
+        if delivery.count == 1 || state.policy.due_at(end, now).is_none_or(|at| now < at) {
+            state.position = end;
+            return ledger.push(delivery);
+        }
+        let lengths = match lengths {
+            [] => &delivery.stanza_lengths(),
+            known => known,
+        };
+        // The size of each part except the last, and the ping that follows it.
+        let (mut sizes, mut pings) = (Vec::new(), Vec::new());
         let mut part = Progress::default();
         for length in &lengths[..lengths.len().saturating_sub(1)] {
             part.stanzas += 1;
-            part.bytes += length;
+            part.bytes += *length as usize;
             state.position.stanzas += 1;
-            state.position.bytes += *length as u64;
+            state.position.bytes += u64::from(*length);
             if let Some(ping) = self.next(state, now) {
-                pings.push(Some(ping));
+                pings.push(ping);
                 sizes.push(std::mem::take(&mut part));
             }
         }
         state.position = end;
-        for (ping, part) in pings.into_iter().zip(delivery.split(&sizes)) {
-            ping.into_iter().for_each(|it| ledger.push(it));
+        let mut pings = pings.into_iter();
+        for part in delivery.split(&sizes) {
             ledger.push(part);
+            pings.next().into_iter().for_each(|it| ledger.push(it));
         }
     }
 

@@ -1,0 +1,218 @@
+//! Carries what the framer has found along with the bytes, so that no later step parses them again.
+
+use std::cell::OnceCell;
+use std::ops::Deref;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use memchr::memmem::Finder;
+
+use super::{Delivery, DeliveryPart, Receipt};
+use crate::xmpp::xml::{Framer, Limits};
+use crate::xmpp::{Span, Stanza, StanzaKind};
+
+static IQ: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"<iq"));
+
+/// A delivery with the spans of its stanzas.
+///
+/// Queues and links keep only the bytes. A delivery that comes from one is framed on first use.
+#[derive(Debug)]
+pub struct FramedDelivery {
+    delivery: Delivery,
+    stanzas: OnceCell<Vec<Stanza>>,
+}
+
+/// Copies of stanzas, with their spans.
+#[derive(Debug, Default)]
+pub struct StanzaBuffer {
+    bytes: Vec<u8>,
+    stanzas: Vec<Stanza>,
+}
+
+impl FramedDelivery {
+    /// `stanzas` are those of `delivery`, with spans into the buffer that it is a slice of.
+    #[must_use]
+    pub fn new(delivery: Delivery, mut stanzas: Vec<Stanza>) -> Self {
+        if let Some(start @ 1..) = stanzas.first().map(|it| it.span.start) {
+            for stanza in &mut stanzas {
+                *stanza = stanza.moved(start.wrapping_neg());
+            }
+        }
+        Self {
+            delivery,
+            stanzas: stanzas.into(),
+        }
+    }
+
+    /// Its stanzas, with spans into its bytes.
+    #[must_use]
+    pub fn stanzas(&self) -> &[Stanza] {
+        self.stanzas.get_or_init(|| stanzas_in(&self.bytes))
+    }
+
+    /// Its stanzas, if it is framed already.
+    #[must_use]
+    pub fn known_stanzas(&self) -> Option<&[Stanza]> {
+        self.stanzas.get().map(Vec::as_slice)
+    }
+
+    /// Its iqs. A delivery that cannot have one is not framed for this.
+    pub fn iqs(&self) -> impl Iterator<Item = &Stanza> {
+        let all = match self.known_stanzas() {
+            None if IQ.find(&self.bytes).is_none() => &[],
+            _ => self.stanzas(),
+        };
+        all.iter().filter(|it| it.kind == StanzaKind::Iq)
+    }
+
+    /// Applies `edit` to each stanza in a copy of the bytes, and returns the former bytes. `edit`
+    /// must keep the spans right.
+    pub fn edit(&mut self, mut edit: impl FnMut(&mut [u8], &mut Stanza)) -> Bytes {
+        let mut bytes = self.bytes.to_vec();
+        let mut stanzas = self.stanzas.take().unwrap_or_else(|| stanzas_in(&bytes));
+        stanzas.iter_mut().for_each(|it| edit(&mut bytes, it));
+        self.stanzas = stanzas.into();
+        std::mem::replace(&mut self.delivery.bytes, bytes.into())
+    }
+
+    /// See [`Delivery::take_out`].
+    #[must_use]
+    pub fn take_out(&mut self, parts: &[DeliveryPart]) -> Delivery {
+        self.unframed().take_out(parts)
+    }
+
+    /// Removes its receipt.
+    pub const fn take_receipt(&mut self) -> Option<Receipt> {
+        self.delivery.receipt.take()
+    }
+
+    /// The delivery, for a change after which it must be framed again.
+    pub fn unframed(&mut self) -> &mut Delivery {
+        self.stanzas.take();
+        &mut self.delivery
+    }
+
+    /// Drops the spans.
+    #[must_use]
+    pub fn into_delivery(self) -> Delivery {
+        self.delivery
+    }
+}
+
+impl From<Delivery> for FramedDelivery {
+    fn from(delivery: Delivery) -> Self {
+        Self {
+            delivery,
+            stanzas: OnceCell::new(),
+        }
+    }
+}
+
+impl Deref for FramedDelivery {
+    type Target = Delivery;
+
+    fn deref(&self) -> &Delivery {
+        &self.delivery
+    }
+}
+
+impl StanzaBuffer {
+    /// Appends `run`: stanzas that are adjacent in `buffer`.
+    #[inline]
+    pub fn extend(&mut self, buffer: &[u8], run: &[Stanza]) {
+        let (Some(first), Some(last)) = (run.first(), run.last()) else {
+            return;
+        };
+        let (start, end) = (first.span.start, last.span.end);
+        let shift = (self.bytes.len() as u32).wrapping_sub(start);
+        self.bytes.extend_from_slice(Span { start, end }.of(buffer));
+        self.stanzas.extend(run.iter().map(|it| it.moved(shift)));
+    }
+
+    /// Appends `stanza` with `prefix` in front of its id, if it has one.
+    pub fn push_with_id_prefix(&mut self, buffer: &[u8], stanza: &Stanza, prefix: &[u8]) {
+        self.extend(buffer, std::slice::from_ref(stanza));
+        if let Some(copy) = self.stanzas.last_mut()
+            && let Some(Span { start, end }) = copy.id
+        {
+            let (at, added) = (start as usize, prefix.len() as u32);
+            self.bytes.splice(at..at, prefix.iter().copied());
+            *copy = copy.map_offsets(|it| if it > start { it + added } else { it });
+            let end = end + added;
+            copy.id = Some(Span { start, end });
+        }
+    }
+
+    /// The length of its stanzas in bytes.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Whether it has no stanza.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.stanzas.is_empty()
+    }
+
+    /// The bytes, without spare capacity, and the spans into them.
+    #[must_use]
+    pub fn into_parts(self) -> (Bytes, Vec<Stanza>) {
+        (self.bytes.into_boxed_slice().into(), self.stanzas)
+    }
+}
+
+/// Frames valid stanzas whose spans are no longer known.
+#[must_use]
+pub fn stanzas_in(bytes: &[u8]) -> Vec<Stanza> {
+    let mut stanzas = Vec::new();
+    Framer::for_stanzas(Limits::forwarded())
+        .lenient()
+        .read_elements(bytes, usize::MAX, &mut stanzas);
+    stanzas
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STANZAS: [&str; 5] = [
+        "<message from='a' to='b'><body>&lt;iq</body></message>",
+        "<iq id='' type='get' to='b' from='a'/>",
+        "<iq to='b' type='result' id=\"7\"><x><iq/></x></iq>",
+        "<presence/>",
+        "<message id='1' type='chat'><iq/></message>",
+    ];
+
+    #[test]
+    fn carried_spans_equal_those_of_a_new_parse() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let input: String = (0..8).map(|_| rng.choice(STANZAS).unwrap()).collect();
+            let input = Bytes::from(input);
+            let (stanzas, mut copies) = (stanzas_in(&input), StanzaBuffer::default());
+            for _ in 0..6 {
+                let first = rng.usize(..stanzas.len());
+                let run = &stanzas[first..=rng.usize(first..stanzas.len())];
+                let slice = run[0].span.start as usize..run[run.len() - 1].span.end as usize;
+                let delivery = || Delivery::reply(input.slice(slice.clone()), run.len() as u32);
+                let carried = FramedDelivery::new(delivery(), run.to_vec());
+                let parsed = FramedDelivery::from(delivery());
+                assert!(carried.iqs().eq(parsed.iqs()), "seed {seed}");
+                assert_eq!(carried.stanzas(), parsed.stanzas(), "seed {seed}");
+                match rng.bool() {
+                    true => copies.extend(&input, run),
+                    false => copies.push_with_id_prefix(&input, &run[0], b"tag-"),
+                }
+            }
+            let (bytes, spans) = copies.into_parts();
+            assert_eq!(spans, stanzas_in(&bytes), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_delivery_without_an_iq_is_not_framed_to_find_one() {
+        let delivery = FramedDelivery::from(Delivery::reply(STANZAS[0].into(), 1));
+        assert!(delivery.iqs().next().is_none() && delivery.known_stanzas().is_none());
+    }
+}
