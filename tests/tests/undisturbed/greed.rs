@@ -14,7 +14,7 @@ use switchyard_tests::{Cluster, Component, Node, SERVED_HOST, TIMEOUT, eventuall
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::usage::{metric, resident};
+use super::usage::{metric, resident, stanzas_read};
 
 #[test]
 fn contract_g3_listing_thousands_of_components_slows_only_the_requester() -> Result<()> {
@@ -80,10 +80,19 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
         let mut b = node.connect("b.example")?;
         median_of_pings(&mut a, &mut b)?;
         drop(senders);
-        eventually("the memory to be free again", TIMEOUT, || {
-            ensure!(metric(node, "switchyard_outbox_bytes")? == 0);
-            Ok(())
-        })
+        // The node first handles the three million stanzas, at whatever speed the machine has.
+        let mut handled = 0;
+        while eventually("the memory to be free again", TIMEOUT, || {
+            if metric(node, "switchyard_outbox_bytes")? == 0 {
+                return Ok(false);
+            }
+            let before = std::mem::replace(&mut handled, stanzas_read(node)?);
+            ensure!(handled > before, "the node handles no more input");
+            Ok(true)
+        })? {
+            thread::sleep(Duration::from_millis(100));
+        }
+        Ok(())
     })
 }
 

@@ -29,3 +29,14 @@ pub(super) fn metric(node: &Node, name: &str) -> Result<u64> {
     let line = page.lines().find_map(|line| line.strip_prefix(name));
     Ok(line.with_context(|| format!("no {name}"))?.trim().parse()?)
 }
+
+/// The stanzas that all listeners have read.
+pub(super) fn stanzas_read(node: &Node) -> Result<u64> {
+    let (_, page) = http::get(node.config().http, "/metrics")?;
+    let lines = page
+        .lines()
+        .filter(|it| it.starts_with("switchyard_stanzas_in_total{"));
+    lines
+        .map(|it| Ok(it.rsplit(' ').next().unwrap_or_default().parse::<u64>()?))
+        .sum()
+}
