@@ -102,6 +102,10 @@ impl Writer {
             self.acks.note_stuck();
         }
         let is_silent = matches!(outcome, Err(WriterError::Unresponsive(Unresponsive::Host)));
+        if matches!(outcome, Err(WriterError::Revoked(_))) {
+            let why = "another node has bounced a stanza that was half written";
+            self.outbox.explain(why);
+        }
         if let Err(error) = outcome {
             tracing::debug!(%error, "Component cannot be written to");
             is_intact &= matches!(
