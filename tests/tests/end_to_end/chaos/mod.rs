@@ -115,8 +115,10 @@ fn run_round(
         healed
     })?;
 
-    let killed: Vec<&str> = with(&domains, |node| ledger.was_killed(node));
-    let after = converge(cluster, ledger, churners, &killed, &domains)?;
+    let after = converge(cluster, ledger, churners, &domains)?;
+    let killed: Vec<&str> = with(&domains, |node| {
+        has_ended(cluster, ledger, node, &domains[node])
+    });
     let hung: Vec<&str> = with(&domains, |node| {
         let name = cluster[node].name();
         !ledger.was_killed(node) && before.get(name) != after.get(name)
@@ -130,6 +132,14 @@ fn run_round(
     traffic.finish_with(&killed, &hung, &[]).map(drop)
 }
 
+/// Whether a fault has ended the connection of `domain`. A node that was frozen in the middle of a
+/// stanza cannot finish it once the sending node has bounced it.
+fn has_ended(cluster: &Cluster, ledger: &Ledger, node: usize, domain: &str) -> bool {
+    let line =
+        format!("domain={domain} reason=\"another node has bounced a stanza that was half written");
+    ledger.was_killed(node) || cluster[node].log().contains(&line)
+}
+
 fn with(domains: &[String], holds: impl Fn(usize) -> bool) -> Vec<&str> {
     let domains = domains.iter().enumerate();
     let domains = domains.filter(|(node, _)| holds(*node));
@@ -141,13 +151,12 @@ fn converge(
     cluster: &Cluster,
     ledger: &Ledger,
     churners: &mut [Churner],
-    killed: &[&str],
     traffic: &[String],
 ) -> Result<Incarnations> {
     eventually("every node to list what is connected", RECOVERY, || {
         let mut expected = BTreeSet::new();
         for (node, domain) in traffic.iter().enumerate() {
-            if !killed.contains(&domain.as_str()) {
+            if !has_ended(cluster, ledger, node, domain) {
                 expected.insert((domain.clone(), cluster[node].name().to_owned()));
             }
         }
