@@ -253,3 +253,14 @@ groups:
         annotations:
           summary: "The uplink of {{ $labels.domain }} keeps reconnecting"
           description: "The log gives the reason with each \"Uplink has ended\"."
+
+      - alert: SwitchyardRoomRecordFull
+        expr: >-
+          max without (instance) (
+            switchyard_room_record_full == 1 or increase(switchyard_room_joins_unrecorded_total[10m]) > 0
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "The record of room joins is full"
+          description: "A takeover may drop users from their rooms. Raise node.max_join_bytes on all nodes, and reload."

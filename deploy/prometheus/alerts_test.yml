@@ -520,3 +520,28 @@ tests:
             exp_annotations:
               summary: "The uplink of bad keeps reconnecting"
               description: "The log gives the reason with each \"Uplink has ended\"."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_room_record_full{job="full", instance="a"}
+        values: "1x20"
+      - series: switchyard_room_record_full{job="evicting", instance="a"}
+        values: "0x20"
+      - series: switchyard_room_joins_unrecorded_total{job="evicting", instance="a"}
+        values: "0+5x20"
+      - series: switchyard_room_record_full{job="good", instance="a"}
+        values: "1x5 0x15"
+      - series: switchyard_room_joins_unrecorded_total{job="good", instance="a"}
+        values: "0+5x5 25x15"
+    alert_rule_test:
+      - alertname: SwitchyardRoomRecordFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "full", severity: "warning"}
+            exp_annotations:
+              summary: "The record of room joins is full"
+              description: "A takeover may drop users from their rooms. Raise node.max_join_bytes on all nodes, and reload."
+          - exp_labels: {job: "evicting", severity: "warning"}
+            exp_annotations:
+              summary: "The record of room joins is full"
+              description: "A takeover may drop users from their rooms. Raise node.max_join_bytes on all nodes, and reload."

@@ -144,6 +144,53 @@ fn is_removal(stanza: &Element, user: &str) -> bool {
 }
 
 #[test]
+fn contract_j4_a_full_record_is_reported_until_a_reload_raises_its_limit() -> Result<()> {
+    const SMALL: &str = "max_join_bytes = 1048576";
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let (node, mut service) = (&cluster[0], connect(cluster, 0)?);
+        let expect_full = |is_full: bool| {
+            eventually("the status", TIMEOUT, || {
+                let status = node.switchyard(&["status"])?.stdout;
+                ensure!(
+                    status.contains("raise node.max_join_bytes") == is_full,
+                    "{status}"
+                );
+                let gauge = http::metric(node.config().http, "switchyard_room_record_full")?;
+                ensure!(gauge == u64::from(is_full));
+                Ok(())
+            })
+        };
+        node.reload(|text| text.replace("[node]", &format!("[node]\n{SMALL}")))?;
+        node.wait_for_log("node.max_join_bytes")?;
+        expect_full(false)?;
+        for user in 0..800 {
+            join(
+                &host,
+                &mut service,
+                &format!("user{user}"),
+                &format!("room/{user}"),
+            )?;
+        }
+        expect_full(true)?;
+        node.wait_for_log("The record of room joins is full")?;
+        let recorded = http::metric(node.config().http, "switchyard_room_joins")?;
+        ensure!(recorded < 800);
+        node.reload(|text| text.replace(SMALL, ""))?;
+        expect_full(false)?;
+        for user in 800..850 {
+            join(
+                &host,
+                &mut service,
+                &format!("user{user}"),
+                &format!("room/{user}"),
+            )?;
+        }
+        wait_for_record(cluster, recorded as usize + 50)
+    })
+}
+
+#[test]
 fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Result<()> {
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {

@@ -105,6 +105,11 @@ impl DomainMonitor {
         (self.switch.meters().events()).count_takeovers_of(configured.keys().cloned());
     }
 
+    /// The domains whose joins may not be recorded, because the record is full.
+    pub(crate) fn at_join_limit(&self) -> Vec<Domain> {
+        self.switch.dispatcher.rejoin.domains_at_limit()
+    }
+
     /// Each configured domain, with the `copies` of its `[[component]]`, or 0.
     pub(crate) fn copies(&self) -> Vec<(String, u64)> {
         let configured = self.configured.lock();

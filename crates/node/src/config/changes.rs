@@ -46,6 +46,7 @@ impl ConfigChanges {
             name,
             data_dir,
             max_outbox_bytes: budget,
+            max_join_bytes: joins,
         } = node;
         let live = GENERAL_KEYS.live_changes(&old.general, general);
         let mut changes = Self {
@@ -74,6 +75,7 @@ impl ConfigChanges {
         let secret = tls.is_some_and(|(old, new)| old.from_secret != new.from_secret);
         let tokens = api.access.tokens != old.api.access.tokens;
         changes.live.extend(changed([
+            ("node.max_join_bytes", *joins != old.node.max_join_bytes),
             ("log.format", *log != old.log),
             ("cluster.tls", files),
             ("cluster secret or certificate names", secret),

@@ -160,7 +160,10 @@ impl NodeConfig {
             snapshot: _,
         } = self;
         GENERAL_KEYS.keep_running(general, &running.general);
-        node.clone_from(&running.node);
+        *node = NodeSection {
+            max_join_bytes: node.max_join_bytes,
+            ..running.node.clone()
+        };
         let mut keep_certificates = |section: &str| {
             let is_kept = |file: &CertificateFile| file.key.starts_with(section);
             certificates.retain(|file| !is_kept(file));

@@ -41,7 +41,7 @@ pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
 pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, SERVER_KEYS};
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
-pub(crate) use node::{NodeSection, WaitingLimits, is_name};
+pub(crate) use node::{DEFAULT_JOIN_BYTES, NodeSection, WaitingLimits, is_name};
 pub(crate) use parser::{
     ConfigError, ConfigSnapshot, FileChange, FromFiles, HostPort, KeyTable, UnusedKeys, list,
     read_secret_file, set,

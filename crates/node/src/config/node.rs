@@ -19,6 +19,10 @@ const MAX_NAME_LEN: usize = 63;
 /// The smallest budget holds a few stanzas of the default maximum size.
 const OUTBOX_BYTES: RangeInclusive<u64> = 4 * 1024 * 1024..=1 << 40;
 
+/// Holds 100,000 joins of up to 1 KiB each.
+pub(crate) const DEFAULT_JOIN_BYTES: usize = 256 * 1024 * 1024;
+const JOIN_BYTES: RangeInclusive<u64> = 1024 * 1024..=1 << 40;
+
 /// `[node]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeSection {
@@ -29,6 +33,8 @@ pub(crate) struct NodeSection {
     pub(crate) data_dir: PathBuf,
     /// The memory budget shared by component, s2s and uplink outboxes.
     pub(crate) max_outbox_bytes: usize,
+    /// The memory limit of the record of room joins.
+    pub(crate) max_join_bytes: usize,
 }
 
 impl NodeSection {
@@ -49,6 +55,7 @@ impl NodeSection {
                 name: DEFAULT_NAME.to_owned(),
                 data_dir: DEFAULT_DATA_DIR.into(),
                 max_outbox_bytes: OutboxAccount::DEFAULT_BYTES,
+                max_join_bytes: DEFAULT_JOIN_BYTES,
             });
         };
         let name = match may_lack_name && !section.has("name") {
@@ -60,15 +67,23 @@ impl NodeSection {
             false => section.required("name", name),
         };
         let data_dir = section.optional("data_dir", text);
-        let max_outbox_bytes = section.optional("max_outbox_bytes", integer(OUTBOX_BYTES));
+        let mut bytes = |key, range, default| {
+            let given = section.optional(key, integer(range));
+            given.map_or(default, |it| usize::try_from(it).unwrap_or(usize::MAX))
+        };
+        let max_outbox_bytes = bytes(
+            "max_outbox_bytes",
+            OUTBOX_BYTES,
+            OutboxAccount::DEFAULT_BYTES,
+        );
+        let max_join_bytes = bytes("max_join_bytes", JOIN_BYTES, DEFAULT_JOIN_BYTES);
         let directory = section.directory();
         section.finish();
         Some(Self {
             name: name?,
             data_dir: directory.join(data_dir.as_deref().unwrap_or(DEFAULT_DATA_DIR)),
-            max_outbox_bytes: max_outbox_bytes.map_or(OutboxAccount::DEFAULT_BYTES, |bytes| {
-                usize::try_from(bytes).unwrap_or(usize::MAX)
-            }),
+            max_outbox_bytes,
+            max_join_bytes,
         })
     }
 }

@@ -97,6 +97,8 @@ fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
     let mut settings = vec![
         Setting::shown("registry.on_no_quorum", on_no_quorum),
         Setting::shown("s2s", federates),
+        // A join that one node evicts ends on all.
+        Setting::shown("node.max_join_bytes", config.node.max_join_bytes),
     ];
     settings.extend(GENERAL_KEYS.settings("general.", &config.general));
     settings.extend(config.cluster.iter().flat_map(cluster));

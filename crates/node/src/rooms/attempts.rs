@@ -31,11 +31,20 @@ pub(crate) struct Replays {
     pub(super) joins: HashMap<JoinId, Replay>,
     /// What each stream has sent to each bare JID while there were replays.
     pub(super) addressed: HashMap<(InstanceStreamId, Box<str>), Addressed>,
-    /// The streams that have sent anything meanwhile, and when each last accepted a replay.
-    pub(super) streams: HashMap<InstanceStreamId, Option<Instant>>,
+    /// The streams that have sent anything meanwhile, and how far each has got.
+    pub(super) streams: HashMap<InstanceStreamId, Option<Accepted>>,
     /// By room.
     pub(super) created: HashMap<Box<str>, CreatedRoom>,
     hasher: RandomState,
+}
+
+/// The replays that a stream has accepted.
+#[derive(Clone, Copy)]
+pub(super) struct Accepted {
+    /// When it last accepted one.
+    pub(super) at: Instant,
+    /// The furthest, in the order in which they were sent.
+    pub(super) up_to: JoinId,
 }
 
 pub(super) struct Replay {
@@ -54,6 +63,8 @@ pub(super) struct Replay {
     /// The instance is known to have had it without accepting it.
     pub(super) is_repeated: bool,
     pub(super) is_pinged: bool,
+    /// At the last check, the instance had accepted only earlier joins.
+    pub(super) is_queued: bool,
     /// The client itself still waits for the room.
     pub(super) is_awaited: bool,
 }
@@ -100,9 +111,17 @@ impl Replays {
             deferred: None,
             is_repeated: false,
             is_pinged: false,
+            is_queued: false,
             is_awaited: earlier.phase == JoinPhase::Requested,
         });
         replay.is_repeated |= earlier.location.stream == member.stream;
+    }
+
+    /// The instance has accepted the replay of `join`.
+    pub(super) fn accept(&mut self, join: &Join, at: Instant) {
+        let accepted = self.streams.entry(join.location.stream).or_default();
+        let up_to = accepted.map_or(join.id, |it| it.up_to.max(join.id));
+        *accepted = Some(Accepted { at, up_to });
     }
 
     pub(super) fn end(&mut self, join: &Join) {

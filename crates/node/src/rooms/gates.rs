@@ -52,6 +52,10 @@ impl Gates {
         self.closed.contains_key(&id)
     }
 
+    pub(super) fn has_stanzas(&self, id: JoinId) -> bool {
+        self.held.contains(id)
+    }
+
     pub(super) fn close(&mut self, id: JoinId) {
         self.closed.entry(id).or_default();
     }

@@ -8,8 +8,9 @@ use switchyard_registry::{ConnectionKey, NodeId};
 use super::presence::{Occupant, Presence};
 use crate::instances::InstanceStreamId;
 
-/// The bytes charged for a join in addition to its stanza and addresses.
-const OVERHEAD: usize = 512;
+/// The memory that a join needs besides its stanza and addresses: its entries in the indexes, and
+/// its state during a takeover.
+const OVERHEAD: usize = 1024;
 
 /// Identifies a join, and orders the joins of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -65,8 +66,14 @@ pub(crate) enum JoinChange {
 }
 
 impl Join {
+    /// The bytes that it is charged in the record.
     pub(crate) fn size(&self) -> usize {
+        OVERHEAD + self.text_len()
+    }
+
+    /// The length of its stanza and addresses.
+    pub(super) fn text_len(&self) -> usize {
         let Occupant { room, user, .. } = &*self.occupant;
-        OVERHEAD + self.presence.bytes().len() + room.len() + user.len()
+        self.presence.bytes().len() + room.len() + user.len()
     }
 }

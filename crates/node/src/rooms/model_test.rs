@@ -601,11 +601,13 @@ fn contract_j4_g3_a_full_record_keeps_and_takes_the_joins_of_others() {
     ];
     for (response, sender) in floods {
         let (mut rooms, mut copy) = (Rooms::new(NodeId(0)), Rooms::new(NodeId(1)));
+        (rooms.limit, copy.limit) = (32 << 20, 32 << 20);
         let honest = |rooms: &mut Rooms, name: &str| {
             let pair = (format!("{name}@a.test/r"), "room@muc.test".to_owned());
             request_join(rooms, &pair, 0, CONFIRMED)
         };
         let before = honest(&mut rooms, "ann");
+        assert!(!rooms.is_full());
         for it in 0..4500 {
             let (user, domain) = sender(it);
             request_join(
@@ -627,6 +629,7 @@ fn contract_j4_g3_a_full_record_keeps_and_takes_the_joins_of_others() {
             copy.trim(Instant::now());
         }
         assert_eq!(copy.len(), rooms.len());
+        assert!(rooms.is_full() && copy.is_full());
         assert!(
             [before, after]
                 .iter()

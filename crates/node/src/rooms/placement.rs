@@ -94,6 +94,11 @@ impl Rooms {
         }
         let is_alone = !is_orphan && matches!(view.policy, Policy::Local | Policy::Sender);
         let ids: Vec<JoinId> = match self.domains.get(&occupant.domain) {
+            Some(_) if !is_orphan && view.policy == Policy::Recipient => {
+                let mut ids = Vec::from_iter(self.record.in_room(&occupant.room).map(|it| it.id));
+                ids.sort_unstable();
+                ids
+            }
             Some(state) if !is_alone => state.joins.iter().copied().collect(),
             _ => vec![first.id],
         };

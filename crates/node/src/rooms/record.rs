@@ -12,13 +12,11 @@ use super::presence::Occupant;
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
 
-/// Bound on the joins, by [`Join::size`].
-const MAX_BYTES: usize = 32 * 1024 * 1024;
-/// Bound on the joins that a room has confirmed. Unconfirmed joins get the remaining space, and
-/// never evict a confirmed one.
-const MAX_CONFIRMED_BYTES: usize = MAX_BYTES / 8 * 7;
-/// How many ended joins are remembered, so that a node with an old copy cannot bring them back.
-const MAX_ENDED: usize = 64 * 1024;
+/// At least this many ended joins are remembered, so that a node with an old copy cannot bring them
+/// back.
+const MIN_ENDED: usize = 64 * 1024;
+/// A record counts as full with less than this part of its limit free.
+const FULL_PART: usize = 100;
 
 type Nicknames = BTreeSet<(Option<Arc<str>>, JoinId)>;
 
@@ -48,9 +46,22 @@ pub(super) struct JoinRecord {
     confirmed: JoinUsage,
     unconfirmed: JoinUsage,
     latest: u64,
+    /// The most joins that it has held. They can all end before another node hears of one.
+    most_joins: usize,
 }
 
 impl JoinRecord {
+    /// The sum of [`Join::size`].
+    pub(super) const fn bytes(&self) -> usize {
+        self.confirmed.bytes() + self.unconfirmed.bytes()
+    }
+
+    /// Whether further joins are about to be evicted under `limit`.
+    pub(super) const fn is_full(&self, limit: usize) -> bool {
+        let margin = limit / FULL_PART;
+        self.bytes() + margin > limit || self.confirmed.bytes() + margin > confirmed_limit(limit)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.joins.len()
     }
@@ -109,10 +120,10 @@ impl JoinRecord {
         })
     }
 
-    /// The join to evict next, while the record is above its bounds.
-    pub(super) fn excess(&self) -> Option<&Join> {
-        let rest = MAX_BYTES.saturating_sub(self.confirmed.bytes());
-        let confirmed = self.confirmed.newest_over(MAX_CONFIRMED_BYTES);
+    /// The join to evict next, while the record is above `limit`.
+    pub(super) fn excess(&self, limit: usize) -> Option<&Join> {
+        let rest = limit.saturating_sub(self.confirmed.bytes());
+        let confirmed = self.confirmed.newest_over(confirmed_limit(limit));
         self.get(confirmed.or_else(|| self.unconfirmed.oldest_over(rest))?)
     }
 
@@ -181,6 +192,7 @@ impl JoinRecord {
         if let Some((_, outdated)) = self.joins.insert(join.id, (join, position)) {
             self.log.remove(&outdated);
         }
+        self.most_joins = self.most_joins.max(self.joins.len());
         MergeResult::Stored(earlier)
     }
 
@@ -218,7 +230,7 @@ impl JoinRecord {
         let position = self.append(id);
         self.ended.insert(id, (stream, position));
         self.ended_order.push_back(id);
-        if self.ended_order.len() > MAX_ENDED
+        if self.ended_order.len() > MIN_ENDED.max(self.most_joins)
             && let Some(oldest) = self.ended_order.pop_front()
             && let Some((_, position)) = self.ended.remove(&oldest)
         {
@@ -248,4 +260,10 @@ impl JoinRecord {
         self.log.insert(self.head, id);
         self.head
     }
+}
+
+/// The part of `limit` for joins that a room has confirmed. Unconfirmed joins get the remaining
+/// space, and never evict a confirmed one.
+const fn confirmed_limit(limit: usize) -> usize {
+    limit / 8 * 7
 }

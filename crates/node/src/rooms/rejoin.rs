@@ -157,6 +157,25 @@ impl Rejoin {
         self.len.load(Ordering::Relaxed)
     }
 
+    /// Sets `node.max_join_bytes`. The next change evicts any excess.
+    pub(crate) fn set_limit(&self, bytes: usize) {
+        self.state.lock().rooms.limit = bytes;
+        self.changes.raise();
+    }
+
+    /// The bytes that count against the limit, and whether the record is full.
+    pub(crate) fn usage(&self) -> (usize, bool) {
+        let rooms = &self.state.lock().rooms;
+        (rooms.record.bytes(), rooms.is_full())
+    }
+
+    /// The domains that have joins, if the record is full.
+    pub(crate) fn domains_at_limit(&self) -> Vec<Domain> {
+        let rooms = &self.state.lock().rooms;
+        let domains = rooms.domains().filter(|_| rooms.is_full());
+        domains.map(|it| it.0.clone()).collect()
+    }
+
     /// Runs `change` under the lock, and sends its output.
     pub(super) fn with_rooms<T>(
         &self,
@@ -170,6 +189,7 @@ impl Rejoin {
         self.send_to_instances(router, &mut joins);
         let (unsent, rejected) = (take(&mut joins.unsent), take(&mut joins.rejected));
         let (output, len) = (joins.rooms.take_output(), joins.rooms.len());
+        let max_join_bytes = joins.rooms.limit;
         self.len.store(len, Ordering::Relaxed);
         if joins.rooms.version() != before {
             self.changes.raise();
@@ -200,6 +220,7 @@ impl Rejoin {
             tracing::warn!(
                 event = "room_record_full",
                 joins = len,
+                max_join_bytes,
                 suppressed,
                 "The record of room joins is full: joins of the largest senders will not be replayed"
             );

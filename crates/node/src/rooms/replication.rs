@@ -22,7 +22,8 @@ use crate::instances::{InstanceStreamId, millis};
 /// Changes are added to a request until it reaches this size.
 const REQUEST_BYTES: usize = 128 * 1024;
 const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
-const ENDED_BYTES: usize = 64;
+/// The most that the numbers and field headers of one change take.
+const FIELD_BYTES: usize = 160;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -139,10 +140,10 @@ impl Replication {
     pub(super) fn changes_since(&self, copied: u64) -> (u64, Vec<proto::Change>) {
         let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
         for (position, change) in self.rejoin.state.lock().rooms.since(copied) {
-            bytes += match &change {
-                JoinChange::Put(join) => join.size(),
-                JoinChange::End(..) => ENDED_BYTES,
-            };
+            bytes += FIELD_BYTES;
+            if let JoinChange::Put(join) = &change {
+                bytes += join.text_len();
+            }
             last = position;
             changes.push(encode(change));
             if bytes >= REQUEST_BYTES {

@@ -17,6 +17,7 @@ use super::presence::{Occupant, Presence};
 use super::record::{JoinRecord, MergeResult};
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
+use crate::config::DEFAULT_JOIN_BYTES;
 use crate::instances::InstanceStreamId;
 
 /// How long an instance may take to respond to the `unavailable` for a join that has moved away.
@@ -29,9 +30,12 @@ const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) struct Rooms {
     pub(super) own: NodeId,
     pub(super) record: JoinRecord,
+    /// `node.max_join_bytes`
+    pub(super) limit: usize,
     pub(crate) gates: Gates,
     pub(crate) replays: Replays,
     pub(super) notices: Notices,
+    /// Only for the joins that have any.
     pub(super) progress: HashMap<JoinId, JoinProgress>,
     pub(super) domains: HashMap<Domain, DomainState>,
     /// The `unavailable` presence sent to this node's streams for joins that have moved away.
@@ -76,7 +80,7 @@ pub(super) struct InjectedLeave {
 }
 
 /// What only this node knows about a join.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(super) struct JoinProgress {
     pub(super) due: Option<Instant>,
     pub(super) unconfirmed_since: Option<Instant>,
@@ -113,6 +117,7 @@ impl Rooms {
         Self {
             own,
             record: JoinRecord::default(),
+            limit: DEFAULT_JOIN_BYTES,
             gates: Gates::default(),
             replays: Replays::default(),
             notices: Notices::default(),
@@ -130,6 +135,11 @@ impl Rooms {
     /// The number of joins.
     pub(crate) fn len(&self) -> usize {
         self.record.len()
+    }
+
+    /// Whether new joins are about to evict others, or already do.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.record.is_full(self.limit)
     }
 
     /// The domains that have joins, each with the time of its next check.
@@ -168,7 +178,7 @@ impl Rooms {
     ///
     /// An evicted join ends on every node, because a copy that kept it would miss the user's leave.
     pub(crate) fn trim(&mut self, now: Instant) {
-        while let Some(join) = self.record.excess().cloned() {
+        while let Some(join) = self.record.excess(self.limit).cloned() {
             self.end(&join, now);
             self.output.unrecorded += 1;
         }
@@ -181,6 +191,10 @@ impl Rooms {
         }
         while let Some(join) = self.gates.excess().and_then(|id| self.record.get(id)) {
             self.gates.shorten(join);
+        }
+        // A takeover needs an entry for each join.
+        if self.progress.capacity() > 1024.max(8 * self.progress.len()) {
+            self.progress.shrink_to_fit();
         }
     }
 
@@ -336,10 +350,17 @@ impl Rooms {
         id: JoinId,
         change: impl FnOnce(&mut JoinProgress) -> T,
     ) -> T {
-        let progress = self.progress.entry(id).or_default();
+        let (mut fresh, known) = (JoinProgress::default(), self.progress.get_mut(&id));
+        let is_known = known.is_some();
+        let progress = known.unwrap_or(&mut fresh);
         let before = progress.waiting_bytes();
         let result = change(progress);
         let bytes = progress.waiting_bytes();
+        match (is_known, *progress == JoinProgress::default()) {
+            (true, true) => drop(self.progress.remove(&id)),
+            (false, false) => drop(self.progress.insert(id, fresh)),
+            _ => {}
+        }
         if bytes != before {
             self.waiting.remove(id);
             if let Some(join) = self.record.get(id).filter(|_| bytes > 0) {

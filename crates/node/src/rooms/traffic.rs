@@ -6,6 +6,7 @@ use std::time::Duration;
 use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
+use super::attempts::TICK;
 use super::gates::ReleasedDelivery;
 use super::join::{Join, JoinChange, JoinLocation, JoinPhase};
 use super::presence::{Occupant, Presence, RoomError, RoomNotice, RoomNoticeKind, UserRequest};
@@ -47,8 +48,14 @@ impl Rooms {
 
     /// Keeps stanzas that [must wait](Self::must_wait).
     pub(crate) fn hold(&mut self, occupant: &Occupant, delivery: Delivery, now: Instant) {
-        match self.record.find(occupant) {
-            Some(join) => self.gates.hold(join, delivery, now),
+        match self.record.find(occupant).cloned() {
+            Some(join) => {
+                self.gates.hold(&join, delivery, now);
+                // The checks of the join also expire its stanzas.
+                if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
+                    self.check_soon(&join, now);
+                }
+            }
             None => self.gates.pass(ReleasedDelivery {
                 domain: occupant.domain.clone(),
                 stream: None,

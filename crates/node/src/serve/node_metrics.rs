@@ -149,6 +149,11 @@ pub(super) fn router((switch, instances): &(Switch, Arc<Instances>), scrape: &mu
     let help = "Room joins of the whole cluster in this node's record";
     let joins = rejoin.recorded_joins();
     scrape.gauge("room_joins", help, joins as u64);
+    let (bytes, is_full) = rejoin.usage();
+    let help = "Memory charged to node.max_join_bytes";
+    scrape.gauge("room_record_bytes", help, bytes as u64);
+    let help = "1 while the record of room joins is full";
+    scrape.gauge("room_record_full", help, u64::from(is_full));
 
     let waiting = switch.queue_totals();
     let help = "Stanzas in pending queues for absent or slow components";

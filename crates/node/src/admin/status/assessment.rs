@@ -45,6 +45,8 @@ pub(super) struct DomainFacts<'a> {
     pub(super) copies: Option<u64>,
     pub(super) rows: Vec<&'a Connection>,
     pub(super) uplink_faults: Vec<String>,
+    /// It has joins in a full record.
+    pub(super) is_at_join_limit: bool,
     /// Oldest first.
     pub(super) events: Vec<&'a Event>,
 }
@@ -82,6 +84,11 @@ pub(super) fn assess(
         problems.extend(facts.crash_loop(now_ms));
     }
     problems.extend(facts.rows.iter().filter_map(|it| trouble(it)));
+    if facts.is_at_join_limit {
+        let why = "the record of room joins is full, so a takeover may drop users from their rooms: \
+                   raise node.max_join_bytes";
+        problems.push(why.to_owned());
+    }
     let state = match reach.takes_traffic && !has_no_uplink && !facts.waits_for_commands() {
         false => DomainState::Down,
         true if problems.is_empty() => DomainState::Ok,
@@ -242,8 +249,8 @@ mod tests {
         let facts = DomainFacts {
             copies: Some(2),
             rows: rows.iter().collect(),
-            uplink_faults: Vec::new(),
             events: events.iter().collect(),
+            ..DomainFacts::default()
         };
         let status = assess("irc.test", reach, &facts, 200_000);
         format!("{}: {}", status.state, status.problems.join("; "))

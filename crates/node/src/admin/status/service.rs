@@ -71,6 +71,11 @@ impl StatusService {
                 facts.uplink_faults.push(fault);
             }
         }
+        for domain in self.monitor.at_join_limit() {
+            if let Some(facts) = all.get_mut(domain.as_str()) {
+                facts.is_at_join_limit = true;
+            }
+        }
         for event in &events {
             if let Some(facts) = all.get_mut(&*event.domain) {
                 facts.events.push(event);

@@ -26,6 +26,9 @@ const PING_DELAY: Duration = Duration::from_secs(8);
 const PING_EXTENSION: Duration = Duration::from_secs(10);
 /// The limit of those extensions.
 const SLOW_WAIT: Duration = Duration::from_secs(120);
+/// The longest time between two checks of a join that the instance has not reached. With one at each
+/// tick, a takeover would take quadratic time.
+const MAX_QUEUED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a new room has to show that it is not locked.
 const CREATED_WAIT: Duration = Duration::from_secs(5);
 
@@ -44,19 +47,30 @@ impl Rooms {
         let replay = self.replays.joins.get_mut(&join.id)?;
         let addressed = self.replays.addressed.get_mut(&pair(join));
         let addressed = addressed.filter(|it| it.at >= Some(replay.started));
+        let mut is_progressing = false;
         if let Some(accepted) = self.replays.streams.get(&join.location.stream) {
             let deadline = replay.deadline.get_or_insert(now + RESPONSE_WAIT);
-            // The instance may still be working through the joins before this one.
-            if let Some(at) = accepted.filter(|_| addressed.is_none()) {
-                *deadline = (at + PING_EXTENSION).max(*deadline);
+            // The instance may still be working through the joins before this one, which can be
+            // those of the same user.
+            let is_queued = accepted.is_some_and(|it| it.up_to < join.id);
+            let was_queued = std::mem::replace(&mut replay.is_queued, is_queued);
+            if let Some(accepted) =
+                accepted.filter(|_| is_queued || was_queued || addressed.is_none())
+            {
+                *deadline = (accepted.at + PING_EXTENSION).max(*deadline);
+                is_progressing = is_queued && now < accepted.at + 2 * TICK;
             }
         }
         if replay.deferred.is_none() && replay.deadline.is_some_and(|at| at <= now) {
             self.give_up(join, now);
             return Some(now + TICK);
         }
-        let repeats = replay.repeats(addressed.as_deref(), now);
+        // Pings and repetitions would only lengthen the instance's backlog.
+        let is_waiting = is_progressing && replay.deferred.is_none();
+        let pause = ((now - replay.started) / 4).clamp(TICK, MAX_QUEUED_PAUSE);
+        let repeats = !is_waiting && replay.repeats(addressed.as_deref(), now);
         let pings = match replay.deferred {
+            None if is_waiting => false,
             None => repeats || !replay.is_pinged && replay.started + PING_DELAY <= now,
             Some(_) => repeats && replay.refusals > 0,
         };
@@ -80,7 +94,10 @@ impl Rooms {
             self.send_to_current(join, join.presence.bytes().clone());
             self.output.replayed += 1;
         }
-        Some(now + TICK)
+        Some(match is_waiting && !self.gates.has_stanzas(join.id) {
+            true => now + pause,
+            false => now + TICK,
+        })
     }
 
     /// Makes the stanzas of `occupant` wait if its stream has resumed at `location` during a
@@ -172,11 +189,11 @@ impl Rooms {
                 self.accept_created(&creator, now);
             }
         }
-        let replay = self.replays.joins.get(&join.id);
-        if replay.is_some() {
-            self.replays.streams.insert(join.location.stream, Some(now));
-        }
-        if !notice.is_created || replay.is_none_or(|it| it.is_awaited) {
+        let Some(is_awaited) = self.replays.joins.get(&join.id).map(|it| it.is_awaited) else {
+            return true;
+        };
+        self.replays.accept(join, now);
+        if !notice.is_created || is_awaited {
             return true;
         }
         if join.presence.has_password() {

@@ -479,6 +479,30 @@ fn contract_j2_joins_wait_while_the_instance_works_through_earlier_ones() {
 }
 
 #[test]
+fn contract_j2_j3_a_users_later_joins_wait_quietly_behind_a_long_backlog() {
+    const USERS: usize = 30;
+    let in_room = |xml: String, room: usize| xml.replace("#a%", &format!("#{room}%"));
+    let pairs = (0..4).flat_map(|room| (0..USERS).map(move |it| (format!("user{it}"), room)));
+    let mut it = Takeover::of(&[], "");
+    it.stream = Some(1);
+    for (user, room) in pairs.clone() {
+        it.user_sends(&in_room(join(&user, ""), room));
+        it.room_sends(&in_room(present(&user, ""), room));
+    }
+    (it.inbox, it.to_users) = Default::default();
+    let mut it = it.started();
+    for (user, room) in pairs {
+        it.room_sends(&in_room(present(&user, ""), room));
+        it.room_sends(&format!(
+            "<message from='irc@muc.test' to='{user}@a.test/r'><body>{room}</body></message>"
+        ));
+        it.wait(1);
+    }
+    assert!(it.to_users.iter().all(|it| !it.contains("unavailable")));
+    assert_eq!(it.inbox.len(), 4 * USERS, "each join once, and no ping");
+}
+
+#[test]
 fn contract_j3_the_old_copys_last_stanzas_do_not_count_as_the_new_commands() {
     let mut it = Takeover::of(&["amy"], "");
     it.runs_command = true;
