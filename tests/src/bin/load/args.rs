@@ -24,7 +24,7 @@ pub(crate) struct Load {
     /// Bytes of the message body.
     #[arg(long, default_value_t = 64)]
     pub(crate) body: usize,
-    /// Stanzas that a sender keeps in flight (closed loop) [default: 256; 8192 with --room]
+    /// Stanzas that a sender keeps in flight (closed loop) [default: 256; 8192 with --room and --gateway]
     #[arg(long)]
     pub(crate) window: Option<u64>,
     /// Stanzas that each sender sends in a second (open loop) instead of a window.
@@ -48,10 +48,13 @@ pub(crate) struct Load {
     /// A line of TOML for the receivers' listener, such as 'hold = 0'. May be repeated.
     #[arg(long, value_name = "KEY = VALUE", conflicts_with = "server", conflicts_with_all = NOT_ROUTING)]
     pub(crate) listener_key: Vec<String>,
+    /// Kill the gateway and measure how its standby gets the joins, with --gateway.
+    #[arg(long, requires = "gateway", conflicts_with_all = ["room", "server", "json", "rate", "window"], conflicts_with_all = NOT_ROUTING)]
+    pub(crate) takeover: bool,
     /// Measure pairs through a relay that checks nothing instead of Switchyard.
     #[arg(long, conflicts_with_all = ["Mode", "server", "nodes", "listener_key"])]
     pub(crate) relay: bool,
-    /// Print the result as JSON, with pairs and --room.
+    /// Print the result as JSON, with pairs, --room and --gateway.
     #[arg(long, conflicts_with_all = NOT_ROUTING)]
     pub(crate) json: bool,
     /// Handshakes under way at once, with --connects, --remotes and --growth.
@@ -63,7 +66,7 @@ pub(crate) struct Load {
     /// Kill the leader, with --failover; a node that does not lead otherwise.
     #[arg(long)]
     pub(crate) leader: bool,
-    /// Another server than Switchyard, with pairs, --room and --remote: HOST:PORT for components, which have the
+    /// Another server than Switchyard, with pairs, --room, --gateway and --remote: HOST:PORT for components, which have the
     /// password of the tests, and the id of its process.
     #[arg(long, value_name = "HOST:PORT,PID", value_parser = server)]
     pub(crate) server: Option<Server>,
@@ -99,8 +102,8 @@ impl Load {
 
     /// Stanzas that a sender keeps in flight.
     pub(crate) fn window(&self) -> u64 {
-        self.window
-            .unwrap_or_else(|| if self.mode.room.is_some() { 8192 } else { 256 })
+        let has_rooms = self.mode.room.is_some() || self.mode.gateway.is_some();
+        self.window.unwrap_or(if has_rooms { 8192 } else { 256 })
     }
 }
 
@@ -111,6 +114,9 @@ pub(crate) struct Mode {
     /// Send 300-byte groupchat messages from one room service to users at that many domains.
     #[arg(long, value_name = "DOMAINS")]
     pub(crate) room: Option<usize>,
+    /// Send messages to and from a declared room service with that many joins, behind a connector and an uplink.
+    #[arg(long, value_name = "JOINS", conflicts_with_all = ["latency", "listener_key", "international", "uplink", "instances"])]
+    pub(crate) gateway: Option<u64>,
     /// Run the child process of --relay.
     #[arg(long, hide = true, value_name = "PAIRS")]
     pub(crate) serve_relay: Option<usize>,

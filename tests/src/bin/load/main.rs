@@ -9,6 +9,8 @@
 //! target/release/load --room 100 --international  # room traffic to 100 domains
 //! target/release/load --room 200 --uplink         # the same to remote domains, through an uplink
 //! target/release/load --room 1 --latency          # one stanza at a time
+//! target/release/load --gateway 10000 --nodes 3   # the set-up of the gateway guide, with 10,000 joins
+//! target/release/load --gateway 100000 --takeover # its standby takes over
 //! target/release/load --connects 5000 --tls       # connections: rate, CPU time, memory
 //! target/release/load --connects 400 --nodes 3 --parallel 1   # registrations one at a time
 //! target/release/load --failover 10000            # a node dies, its components come back at once
@@ -87,6 +89,8 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
         growth::measure(load, domains, runtime)
     } else if let Some(nodes) = mode.members {
         members::measure(load, nodes, runtime)
+    } else if let Some(joins) = mode.gateway {
+        routing::gateway::measure(load, joins, runtime)
     } else if mode.remote {
         remote::measure_stanzas(load, runtime)
     } else if let Some(count) = mode.remotes {

@@ -53,7 +53,12 @@ pub(crate) fn cpu_time(processes: &[u32]) -> Result<Duration> {
 
 /// Resident memory of `processes`, in KiB.
 pub(crate) fn memory_kib(processes: &[u32]) -> Result<u64> {
-    processes.iter().map(|pid| resident(*pid)).sum()
+    processes.iter().map(|pid| status(*pid, "VmRSS:")).sum()
+}
+
+/// The most resident memory that a process has had, in KiB.
+pub(crate) fn peak_kib(pid: u32) -> Result<u64> {
+    status(pid, "VmHWM:")
 }
 
 /// Measures the CPU use of `processes` for `period`, in percent of one CPU.
@@ -88,12 +93,12 @@ fn of_process(pid: u32) -> Result<Duration> {
     Ok(Duration::from_millis(ticks * 10))
 }
 
-fn resident(pid: u32) -> Result<u64> {
+fn status(pid: u32, field: &str) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status
         .lines()
-        .find(|line| line.starts_with("VmRSS:"))
-        .context("no VmRSS")?;
+        .find(|line| line.starts_with(field))
+        .with_context(|| format!("no {field}"))?;
     Ok(line
         .split_whitespace()
         .nth(1)

@@ -1,6 +1,8 @@
 //! CPU time and latency per routed stanza, for fixed pairs and for room traffic.
 
+mod endpoint;
 mod flow;
+pub(crate) mod gateway;
 mod mock_server;
 pub(crate) mod relay;
 mod report;

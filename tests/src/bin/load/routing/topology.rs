@@ -88,7 +88,7 @@ pub(super) fn with(
     })
 }
 
-fn connect(
+pub(super) fn connect(
     runtime: &Runtime,
     domains: &[String],
     address: impl Fn(usize) -> SocketAddr,
@@ -139,8 +139,8 @@ fn start_with_uplink(cluster: &mut Cluster, domain: &str) -> Result<TcpStream> {
     accepting.join().expect("no thread panics")
 }
 
-/// The sender connects to the node that holds the uplink, so that every run takes the same path.
-fn uplink_node(cluster: &Cluster) -> Result<usize> {
+/// The node that holds the uplink. Components are placed relative to it, so that every run takes the same path.
+pub(super) fn uplink_node(cluster: &Cluster) -> Result<usize> {
     eventually("an open uplink", TIMEOUT, || {
         let status = cluster[0].query(&["s2s", "status"])?;
         let mut streams = status["streams"].as_array().into_iter().flatten();

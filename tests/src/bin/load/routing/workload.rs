@@ -6,12 +6,13 @@ use anyhow::{Result, ensure};
 
 use crate::args::Load;
 
-const ROOM_SERVICE: &str = "rooms.load.example";
+pub(super) const ROOM_SERVICE: &str = "rooms.load.example";
 const ROOM_STANZAS: usize = 32_768;
 const ROOM_STANZA_BYTES: usize = 300;
 const ROOMS: usize = 128;
 const OCCUPANTS: usize = 4096;
 const USERS: usize = 4096;
+const ROOMS_PER_USER: u64 = 10;
 const ASCII: [&str; 6] = ["Renee", "Juergen", "Natasha", "Dmitri", "Tanaka", "Minjun"];
 const INTERNATIONAL: [&str; 6] = ["Renée", "Jürgen", "Наташа", "Дмитрий", "田中", "민준"];
 
@@ -85,17 +86,9 @@ impl Workload {
             let occupant = random.usize(..OCCUPANTS);
             let user = random.usize(..USERS.next_multiple_of(domains));
             let room = format!("room{}@{ROOM_SERVICE}", occupant % ROOMS);
-            let head = format!(
-                "<message from='{room}/{}{occupant}' to='user{user}@{}/phone' type='groupchat' id='{id:x}'><body>",
-                nicknames[occupant % nicknames.len()],
-                destination(user % domains)
-            );
-            let tail = format!(
-                "</body><active xmlns='http://jabber.org/protocol/chatstates'/>\
-                 <stanza-id xmlns='urn:xmpp:sid:0' id='{id:x}' by='{room}'/></message>"
-            );
-            let body = "x".repeat(ROOM_STANZA_BYTES.saturating_sub(head.len() + tail.len()));
-            (user % domains, head + &body + &tail)
+            let from = format!("{room}/{}{occupant}", nicknames[occupant % nicknames.len()]);
+            let to = format!("user{user}@{}/phone", destination(user % domains));
+            (user % domains, groupchat(&from, &to, &room, id))
         });
         Self {
             name: format!("room traffic to {domains} domain(s), {alphabet} nicknames"),
@@ -110,6 +103,19 @@ impl Workload {
 }
 
 impl Script {
+    /// Messages between the occupants of `joins` joins and their rooms, in one direction.
+    pub(super) fn gateway(joins: u64, is_from_room: bool) -> Arc<Self> {
+        let mut random = fastrand::Rng::with_seed(1);
+        let stanzas = (0..ROOM_STANZAS).map(|id| {
+            let (user, room, nick) = occupant(random.u64(..joins), joins);
+            match is_from_room {
+                true => (0, groupchat(&format!("{room}/{nick}"), &user, &room, id)),
+                false => (0, groupchat(&user, &room, &room, id)),
+            }
+        });
+        Self::new(String::new(), stanzas)
+    }
+
     fn new(domain: String, stanzas: impl Iterator<Item = (usize, String)>) -> Arc<Self> {
         let mut script = Self {
             domain,
@@ -143,6 +149,29 @@ impl Script {
     }
 }
 
-fn destination(index: usize) -> String {
+/// The user, room and nickname of one of `joins` joins. Each user is in ten rooms, and joins the
+/// next when all users have joined one.
+pub(super) fn occupant(join: u64, joins: u64) -> (String, String, String) {
+    let users = joins.div_ceil(ROOMS_PER_USER);
+    let (user, round) = (join % users, join / users);
+    let room = (user + round) % ROOMS as u64;
+    (
+        format!("user{user}@{}/phone", destination(0)),
+        format!("room{room}@{ROOM_SERVICE}"),
+        format!("{}{user}", ASCII[user as usize % ASCII.len()]),
+    )
+}
+
+fn groupchat(from: &str, to: &str, room: &str, id: usize) -> String {
+    let head = format!("<message from='{from}' to='{to}' type='groupchat' id='{id:x}'><body>");
+    let tail = format!(
+        "</body><active xmlns='http://jabber.org/protocol/chatstates'/>\
+         <stanza-id xmlns='urn:xmpp:sid:0' id='{id:x}' by='{room}'/></message>"
+    );
+    let body = "x".repeat(ROOM_STANZA_BYTES.saturating_sub(head.len() + tail.len()));
+    head + &body + &tail
+}
+
+pub(super) fn destination(index: usize) -> String {
     format!("to{index}.load.example")
 }
