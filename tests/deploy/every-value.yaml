@@ -5,7 +5,7 @@ image: {repository: registry.example/switchyard, tag: 2, pullPolicy: Always,
 imagePullSecrets: [{name: registry}]
 hosts: [router.example.org]
 logLevel: warning
-node: {maxOutboxBytes: 48Mi, maxJoinBytes: 16Mi, extraConfig: "# nothing"}
+node: {maxOutboxBytes: 48Mi, extraConfig: "# nothing"}
 waiting: {maxBytes: 100000000}
 cluster: {founders: 5, auth: both, secretNames: [new, old], existingSecret: peers}
 clusterDomain: k8s.example

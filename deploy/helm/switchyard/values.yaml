@@ -13,11 +13,10 @@ imagePullSecrets: []
 hosts: []
 logLevel: info
 
-# The memory budgets, in bytes or as a quantity such as 64Mi. By default they follow the memory limit in "resources", or
-# else the request: an eighth for outboxes and a quarter each for room joins and waiting stanzas, each at most 256Mi.
+# The queue budgets, in bytes or as a quantity such as 64Mi. By default they follow the memory limit in "resources", or
+# else the request: an eighth for outboxes and a quarter for waiting stanzas, each at most 256Mi.
 node:
   maxOutboxBytes: 0
-  maxJoinBytes: 0
   # More keys of [node], as TOML.
   extraConfig: ""
 waiting:

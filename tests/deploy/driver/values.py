@@ -69,8 +69,6 @@ def check_budgets(objects_of):
         found = config(objects_of(*options(values)))
         budgets = found["node"].get("max_outbox_bytes"), found.get("waiting", {}).get("max_bytes")
         assert budgets == (outbox and outbox * MIB, waiting and waiting * MIB), (values, budgets)
-    for values, joins in (({}, 64), ({"resources.limits.memory": "16G"}, 256), ({"node.maxJoinBytes": "8Mi"}, 8)):
-        assert config(objects_of(*options(values)))["node"]["max_join_bytes"] == joins * MIB, values
     refused({"waiting.maxBytes": "64MB"}, "not an amount of memory")
     refused({"waiting.maxBytes": -1}, "not an amount of memory")
     refused({"node.maxOutboxBytes": 32}, "at least 4194304")

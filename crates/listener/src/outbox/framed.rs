@@ -11,7 +11,7 @@ use super::{Delivery, DeliveryPart, Receipt};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Span, Stanza, StanzaKind};
 
-static IQ: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"<iq"));
+static IQ: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"iq"));
 
 /// A delivery with the spans of its stanzas.
 ///
@@ -58,8 +58,10 @@ impl FramedDelivery {
 
     /// Its iqs. A delivery that cannot have one is not framed for this.
     pub fn iqs(&self) -> impl Iterator<Item = &Stanza> {
+        // The name can have a prefix.
+        let is_name = |at: usize| matches!(self.bytes[..at], [.., b'<' | b':']);
         let all = match self.known_stanzas() {
-            None if IQ.find(&self.bytes).is_none() => &[],
+            None if !IQ.find_iter(&self.bytes).any(is_name) => &[],
             _ => self.stanzas(),
         };
         all.iter().filter(|it| it.kind == StanzaKind::Iq)
@@ -176,10 +178,11 @@ pub fn stanzas_in(bytes: &[u8]) -> Vec<Stanza> {
 mod tests {
     use super::*;
 
-    const STANZAS: [&str; 5] = [
+    const STANZAS: [&str; 6] = [
         "<message from='a' to='b'><body>&lt;iq</body></message>",
         "<iq id='' type='get' to='b' from='a'/>",
         "<iq to='b' type='result' id=\"7\"><x><iq/></x></iq>",
+        "<c:iq xmlns:c='jabber:component:accept' type='result' id='2'/>",
         "<presence/>",
         "<message id='1' type='chat'><iq/></message>",
     ];

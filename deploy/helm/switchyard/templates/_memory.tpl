@@ -13,7 +13,7 @@
 {{/*
 The line for one queue budget, or nothing if the extra TOML already has its key. A budget without a value is a
 share of the pod's memory, up to the program's default. A node can queue the outbox budget twice, so an eighth for
-outboxes and a quarter each for waiting stanzas and room joins leave a quarter of the memory for everything else.
+outboxes and a quarter for waiting stanzas leave half of the memory for everything else.
 */}}
 {{- define "switchyard.budget" -}}
 {{- $memory := ((.root.Values.resources).limits).memory | default ((.root.Values.resources).requests).memory -}}
@@ -37,10 +37,6 @@ outboxes and a quarter each for waiting stanzas and room joins leave a quarter o
 {{- $toml := .toml -}}
 {{- $outbox := dict "key" "max_outbox_bytes" "name" "node.maxOutboxBytes" "value" (.root.Values.node).maxOutboxBytes "share" 8 "least" 4194304 -}}
 {{- with include "switchyard.budget" (merge $outbox .) -}}
-  {{- $toml = regexReplaceAll `(?m)^\[node\]$` $toml (print "${0}\n" .) -}}
-{{- end -}}
-{{- $joins := dict "key" "max_join_bytes" "name" "node.maxJoinBytes" "value" (.root.Values.node).maxJoinBytes "share" 4 "least" 1048576 -}}
-{{- with include "switchyard.budget" (merge $joins .) -}}
   {{- $toml = regexReplaceAll `(?m)^\[node\]$` $toml (print "${0}\n" .) -}}
 {{- end -}}
 {{- $waiting := dict "key" "max_bytes" "name" "waiting.maxBytes" "value" (.root.Values.waiting).maxBytes "share" 4 "least" 1048576 -}}
