@@ -21,6 +21,8 @@ const OUTBOX_BYTES: RangeInclusive<u64> = 4 * 1024 * 1024..=1 << 40;
 
 /// Holds 100,000 joins of up to 1 KiB each.
 pub(crate) const DEFAULT_JOIN_BYTES: usize = 256 * 1024 * 1024;
+/// The least default, on a node with a small outbox budget.
+const SMALL_JOIN_BYTES: usize = 64 * 1024 * 1024;
 const JOIN_BYTES: RangeInclusive<u64> = 1024 * 1024..=1 << 40;
 
 /// `[node]`
@@ -33,11 +35,20 @@ pub(crate) struct NodeSection {
     pub(crate) data_dir: PathBuf,
     /// The memory budget shared by component, s2s and uplink outboxes.
     pub(crate) max_outbox_bytes: usize,
-    /// The memory limit of the record of room joins.
-    pub(crate) max_join_bytes: usize,
+    /// See [`Self::join_limit`].
+    pub(crate) max_join_bytes: Option<usize>,
 }
 
 impl NodeSection {
+    /// The memory limit of the record of room joins. The default follows the outbox budget, so that
+    /// a node that is sized for a small container needs no further key.
+    pub(crate) fn join_limit(&self) -> usize {
+        let default = self
+            .max_outbox_bytes
+            .clamp(SMALL_JOIN_BYTES, DEFAULT_JOIN_BYTES);
+        self.max_join_bytes.unwrap_or(default)
+    }
+
     /// Reads `[node]` from `root`. With `may_lack_name`, the name has a default, because MongooseIM
     /// files do not set one.
     pub(crate) fn read(root: &mut Section<'_>, may_lack_name: bool) -> Option<Self> {
@@ -55,7 +66,7 @@ impl NodeSection {
                 name: DEFAULT_NAME.to_owned(),
                 data_dir: DEFAULT_DATA_DIR.into(),
                 max_outbox_bytes: OutboxAccount::DEFAULT_BYTES,
-                max_join_bytes: DEFAULT_JOIN_BYTES,
+                max_join_bytes: None,
             });
         };
         let name = match may_lack_name && !section.has("name") {
@@ -67,16 +78,13 @@ impl NodeSection {
             false => section.required("name", name),
         };
         let data_dir = section.optional("data_dir", text);
-        let mut bytes = |key, range, default| {
+        let mut bytes = |key, range| {
             let given = section.optional(key, integer(range));
-            given.map_or(default, |it| usize::try_from(it).unwrap_or(usize::MAX))
+            given.map(|it| usize::try_from(it).unwrap_or(usize::MAX))
         };
-        let max_outbox_bytes = bytes(
-            "max_outbox_bytes",
-            OUTBOX_BYTES,
-            OutboxAccount::DEFAULT_BYTES,
-        );
-        let max_join_bytes = bytes("max_join_bytes", JOIN_BYTES, DEFAULT_JOIN_BYTES);
+        let max_outbox_bytes =
+            bytes("max_outbox_bytes", OUTBOX_BYTES).unwrap_or(OutboxAccount::DEFAULT_BYTES);
+        let max_join_bytes = bytes("max_join_bytes", JOIN_BYTES);
         let directory = section.directory();
         section.finish();
         Some(Self {

@@ -97,8 +97,14 @@ fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
     let mut settings = vec![
         Setting::shown("registry.on_no_quorum", on_no_quorum),
         Setting::shown("s2s", federates),
-        // A join that one node evicts ends on all.
-        Setting::shown("node.max_join_bytes", config.node.max_join_bytes),
+        // A join that one node evicts ends on all. Defaults may differ, like the outbox budgets.
+        Setting::shown(
+            "node.max_join_bytes",
+            config
+                .node
+                .max_join_bytes
+                .map_or("its default".to_owned(), |it| it.to_string()),
+        ),
     ];
     settings.extend(GENERAL_KEYS.settings("general.", &config.general));
     settings.extend(config.cluster.iter().flat_map(cluster));

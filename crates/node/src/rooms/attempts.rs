@@ -22,6 +22,7 @@ const LOGIN_TIME: Duration = Duration::from_secs(30);
 /// The time between attempts is this, times the number of consecutive ones that caused messages.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(18);
+/// Recipients are tracked up to this many more than there are replays.
 const MAX_ADDRESSED: usize = 64 * 1024;
 pub(super) const MAX_SEEN: usize = 16;
 
@@ -33,6 +34,8 @@ pub(crate) struct Replays {
     pub(super) addressed: HashMap<(InstanceStreamId, Box<str>), Addressed>,
     /// The streams that have sent anything meanwhile, and how far each has got.
     pub(super) streams: HashMap<InstanceStreamId, Option<Accepted>>,
+    /// How many replays each stream has been sent.
+    sent: HashMap<InstanceStreamId, usize>,
     /// By room.
     pub(super) created: HashMap<Box<str>, CreatedRoom>,
     hasher: RandomState,
@@ -43,8 +46,7 @@ pub(crate) struct Replays {
 pub(super) struct Accepted {
     /// When it last accepted one.
     pub(super) at: Instant,
-    /// The furthest, in the order in which they were sent.
-    pub(super) up_to: JoinId,
+    pub(super) count: usize,
 }
 
 pub(super) struct Replay {
@@ -63,7 +65,9 @@ pub(super) struct Replay {
     /// The instance is known to have had it without accepting it.
     pub(super) is_repeated: bool,
     pub(super) is_pinged: bool,
-    /// At the last check, the instance had accepted only earlier joins.
+    /// How many replays its stream was sent before it.
+    pub(super) position: usize,
+    /// At the last check, the instance had accepted fewer than that.
     pub(super) is_queued: bool,
     /// The client itself still waits for the room.
     pub(super) is_awaited: bool,
@@ -102,7 +106,9 @@ impl Replays {
 
     /// `join` has gone to `member`. `earlier` is its former version.
     pub(super) fn start(&mut self, earlier: &Join, member: &RoomInstance, now: Instant) {
+        let sent = self.sent.entry(member.stream).or_default();
         let replay = self.joins.entry(earlier.id).or_insert_with(|| Replay {
+            position: std::mem::replace(sent, *sent + 1),
             started: now,
             sent: now,
             noisy: 0,
@@ -120,8 +126,8 @@ impl Replays {
     /// The instance has accepted the replay of `join`.
     pub(super) fn accept(&mut self, join: &Join, at: Instant) {
         let accepted = self.streams.entry(join.location.stream).or_default();
-        let up_to = accepted.map_or(join.id, |it| it.up_to.max(join.id));
-        *accepted = Some(Accepted { at, up_to });
+        let count = accepted.map_or(0, |it| it.count) + 1;
+        *accepted = Some(Accepted { at, count });
     }
 
     pub(super) fn end(&mut self, join: &Join) {
@@ -153,7 +159,8 @@ impl Replays {
         };
         self.streams.entry(stream).or_default();
         let pair = (stream, user.into());
-        if self.addressed.len() >= MAX_ADDRESSED && !self.addressed.contains_key(&pair) {
+        let limit = MAX_ADDRESSED + self.sent.values().sum::<usize>();
+        if self.addressed.len() >= limit && !self.addressed.contains_key(&pair) {
             return true;
         }
         let addressed = self.addressed.entry(pair).or_default();

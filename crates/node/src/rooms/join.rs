@@ -8,8 +8,8 @@ use switchyard_registry::{ConnectionKey, NodeId};
 use super::presence::{Occupant, Presence};
 use crate::instances::InstanceStreamId;
 
-/// The memory that a join needs besides its stanza and addresses: its entries in the indexes, and
-/// its state during a takeover.
+/// The memory that a join needs besides its stanza and addresses, mostly for its entries in the
+/// indexes.
 const OVERHEAD: usize = 1024;
 
 /// Identifies a join, and orders the joins of the cluster.

@@ -122,7 +122,7 @@ impl RunningNode {
             Arc::clone(&outboxes),
         );
         let switch = Switch::new(switch_config, registry.clone(), entity);
-        (switch.dispatcher.rejoin).set_limit(config.node.max_join_bytes);
+        (switch.dispatcher.rejoin).set_limit(config.node.join_limit());
         switch.expect(config.expected_components());
         let routing = Arc::new(switch.clone());
         let instances = Instances::new(

@@ -197,7 +197,7 @@ impl Reloader {
         self.security.reload(new);
         self.switch.set_disco(new.disco.clone());
         self.switch.expect(new.expected_components());
-        (self.switch.dispatcher.rejoin).set_limit(new.node.max_join_bytes);
+        (self.switch.dispatcher.rejoin).set_limit(new.node.join_limit());
         self.federation.set_settings(new.federation());
         self.uplinks.set(&new.uplinks);
         self.domains.configure(new);

@@ -365,6 +365,14 @@ fn contract_l1_a_mongooseim_file_loads_with_warnings_for_unused_keys() {
 fn the_outbox_budget_has_a_default_and_a_minimum() {
     let with = |value| NODE1.replace("[node]", &format!("[node]\nmax_outbox_bytes = {value}"));
     assert_eq!(load(NODE1).config.node.max_outbox_bytes, 256 << 20);
+    let joins = [
+        "4194304",
+        "134217728",
+        "4294967296",
+        "4194304\nmax_join_bytes = 1073741824",
+    ];
+    let joins = joins.map(|it| load(&with(it)).config.node.join_limit() >> 20);
+    assert_eq!(joins, [64, 128, 256, 1024]);
     assert_eq!(load(&with("4194304")).config.node.max_outbox_bytes, 4 << 20);
     for invalid in ["4194303", "-1", "true"] {
         let errors = errors(&with(invalid));

@@ -47,18 +47,19 @@ impl Rooms {
         let replay = self.replays.joins.get_mut(&join.id)?;
         let addressed = self.replays.addressed.get_mut(&pair(join));
         let addressed = addressed.filter(|it| it.at >= Some(replay.started));
+        let pause = ((now - replay.started) / 4).clamp(TICK, MAX_QUEUED_PAUSE);
         let mut is_progressing = false;
         if let Some(accepted) = self.replays.streams.get(&join.location.stream) {
             let deadline = replay.deadline.get_or_insert(now + RESPONSE_WAIT);
             // The instance may still be working through the joins before this one, which can be
             // those of the same user.
-            let is_queued = accepted.is_some_and(|it| it.up_to < join.id);
+            let is_queued = accepted.is_some_and(|it| it.count < replay.position);
             let was_queued = std::mem::replace(&mut replay.is_queued, is_queued);
             if let Some(accepted) =
                 accepted.filter(|_| is_queued || was_queued || addressed.is_none())
             {
                 *deadline = (accepted.at + PING_EXTENSION).max(*deadline);
-                is_progressing = is_queued && now < accepted.at + 2 * TICK;
+                is_progressing = is_queued && now < accepted.at + 2 * pause;
             }
         }
         if replay.deferred.is_none() && replay.deadline.is_some_and(|at| at <= now) {
@@ -67,7 +68,6 @@ impl Rooms {
         }
         // Pings and repetitions would only lengthen the instance's backlog.
         let is_waiting = is_progressing && replay.deferred.is_none();
-        let pause = ((now - replay.started) / 4).clamp(TICK, MAX_QUEUED_PAUSE);
         let repeats = !is_waiting && replay.repeats(addressed.as_deref(), now);
         let pings = match replay.deferred {
             None if is_waiting => false,
@@ -76,7 +76,7 @@ impl Rooms {
         };
         replay.is_pinged |= pings;
         let is_silent = addressed.is_none() && !replay.is_repeated && replay.deadline.is_some();
-        match is_silent && !replay.is_pinged && replay.started + SILENT_WAIT <= now {
+        match is_silent && (SILENT_WAIT..PING_DELAY).contains(&(now - replay.started)) {
             true => self.gates.open(join, Some(join.location.stream)),
             false => self.gates.close(join.id),
         }
