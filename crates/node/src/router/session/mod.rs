@@ -44,8 +44,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);
 /// `SHORT_RUN` bytes.
 const BURST: usize = 16;
 const SHORT_RUN: usize = 8 * 1024;
-/// Coalesced stanzas are sent when the input is drained, or at any of these limits.
-const MAX_DELAY: Duration = Duration::from_millis(25);
+/// Coalesced stanzas are sent when the input is drained, or at any of these limits. The delay must
+/// outlast one write to each of a thousand receivers. Otherwise it expires while the session waits
+/// for its turn, and each write carries fewer stanzas.
+const MAX_DELAY: Duration = Duration::from_millis(100);
 const MAX_TARGET_BYTES: usize = 48 * 1024;
 const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024;
 const MAX_NODE_BYTES: usize = 8 * 1024 * 1024;
