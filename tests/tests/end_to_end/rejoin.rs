@@ -3,10 +3,11 @@
 mod restarts;
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
-    Cluster, Component, Element, Host, HostFailure, SECRET, TIMEOUT, eventually, http,
+    Cluster, Component, Element, Host, HostFailure, SECRET, TIMEOUT, eventually, http, switchyard,
 };
 
 use crate::resumable::Resumable;
@@ -188,6 +189,18 @@ fn contract_j4_a_full_record_is_reported_until_a_reload_raises_its_limit() -> Re
         }
         wait_for_record(cluster, recorded as usize + 50)
     })
+}
+
+/// The benchmark fails unless each join is replayed exactly once, and no user is removed.
+#[test]
+fn contract_j2_the_gateway_benchmark_takes_over_every_join() -> Result<()> {
+    let output = Command::new(env!("CARGO_BIN_EXE_load"))
+        .args(["--gateway", "500", "--takeover", "--binary"])
+        .arg(switchyard()?)
+        .output()?;
+    let report = String::from_utf8_lossy(&output.stdout);
+    ensure!(report.contains("500 joins replayed"), "{output:?}");
+    Ok(())
 }
 
 #[test]
