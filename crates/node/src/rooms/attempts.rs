@@ -67,7 +67,7 @@ pub(super) struct Replay {
     pub(super) is_pinged: bool,
     /// How many replays its stream was sent before it.
     pub(super) position: usize,
-    /// At the last check, the instance had accepted fewer than that.
+    /// At the last check, the instance had accepted no more than that.
     pub(super) is_queued: bool,
     /// The client itself still waits for the room.
     pub(super) is_awaited: bool,

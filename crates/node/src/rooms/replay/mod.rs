@@ -53,7 +53,7 @@ impl Rooms {
             let deadline = replay.deadline.get_or_insert(now + RESPONSE_WAIT);
             // The instance may still be working through the joins before this one, which can be
             // those of the same user.
-            let is_queued = accepted.is_some_and(|it| it.count < replay.position);
+            let is_queued = accepted.is_some_and(|it| it.count <= replay.position);
             let was_queued = std::mem::replace(&mut replay.is_queued, is_queued);
             if let Some(accepted) =
                 accepted.filter(|_| is_queued || was_queued || addressed.is_none())
