@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -45,18 +45,34 @@ impl Connector {
 
     /// `command` ends with the binary.
     pub(super) fn run(
-        mut command: Command,
+        command: Command,
         nodes: impl IntoIterator<Item = impl ToString>,
         options: &[&str],
     ) -> Result<Self> {
-        let (dir, ports) = (tempfile::tempdir()?, PortBlock::reserve()?);
+        let ports = PortBlock::reserve()?;
+        let http = ports.address(1).to_string();
+        let options = [&["--http", &http], options].concat();
+        Self::spawn(command, ports, nodes, &options)
+    }
+
+    /// The connector of a release, which may lack `--http`.
+    pub(super) fn released(binary: &Path, node: SocketAddr, options: &[&str]) -> Result<Self> {
+        Self::spawn(Command::new(binary), PortBlock::reserve()?, [node], options)
+    }
+
+    fn spawn(
+        mut command: Command,
+        ports: PortBlock,
+        nodes: impl IntoIterator<Item = impl ToString>,
+        options: &[&str],
+    ) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
         fs::write(dir.path().join("secret"), format!("{SECRET}\r\n"))?;
         let nodes: Vec<_> = nodes.into_iter().map(|it| it.to_string()).collect();
         let log = File::create(dir.path().join("log"))?;
         let process = command
             .args(["connect", "--password-file", "secret", "--listen"])
             .arg(ports.address(0).to_string())
-            .args(["--http", &ports.address(1).to_string()])
             .args(nodes.iter().flat_map(|node| ["--node", node]))
             .args(options)
             .current_dir(dir.path())

@@ -1,7 +1,6 @@
 //! An uplink's address leads to a Switchyard listener or connector (contract U10).
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Listener, Node, SECRET, TIMEOUT, cli, eventually};
@@ -119,8 +118,7 @@ mod upgrade {
         start_prepared(&mut cluster, &replicas("standby"))?;
         cluster.run(|cluster| {
             let released = |node: &Node, options: &[&str]| {
-                let nodes = [node.config().spare];
-                Connector::run(Command::new(&release.binary), nodes, options)
+                Connector::released(&release.binary, node.config().spare, options)
             };
             let plain = released(&cluster[1], &[])?;
             let command = released(&cluster[0], &["--domain", BOT, "--", "sleep", "600"])?;
