@@ -107,6 +107,13 @@ fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
                 "<message from='{OWN}' to='a@deaf{n}.test' id='{number}'/>"
             ))?;
         }
+        // The attempts of one burst start in any order, and those above the limit cancel the oldest.
+        eventually("every attempt to start", TIMEOUT, || {
+            let status = cluster[0].query(&["s2s", "status"])?;
+            let streams = status["streams"].as_array().map_or(0, Vec::len);
+            ensure!(streams == SILENT, "{streams} streams");
+            Ok(())
+        })?;
         while history.outstanding() > 0 {
             own.send_message("a@friend.test", "still there?")?;
             ensure!(friend.receive()?.body() == "still there?");
