@@ -103,7 +103,7 @@ fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
             config
                 .node
                 .max_join_bytes
-                .map_or("its default".to_owned(), |it| it.to_string()),
+                .map_or_else(|| "its default".to_owned(), |it| it.to_string()),
         ),
     ];
     settings.extend(GENERAL_KEYS.settings("general.", &config.general));
