@@ -26,6 +26,7 @@ pub struct FramedDelivery {
 #[derive(Debug, Default)]
 pub struct StanzaBuffer {
     bytes: Vec<u8>,
+    count: u32,
     stanzas: Vec<Stanza>,
 }
 
@@ -122,13 +123,20 @@ impl StanzaBuffer {
     /// Appends `run`: stanzas that are adjacent in `buffer`.
     #[inline]
     pub fn extend(&mut self, buffer: &[u8], run: &[Stanza]) {
-        let (Some(first), Some(last)) = (run.first(), run.last()) else {
-            return;
-        };
-        let (start, end) = (first.span.start, last.span.end);
+        let start = run.first().map_or(0, |it| it.span.start);
         let shift = (self.bytes.len() as u32).wrapping_sub(start);
-        self.bytes.extend_from_slice(Span { start, end }.of(buffer));
         self.stanzas.extend(run.iter().map(|it| it.moved(shift)));
+        self.extend_bytes(buffer, run);
+    }
+
+    /// Like [`Self::extend`], without the spans. That is faster if nothing reads them.
+    #[inline]
+    pub fn extend_bytes(&mut self, buffer: &[u8], run: &[Stanza]) {
+        if let (Some(first), Some(last)) = (run.first(), run.last()) {
+            let (start, end) = (first.span.start, last.span.end);
+            self.bytes.extend_from_slice(Span { start, end }.of(buffer));
+            self.count += run.len() as u32;
+        }
     }
 
     /// Appends `stanza` with `prefix` in front of its id, if it has one.
@@ -154,13 +162,23 @@ impl StanzaBuffer {
     /// Whether it has no stanza.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.stanzas.is_empty()
+        self.count == 0
     }
 
     /// The bytes, without spare capacity, and the spans into them.
     #[must_use]
     pub fn into_parts(self) -> (Bytes, Vec<Stanza>) {
         (self.bytes.into_boxed_slice().into(), self.stanzas)
+    }
+
+    /// The delivery that `build` makes of the bytes and the stanza count. It is framed if all spans
+    /// were kept.
+    pub fn into_delivery(self, build: impl FnOnce(Bytes, u32) -> Delivery) -> FramedDelivery {
+        let (count, (bytes, stanzas)) = (self.count, self.into_parts());
+        match stanzas.len() == count as usize {
+            true => FramedDelivery::new(build(bytes, count), stanzas),
+            false => build(bytes, count).into(),
+        }
     }
 }
 
@@ -208,8 +226,14 @@ mod tests {
                     false => copies.push_with_id_prefix(&input, &run[0], b"tag-"),
                 }
             }
-            let (bytes, spans) = copies.into_parts();
-            assert_eq!(spans, stanzas_in(&bytes), "seed {seed}");
+            let is_complete = rng.bool();
+            if !is_complete {
+                copies.extend_bytes(&input, &stanzas);
+            }
+            let copied = copies.into_delivery(Delivery::reply);
+            assert_eq!(copied.known_stanzas().is_some(), is_complete);
+            assert_eq!(copied.stanzas(), stanzas_in(&copied.bytes), "seed {seed}");
+            assert_eq!(copied.stanzas().len(), copied.count as usize);
         }
     }
 

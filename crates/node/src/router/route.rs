@@ -168,6 +168,21 @@ impl RouteTarget {
 }
 
 impl Route {
+    /// Whether it leads to an instance on this node with a setting that looks at each stanza.
+    pub(crate) fn reads_each_stanza(&self) -> bool {
+        let Self::Send(targets) = self else {
+            return false;
+        };
+        let mut locals = targets.components().filter_map(|it| it.local.as_ref());
+        locals.any(|it| {
+            let (outbox, options) = (&it.outbox, it.outbox.instance_options());
+            options.rejoin
+                || options.ping_timeout.is_some()
+                || outbox.is_strict()
+                || outbox.access().is_some()
+        })
+    }
+
     /// The uplink connection that the route leads to.
     pub(crate) fn uplink(&self) -> Option<ConnectionRef> {
         match self {

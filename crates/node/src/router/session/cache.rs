@@ -37,6 +37,8 @@ pub(super) struct CacheEntry {
     pub(super) generation: DispatchGeneration,
     /// Stanzas being coalesced, by target.
     pub(super) buffers: Vec<StanzaBuffer>,
+    /// The buffers keep the spans too. A wrong value only costs time.
+    pub(super) keeps_spans: bool,
     /// The sender timed out on the full receiver, which has taken nothing from it since.
     pub(super) is_stalled: bool,
 }
@@ -79,6 +81,7 @@ impl RouteCache {
                 route,
                 generation,
                 buffers: Vec::new(),
+                keeps_spans: false,
                 is_stalled: false,
             });
         }

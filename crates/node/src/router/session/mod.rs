@@ -150,6 +150,7 @@ impl RouterSession {
             } else {
                 dispatcher.route(&entry.envelope, Some(&self.sender))
             };
+            entry.keeps_spans = entry.route.reads_each_stanza();
             if !matches!(entry.route, Route::Queue(Wait::Confirmation))
                 || std::mem::replace(&mut self.has_confirmed, true)
             {
@@ -175,20 +176,20 @@ impl RouterSession {
         }
     }
 
-    fn framed(&mut self, bytes: Bytes, stanzas: Vec<Stanza>) -> FramedDelivery {
-        FramedDelivery::new(self.delivery(bytes, stanzas.len() as u32), stanzas)
-    }
-
     /// Appends a run to the buffer of its target. True when that buffer is full.
     fn coalesce(&mut self, slot: usize, target: usize, bytes: &[u8], run: &[Stanza]) -> bool {
-        let buffers = &mut self.cache.entries[slot].buffers;
+        let entry = &mut self.cache.entries[slot];
+        let buffers = &mut entry.buffers;
         if buffers.is_empty() {
             self.dirty.push(slot);
         }
         if buffers.len() <= target {
             buffers.resize_with(target + 1, StanzaBuffer::default);
         }
-        buffers[target].extend(bytes, run);
+        match entry.keeps_spans {
+            true => buffers[target].extend(bytes, run),
+            false => buffers[target].extend_bytes(bytes, run),
+        }
         buffers[target].len() >= MAX_TARGET_BYTES
     }
 
@@ -199,8 +200,7 @@ impl RouterSession {
             .enumerate()
             .filter(|(_, it)| !it.is_empty())
         {
-            let (bytes, stanzas) = buffer.into_parts();
-            let delivery = self.framed(bytes, stanzas);
+            let delivery = buffer.into_delivery(|bytes, count| self.delivery(bytes, count));
             if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
                 self.retry_or_queue(slot, delivery, refusal).await;
             }
@@ -393,7 +393,7 @@ impl RouteSession for RouterSession {
             };
             match entry.route {
                 Route::Send(_) if is_burst && !is_uplink && range.len() < SHORT_RUN => {
-                    buffered += range.len() + size_of_val(members);
+                    buffered += range.len() + usize::from(entry.keeps_spans) * size_of_val(members);
                     if self.coalesce(slot, target, bytes, members) {
                         self.flush().await;
                     }
@@ -414,7 +414,8 @@ impl RouteSession for RouterSession {
                     if range.len() >= SHORT_RUN {
                         self.flush().await;
                     }
-                    let delivery = self.framed(bytes.slice(range), members.to_vec());
+                    let delivery = self.delivery(bytes.slice(range), run.len as u32);
+                    let delivery = FramedDelivery::new(delivery, members.to_vec());
                     if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
                         Box::pin(self.retry_or_queue(slot, delivery, refusal)).await;
                     }
