@@ -68,14 +68,28 @@ impl FramedDelivery {
         all.iter().filter(|it| it.kind == StanzaKind::Iq)
     }
 
-    /// Applies `edit` to each stanza in a copy of the bytes, and returns the former bytes. `edit`
-    /// must keep the spans right.
-    pub fn edit(&mut self, mut edit: impl FnMut(&mut [u8], &mut Stanza)) -> Bytes {
-        let mut bytes = self.bytes.to_vec();
-        let mut stanzas = self.stanzas.take().unwrap_or_else(|| stanzas_in(&bytes));
-        stanzas.iter_mut().for_each(|it| edit(&mut bytes, it));
-        self.stanzas = stanzas.into();
-        std::mem::replace(&mut self.delivery.bytes, bytes.into())
+    /// Removes `length` bytes from the start of the id of each stanza that `has_prefix`. Returns
+    /// the former bytes, if there was such a stanza. The receipt goes on reporting in those.
+    pub fn remove_id_prefixes(
+        &mut self,
+        length: u32,
+        has_prefix: impl Fn(&[u8], &Stanza) -> bool,
+    ) -> Option<Bytes> {
+        let (bytes, mut shorter) = (&self.delivery.bytes, StanzaBuffer::default());
+        self.iqs().find(|it| has_prefix(bytes, it))?;
+        for stanza in self.stanzas() {
+            match has_prefix(bytes, stanza) {
+                true => shorter.push_with_id_edit(bytes, stanza, length, &[]),
+                false => shorter.extend(bytes, std::slice::from_ref(stanza)),
+            }
+        }
+        let (bytes, stanzas) = shorter.into_parts();
+        let former = std::mem::replace(&mut self.stanzas, stanzas.into());
+        if let Some(receipt) = &mut self.delivery.receipt {
+            let former = former.get().into_iter().flatten();
+            receipt.keep_ends(former.map(|it| it.span.end).collect());
+        }
+        Some(std::mem::replace(&mut self.delivery.bytes, bytes))
     }
 
     /// See [`Delivery::take_out`].
@@ -141,14 +155,21 @@ impl StanzaBuffer {
 
     /// Appends `stanza` with `prefix` in front of its id, if it has one.
     pub fn push_with_id_prefix(&mut self, buffer: &[u8], stanza: &Stanza, prefix: &[u8]) {
+        self.push_with_id_edit(buffer, stanza, 0, prefix);
+    }
+
+    /// Appends `stanza` with `prefix` in place of the first `cut` bytes of its id, if it has one.
+    fn push_with_id_edit(&mut self, buffer: &[u8], stanza: &Stanza, cut: u32, prefix: &[u8]) {
         self.extend(buffer, std::slice::from_ref(stanza));
         if let Some(copy) = self.stanzas.last_mut()
             && let Some(Span { start, end }) = copy.id
         {
-            let (at, added) = (start as usize, prefix.len() as u32);
-            self.bytes.splice(at..at, prefix.iter().copied());
-            *copy = copy.map_offsets(|it| if it > start { it + added } else { it });
-            let end = end + added;
+            let cut = cut.min(end - start);
+            let replaced = start as usize..(start + cut) as usize;
+            self.bytes.splice(replaced, prefix.iter().copied());
+            let moved = |it: u32| it - cut + prefix.len() as u32;
+            *copy = copy.map_offsets(|it| if it > start { moved(it) } else { it });
+            let end = moved(end);
             copy.id = Some(Span { start, end });
         }
     }
@@ -194,7 +215,10 @@ pub fn stanzas_in(bytes: &[u8]) -> Vec<Stanza> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::outbox::{Progress, ReceiptSink};
 
     const STANZAS: [&str; 6] = [
         "<message from='a' to='b'><body>&lt;iq</body></message>",
@@ -234,6 +258,53 @@ mod tests {
             assert_eq!(copied.known_stanzas().is_some(), is_complete);
             assert_eq!(copied.stanzas(), stanzas_in(&copied.bytes), "seed {seed}");
             assert_eq!(copied.stanzas().len(), copied.count as usize);
+        }
+    }
+
+    #[derive(Default)]
+    struct Reports(parking_lot::Mutex<Vec<usize>>);
+
+    impl ReceiptSink for Reports {
+        fn may_write(&self) -> bool {
+            true
+        }
+        fn written(&self, _: u64) {}
+        fn partly_written(&self, _: u64, progress: Progress) {
+            self.0.lock().push(progress.bytes);
+        }
+        fn denied(&self, _: u64, _: &[DeliveryPart]) {}
+        fn lost(&self, _: u64) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn contract_b2_d1_a_removed_prefix_leaves_no_trace_and_receipts_count_it() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let plain: String = (0..8).map(|_| rng.choice(STANZAS).unwrap()).collect();
+            let (plain, mut tagged) = (plain.as_bytes(), StanzaBuffer::default());
+            for stanza in stanzas_in(plain) {
+                let is_tagged = stanza.kind == StanzaKind::Iq && rng.bool();
+                tagged.push_with_id_prefix(plain, &stanza, if is_tagged { b"tag-" } else { b"" });
+            }
+            let ((tagged, stanzas), reports) = (tagged.into_parts(), Arc::new(Reports::default()));
+            let mut delivery = FramedDelivery::from(Delivery {
+                receipt: Some(Receipt::new(reports.clone(), 1)),
+                ..Delivery::reply(tagged.clone(), 8)
+            });
+            let former = delivery.remove_id_prefixes(4, |bytes, it| {
+                it.id.is_some_and(|id| id.of(bytes).starts_with(b"tag-"))
+            });
+            assert_eq!(former.as_ref(), Some(&tagged).filter(|it| **it != plain));
+            assert_eq!(delivery.bytes, plain, "seed {seed}");
+            assert_eq!(delivery.stanzas(), stanzas_in(plain), "seed {seed}");
+            for (stanzas, stanza) in (1..).zip(delivery.stanzas()) {
+                let (receipt, bytes) = (delivery.receipt.as_ref(), stanza.span.end as usize);
+                receipt.unwrap().partly_written(Progress { stanzas, bytes });
+            }
+            let ends: Vec<_> = stanzas.iter().map(|it| it.span.end as usize).collect();
+            assert_eq!(*reports.0.lock(), ends, "seed {seed}");
         }
     }
 

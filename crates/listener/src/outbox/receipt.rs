@@ -137,6 +137,12 @@ impl Receipt {
         }
     }
 
+    /// Takes the `ends` of the stanzas before their lengths change, because the sending node cuts
+    /// its copy by bytes. No stanza may be taken out afterwards.
+    pub(super) fn keep_ends(&mut self, ends: Vec<u32>) {
+        self.sink = (self.sink.take()).map(|sink| Arc::new(Resized { sink, ends }) as _);
+    }
+
     pub(super) const fn number(&self) -> u64 {
         self.number
     }
@@ -159,5 +165,48 @@ impl Drop for Receipt {
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Receipt").field(&self.number).finish()
+    }
+}
+
+/// Reports on a delivery whose stanzas have other lengths here than on the sending node.
+struct Resized {
+    sink: Arc<dyn ReceiptSink>,
+    /// Where each stanza ends there.
+    ends: Vec<u32>,
+}
+
+impl ReceiptSink for Resized {
+    fn may_write(&self) -> bool {
+        self.sink.may_write()
+    }
+
+    fn written(&self, number: u64) {
+        self.sink.written(number);
+    }
+
+    fn partly_written(&self, number: u64, mut progress: Progress) {
+        if let Some([.., end]) = self.ends.get(..progress.stanzas as usize) {
+            progress.bytes = *end as usize;
+        }
+        self.sink.partly_written(number, progress);
+    }
+
+    /// Access rules apply before a length changes.
+    fn denied(&self, _: u64, _: &[DeliveryPart]) {}
+
+    fn lost(&self, number: u64) -> bool {
+        self.sink.lost(number)
+    }
+
+    fn unacknowledged(&self, number: u64) {
+        self.sink.unacknowledged(number);
+    }
+
+    fn undecided(&self, number: u64) -> bool {
+        self.sink.undecided(number)
+    }
+
+    fn decided(&self, number: u64) {
+        self.sink.decided(number);
     }
 }

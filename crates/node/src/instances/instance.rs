@@ -43,6 +43,8 @@ pub(crate) struct InstanceState {
     overtaken: Option<(Timestamp, Instant)>,
     /// Its tag for each domain whose responses can carry one.
     tags: Vec<Tag>,
+    /// When a response with one of them last arrived.
+    last_tagged: Option<(Timestamp, Instant)>,
     /// The hash of the original id of each open request, with its expiry, oldest first.
     open: VecDeque<(u64, Instant)>,
     /// The number of open requests that did not fit into the list, and the expiry of the newest.
@@ -236,15 +238,13 @@ impl InstanceState {
         // Routing has chosen this instance by the rest of the tag.
         let is_tagged =
             |bytes: &[u8], it: &Stanza| is_response(bytes, it) && self.has_own_tag(bytes, it);
-        let has_tags =
-            !self.tags.is_empty() && delivery.iqs().any(|it| is_tagged(&delivery.bytes, it));
-        let tagged = has_tags.then(|| {
-            delivery.edit(|bytes, stanza| {
-                if is_tagged(bytes, stanza) {
-                    Tag::remove(bytes, stanza);
-                }
-            })
-        });
+        let tagged = match self.tags.is_empty() {
+            true => None,
+            false => delivery.remove_id_prefixes(Tag::LEN as u32, is_tagged),
+        };
+        if tagged.is_some() {
+            self.last_tagged = Some((Timestamp::now(), now()));
+        }
         if self.has_open_requests() {
             let (bytes, now) = (&delivery.bytes, now());
             self.expire(now);
@@ -264,28 +264,27 @@ impl InstanceState {
     }
 
     /// Undoes [`Self::receive`] for stanzas that were not written, so that only this instance can
-    /// get the responses.
-    pub(crate) fn retag(&self, stanzas: &[u8], domain: &Domain) -> Option<Bytes> {
-        let tag = self.tags.iter().find(|it| it.is_for(domain))?;
-        let mut tagged = None;
-        for stanza in stanzas_in(stanzas) {
-            if Tag::was_removed(stanzas, &stanza) {
-                tag.put_back(tagged.get_or_insert_with(|| stanzas.to_vec()), &stanza);
+    /// get the responses. Those that arrived after the last tagged one stay without a tag.
+    pub(crate) fn retag(&self, delivery: &mut Delivery, domain: &Domain, now: Instant) {
+        let tag = self.tags.iter().find(|it| it.is_for(domain));
+        let Some(tag) = tag.filter(|_| precedes(delivery.since, self.last_tagged, now)) else {
+            return;
+        };
+        let (bytes, mut tagged) = (&delivery.bytes, StanzaBuffer::default());
+        for stanza in stanzas_in(bytes) {
+            match is_response(bytes, &stanza) {
+                true => tag.write(bytes, &stanza, &mut tagged),
+                false => tagged.extend_bytes(bytes, &[stanza]),
             }
         }
-        tagged.map(Bytes::from)
+        delivery.bytes = tagged.into_parts().0;
     }
 
     /// Undoes [`Self::send`] for stanzas that return to the client.
-    pub(crate) fn untag(&self, stanzas: &[u8]) -> Option<Bytes> {
-        let mut plain = None;
-        for mut stanza in stanzas_in(stanzas) {
-            let is_tagged = Tag::of(stanzas, &stanza).is_some_and(|it| self.tags.contains(&it));
-            if is_tagged && is_request(stanzas, &stanza) {
-                Tag::remove(plain.get_or_insert_with(|| stanzas.to_vec()), &mut stanza);
-            }
-        }
-        plain.map(Bytes::from)
+    pub(crate) fn untag(&self, delivery: &mut FramedDelivery) {
+        delivery.remove_id_prefixes(Tag::LEN as u32, |bytes, it| {
+            is_request(bytes, it) && Tag::of(bytes, it).is_some_and(|it| self.tags.contains(&it))
+        });
     }
 
     /// Records that new traffic now goes to `active`. This instance is `own`.
@@ -312,8 +311,7 @@ impl InstanceState {
     /// Whether newer stanzas may have reached another instance than those that were read at
     /// `since`.
     pub(crate) fn is_overtaken(&self, since: Timestamp, now: Instant) -> bool {
-        self.overtaken
-            .is_some_and(|(stamp, at)| now < at + MAX_AGE && since.earlier(stamp) == since)
+        precedes(since, self.overtaken, now)
     }
 
     /// Starts a drain that ends by `deadline`, or brings the end of a running one forward.
@@ -394,4 +392,9 @@ impl InstanceState {
         self.unlisted.take_if(|(_, at)| *at <= now);
         self.overlap.take_if(|it| it.is_over(now));
     }
+}
+
+/// Whether stanzas that were read at `since` are not newer than `event`.
+fn precedes(since: Timestamp, event: Option<(Timestamp, Instant)>, now: Instant) -> bool {
+    event.is_some_and(|(stamp, at)| now < at + MAX_AGE && since.earlier(stamp) == since)
 }

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use switchyard_listener::{Delivery, Domain};
+use switchyard_listener::{Delivery, Domain, Timestamp};
 use switchyard_registry::{InstanceId, NodeId, RegistrationId};
 use tokio::time::Instant;
 
@@ -35,8 +35,9 @@ fn send_request(
     let xml = format!("<iq type='get' id='{id}'/>").into_bytes();
     let sent = instance.send(&xml, &stanzas_in(&xml), |_| requester, now);
     let sent = sent.map_or(xml, |it| it.into_parts().0.into());
-    let restored = instance.untag(&sent).unwrap_or_else(|| sent.clone().into());
-    assert!(restored.starts_with(format!("<iq type='get' id='{id}'").as_bytes()));
+    let mut restored = Delivery::reply(sent.clone().into(), 1).into();
+    instance.untag(&mut restored);
+    assert_eq!(restored.bytes, format!("<iq type='get' id='{id}'/>"));
     let sent = String::from_utf8(sent).unwrap();
     sent.replace("'get'", "'result'").into_bytes()
 }
@@ -61,11 +62,13 @@ fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
                 last_busy = last_busy.max(second);
                 if rng.u8(..8) == 0 {
                     let (id, response) = open.swap_remove(rng.usize(..open.len()));
-                    let restored = receive(&mut instance, &response, now);
-                    let written = restored.as_deref().unwrap_or(&response);
-                    assert!(written.starts_with(format!("<iq type='result' id='{id}'").as_bytes()));
-                    let again = instance.retag(written, &Domain::prepare("a.test").unwrap());
-                    assert_eq!(again.as_deref().unwrap_or(written), response);
+                    let mut written = Delivery::reply(response.clone().into(), 1);
+                    if let Some(restored) = receive(&mut instance, &response, now) {
+                        assert_eq!(restored, format!("<iq type='result' id='{id}'/>"));
+                        written.bytes = restored;
+                        instance.retag(&mut written, &Domain::prepare("a.test").unwrap(), now);
+                    }
+                    assert_eq!(written.bytes, response);
                 }
             }
             if second < drain_at {
@@ -87,6 +90,30 @@ fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
             }
         }
     }
+}
+
+#[test]
+fn contract_b2_p2_unwritten_responses_get_a_tag_only_up_to_the_last_tagged_one() {
+    let (mut instance, now) = (InstanceState::default(), Instant::now());
+    let returned = |instance: &InstanceState, since| {
+        let xml = "<message id='1'/><iq type='result' id='1'/><iq type='get' id='1'/>";
+        let mut delivery = Delivery {
+            since,
+            ..Delivery::reply(xml.into(), 3)
+        };
+        instance.retag(&mut delivery, &Domain::prepare("a.test").unwrap(), now);
+        let tag_of = |it| Tag::of(&delivery.bytes, it);
+        let stanzas = stanzas_in(&delivery.bytes);
+        stanzas.iter().map(tag_of).collect::<Vec<_>>()
+    };
+    let response = send_request(&mut instance, 1, Requester::Tagged(tag()), now);
+    let before = Timestamp::now();
+    assert_eq!(returned(&instance, before), [None; 3]);
+    receive(&mut instance, &response, now).unwrap();
+    assert_eq!(returned(&instance, before), [None, Some(tag()), None]);
+    let received = Timestamp::now();
+    let later = std::iter::repeat_with(Timestamp::now).find(|it| *it != received);
+    assert_eq!(returned(&instance, later.unwrap()), [None; 3]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use memchr::memmem;
 use switchyard_listener::{Domain, Stanza};
 use switchyard_registry::InstanceId;
 
-use crate::stanzas::{StanzaBuffer, is_response};
+use crate::stanzas::StanzaBuffer;
 
 const PREFIX: &str = "swyd-";
 const DIGITS: usize = 16;
@@ -57,41 +57,8 @@ impl Tag {
 
     /// Appends `stanza` to `out` with this tag before its id.
     pub(crate) fn write(self, bytes: &[u8], stanza: &Stanza, out: &mut StanzaBuffer) {
-        out.push_with_id_prefix(bytes, stanza, self.text().as_bytes());
-    }
-
-    fn text(self) -> String {
-        format!("{PREFIX}{:0DIGITS$x}-", self.0)
-    }
-
-    /// Undoes [`Self::remove`]. [`Self::was_removed`] must be true for `stanza`.
-    pub(crate) fn put_back(self, bytes: &mut [u8], stanza: &Stanza) {
-        let range = stanza
-            .id
-            .map(|id| id.start as usize..=id.end as usize + Self::LEN);
-        if let Some(padded) = range.and_then(|it| bytes.get_mut(it)) {
-            padded.rotate_right(Self::LEN);
-            padded[..Self::LEN].copy_from_slice(self.text().as_bytes());
-        }
-    }
-
-    /// Whether `stanza` is a response with the spaces that [`Self::remove`] leaves.
-    pub(crate) fn was_removed(bytes: &[u8], stanza: &Stanza) -> bool {
-        let after_id = stanza.id.and_then(|id| bytes.get(id.end as usize + 1..));
-        after_id.is_some_and(|it| it.starts_with(&[b' '; Self::LEN])) && is_response(bytes, stanza)
-    }
-
-    /// Removes the tag of `stanza`, if it has one. Spaces after the attribute keep the stanza's
-    /// length, because links report partial writes by byte offset.
-    pub(crate) fn remove(bytes: &mut [u8], stanza: &mut Stanza) {
-        if Self::of(bytes, stanza).is_some()
-            && let Some(id) = &mut stanza.id
-            && let Some(with_quote) = bytes.get_mut(id.start as usize..=id.end as usize)
-        {
-            with_quote[..Self::LEN].fill(b' ');
-            with_quote.rotate_left(Self::LEN);
-            id.end -= Self::LEN as u32;
-        }
+        let text = format!("{PREFIX}{:0DIGITS$x}-", self.0);
+        out.push_with_id_prefix(bytes, stanza, text.as_bytes());
     }
 }
 

@@ -314,15 +314,6 @@ mod tests {
         assert_eq!(choice(&all, &tagged("bot.example", "get")), Some(1));
         assert_eq!(choice(&all, &tagged("other.example", "result")), Some(0));
         assert_eq!(choice(&all[..1], &tagged("bot.example", "result")), None);
-
-        let mut bytes = tagged("bot.example", "result").into_bytes();
-        let mut stanza = stanzas_in(&bytes)[0];
-        Tag::remove(&mut bytes, &mut stanza);
-        assert_eq!(stanza.id.unwrap().of(&bytes), b"a'&amp;");
-        assert_eq!(
-            bytes,
-            format!("<iq type='result' id=\"a'&amp;\"{:22}/>", "").as_bytes()
-        );
     }
 
     #[test]

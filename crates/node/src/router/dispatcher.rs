@@ -335,11 +335,9 @@ impl Dispatcher {
         }
         for mut batch in self.recover(delivery) {
             let (locals, to) = (&self.cluster.locals, &batch.envelope.to);
-            let instance = outbox.and_then(|it| locals.leaving_with(to.as_str(), it));
-            if let Some(bytes) =
-                instance.and_then(|it| it.state.lock().retag(&batch.delivery.bytes, to))
-            {
-                batch.delivery.bytes = bytes;
+            if let Some(instance) = outbox.and_then(|it| locals.leaving_with(to.as_str(), it)) {
+                let state = instance.state.lock();
+                state.retag(&mut batch.delivery, to, Instant::now());
             }
             if batch.delivery.is_reply() {
                 batch.envelope.stream = outbox.and_then(InstanceStreamId::of_resumable);
@@ -546,14 +544,11 @@ impl Dispatcher {
             let to = jid::prepared_domain(stanza.recipient_in(&replies.bytes)).ok()?;
             Some((self.cluster.locals.with_outbox(to.as_str(), outbox)?, to))
         });
-        if let Some((instance, _)) = &instance {
-            instance.receive(&mut replies);
-        }
+        let untagged_by = instance.filter(|(it, _)| it.receive(&mut replies).is_some());
         let mut refused = self.egress.reply_to(outbox, replies).err()?;
-        if let Some(bytes) =
-            instance.and_then(|(it, to)| it.state.lock().retag(&refused.bytes, &to))
-        {
-            refused.bytes = bytes;
+        if let Some((instance, to)) = untagged_by {
+            let state = instance.state.lock();
+            state.retag(&mut refused, &to, Instant::now());
         }
         Some(refused)
     }

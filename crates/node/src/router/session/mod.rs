@@ -477,21 +477,20 @@ impl RouteSession for RouterSession {
 
     async fn recall(&mut self) -> Vec<Delivery> {
         let dispatcher = &self.context.dispatcher;
-        let mut recalled = self.epochs.recall(dispatcher, &self.sender).await;
+        let recalled = self.epochs.recall(dispatcher, &self.sender).await;
         for Delivery { bytes, .. } in &recalled {
             dispatcher
                 .rejoin
                 .watch_recalled(dispatcher, &self.presence, bytes);
         }
-        if let Some(source) = &self.iq_source {
-            let instance = source.instance.state.lock();
-            for delivery in &mut recalled {
-                if let Some(bytes) = instance.untag(&delivery.bytes) {
-                    delivery.bytes = bytes;
-                }
+        let untagged = recalled.into_iter().map(|delivery| {
+            let mut delivery = FramedDelivery::from(delivery);
+            if let Some(source) = &self.iq_source {
+                source.instance.state.lock().untag(&mut delivery);
             }
-        }
-        recalled
+            delivery.into_delivery()
+        });
+        untagged.collect()
     }
 
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
