@@ -26,6 +26,8 @@ pub(crate) struct Flows {
     limit: usize,
     /// Destinations that the receiver has paused, each with a count of its progress since then.
     congested: HashMap<Destination, u64>,
+    /// The names that have room again since [`Self::take_relieved`].
+    relieved: Vec<Name>,
 }
 
 /// The batches in flight to one destination that were sent under the same instance set, which
@@ -57,6 +59,7 @@ impl Flows {
             names: HashMap::new(),
             limit,
             congested: HashMap::new(),
+            relieved: Vec::new(),
         }
     }
 
@@ -64,8 +67,8 @@ impl Flows {
         self.limit = limit;
     }
 
-    /// Whether [`Self::admit`] would accept a batch. If not, [`Self::release`] or
-    /// [`Self::set_congested`] later signals that there is room.
+    /// Whether [`Self::admit`] would accept a batch. If not, [`Self::take_relieved`] later
+    /// lists its name.
     pub(crate) fn is_open(&mut self, to: &Destination) -> bool {
         let mut is_open = congested_key(&self.congested, to).is_none();
         for id in self.names.get(&to.name).into_iter().flatten() {
@@ -76,6 +79,11 @@ impl Flows {
             }
         }
         is_open
+    }
+
+    /// The names whose blocked senders should try again.
+    pub(crate) fn take_relieved(&mut self) -> Vec<Name> {
+        std::mem::take(&mut self.relieved)
     }
 
     /// Counts a batch of `bytes` as in flight, if there is room. Returns its flow id.
@@ -100,24 +108,22 @@ impl Flows {
         Some(id)
     }
 
-    /// Records that the peer has taken a batch. Returns whether to wake blocked senders.
-    pub(crate) fn hold(&mut self, id: usize, bytes: usize) -> bool {
+    /// Records that the peer has taken a batch.
+    pub(crate) fn hold(&mut self, id: usize, bytes: usize) {
         self.flows[id].held += 1;
-        self.release(id, bytes)
+        self.release(id, bytes);
     }
 
-    /// Removes a batch from the count of those not yet taken. Returns whether to wake blocked
-    /// senders.
-    pub(crate) fn release(&mut self, id: usize, bytes: usize) -> bool {
+    /// Removes a batch from the count of those not yet taken.
+    pub(crate) fn release(&mut self, id: usize, bytes: usize) {
         let flow = &mut self.flows[id];
         flow.bytes = flow.bytes.saturating_sub(bytes);
         flow.batches = flow.batches.saturating_sub(1);
-        let relieved = flow.full && flow.bytes <= self.limit / 2;
-        if relieved {
+        if flow.full && flow.bytes <= self.limit / 2 {
             flow.full = false;
+            self.relieved.push(flow.to.name.clone());
         }
         self.end_if_idle(id);
-        relieved
     }
 
     /// Records that `bytes` were removed from a batch in flight.
@@ -201,29 +207,29 @@ impl Flows {
 
     /// Records that newer stanzas take another route from now on.
     pub(crate) fn overtake(&mut self, id: usize) {
-        self.flows[id].overtaken = true;
+        let flow = &mut self.flows[id];
+        flow.overtaken = true;
+        self.relieved.push(flow.to.name.clone());
     }
 
     pub(crate) fn is_overtaken(&self, id: usize) -> bool {
         self.flows[id].overtaken
     }
 
-    /// Pauses or resumes a destination at the receiver's request. Returns whether to wake blocked
-    /// senders.
-    pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) -> bool {
+    /// Pauses or resumes a destination at the receiver's request.
+    pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) {
         if !congested {
-            return self.congested.remove(to).is_some();
-        }
-        if self.congested.len() < MAX_CONGESTED {
+            let resumed = self.congested.remove_entry(to);
+            self.relieved.extend(resumed.map(|(to, _)| to.name));
+        } else if self.congested.len() < MAX_CONGESTED {
             self.congested.entry(to.clone()).or_default();
         }
-        false
     }
 
-    /// Clears all congestion notices, which apply to one stream. Returns whether to wake blocked
-    /// senders.
-    pub(crate) fn clear_congestion(&mut self) -> bool {
-        !std::mem::take(&mut self.congested).is_empty()
+    /// Clears all congestion notices, which apply to one stream.
+    pub(crate) fn clear_congestion(&mut self) {
+        let resumed = std::mem::take(&mut self.congested).into_keys();
+        self.relieved.extend(resumed.map(|to| to.name));
     }
 
     /// Whether nothing is in flight.

@@ -6,18 +6,14 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use switchyard_listener::{Compactor, Delivery, Progress, Sender};
+use switchyard_listener::{Delivery, Progress, Sender};
 
 use super::flows::Flows;
 use crate::peer::{LinkBatch, proto};
 
-/// With this much held, small batches are copied, to keep memory use in proportion to the counted
-/// bytes.
-const COMPACT_FROM: usize = 64 * 1024;
-/// With this much held, a receiver is probably stalled, so batches of less than half a read buffer
-/// share no memory.
-const UNSHARE_FROM: usize = 4 * 1024 * 1024;
-const UNSHARE_BELOW: usize = 32 * 1024;
+/// With this much held, batches below this size are copied, because a slice keeps its whole read
+/// buffer alive. The more is held, the more likely a receiver has stalled.
+const COPIED: [(usize, usize); 2] = [(64 * 1024, 4 * 1024), (4 * 1024 * 1024, 64 * 1024)];
 
 /// Batches that the peer has taken but not written, by sequence number. If the peer dies, this node
 /// bounces them (contract D1).
@@ -28,7 +24,6 @@ const UNSHARE_BELOW: usize = 32 * 1024;
 pub(crate) struct HeldBatches {
     batches: BTreeMap<u64, Entry>,
     bytes: usize,
-    compactor: Compactor,
     undecided: UndecidedBatches,
 }
 
@@ -62,12 +57,11 @@ struct Entry {
 
 impl HeldBatches {
     pub(crate) fn insert(&mut self, seq: u64, mut batch: LinkBatch) {
-        if self.bytes >= UNSHARE_FROM && batch.delivery.bytes.len() < UNSHARE_BELOW {
+        let length = batch.delivery.bytes.len();
+        if (COPIED.iter()).any(|(held, below)| self.bytes >= *held && length < *below) {
             batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
-        } else if self.bytes >= COMPACT_FROM {
-            batch.delivery.bytes = self.compactor.compact(batch.delivery.bytes);
         }
-        self.bytes += batch.delivery.bytes.len();
+        self.bytes += length;
         let progress = Progress::default();
         self.batches.insert(seq, Entry { batch, progress });
     }
@@ -109,7 +103,6 @@ impl HeldBatches {
             self.bytes -= entry.batch.delivery.bytes.len();
             flows.settle(entry.batch.flow);
         }
-        self.shrink();
     }
 
     /// Drops all batches outside `unwritten`, which must be ascending.
@@ -138,7 +131,6 @@ impl HeldBatches {
     pub(crate) fn take(&mut self, seq: u64, flows: &mut Flows) -> Option<LinkBatch> {
         let entry = self.batches.remove(&seq)?;
         self.bytes -= entry.batch.delivery.bytes.len();
-        self.shrink();
         Some(take_back(entry.batch, flows))
     }
 
@@ -152,7 +144,6 @@ impl HeldBatches {
             .collect();
         let bytes = drained.iter().map(|entry| entry.batch.delivery.bytes.len());
         self.bytes -= bytes.sum::<usize>();
-        self.shrink();
         let drained = drained.into_iter().map(|entry| Entry {
             batch: take_back(entry.batch, flows),
             ..entry
@@ -163,12 +154,6 @@ impl HeldBatches {
     /// The number of batches and bytes held.
     pub(crate) fn size(&self) -> (usize, usize) {
         (self.batches.len(), self.bytes)
-    }
-
-    fn shrink(&mut self) {
-        if self.batches.is_empty() {
-            self.compactor.shrink();
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use strum::VariantArray;
 use switchyard_listener::{Backlog, Meter, Outbox, Timestamp};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::link_state::{LinkPhase, LinkState, Returned};
@@ -24,11 +24,6 @@ use crate::peer::{
 use crate::signal::Signal;
 use crate::telemetry::meters::Measurable;
 use crate::telemetry::metrics::Count;
-
-/// A task that has waited for room for some time ignores wake-ups for an eighth of that time,
-/// within these limits.
-const MIN_DEBOUNCE: Duration = Duration::from_millis(2);
-const MAX_DEBOUNCE: Duration = Duration::from_millis(250);
 
 /// Changes on any link of a node.
 #[derive(Debug, Default)]
@@ -47,8 +42,11 @@ pub(crate) struct PeerLink {
     peer: LinkPeer,
     address: Mutex<String>,
     state: Mutex<LinkState>,
-    /// Notified when senders that wait for room should check again.
-    room: Notify,
+    /// Wakes the senders that wait for room, by destination. Thousands of others may be stalled.
+    /// Locked after `state`.
+    blocked: Mutex<HashMap<Name, Arc<Notify>>>,
+    /// Notified when [`Self::flushed`] should check again.
+    changed: Notify,
     returns: Arc<dyn ReturnSink>,
     counters: Arc<LinkCounters>,
     events: Arc<LinkEvents>,
@@ -111,7 +109,8 @@ impl PeerLink {
             peer,
             address: Mutex::new(address),
             state: Mutex::new(state),
-            room: Notify::new(),
+            blocked: Mutex::default(),
+            changed: Notify::new(),
             returns,
             counters,
             events,
@@ -155,19 +154,16 @@ impl PeerLink {
 
     /// Completes when a send should be retried after a [`SendError`].
     pub(crate) async fn wait_for_room(&self, to: &Destination) {
-        let since = Instant::now();
         loop {
-            let notified = self.room.notified();
-            if self.state.lock().should_retry(to) {
-                return;
-            }
-            // Room for one destination wakes the senders to all, and thousands of those may be
-            // stalled.
-            let debounce = MAX_DEBOUNCE.min(since.elapsed() / 8);
-            if debounce >= MIN_DEBOUNCE {
-                sleep(debounce).await;
-            }
-            notified.await;
+            let room = {
+                let mut state = self.state.lock();
+                if state.should_retry(to) {
+                    return;
+                }
+                let mut blocked = self.blocked.lock();
+                Arc::clone(blocked.entry(to.name.clone()).or_default()).notified_owned()
+            };
+            room.await;
         }
     }
 
@@ -396,6 +392,7 @@ impl PeerLink {
         let needs_wakeup = state.window.take_wakeup()
             || (state.flushing && state.window.is_empty())
             || before.0 != state.phase;
+        let relieved = state.window.take_relieved();
         let waker = (before != (state.phase, state.stream))
             .then(|| state.waker.take())
             .flatten();
@@ -417,7 +414,12 @@ impl PeerLink {
         }
         drop(state);
         if needs_wakeup {
-            self.room.notify_waiters();
+            self.wake_all();
+        }
+        for name in relieved {
+            if let Some(room) = self.blocked.lock().remove(&name) {
+                room.notify_waiters();
+            }
         }
         if let Some(waker) = waker {
             waker.wake();
@@ -425,9 +427,15 @@ impl PeerLink {
         result
     }
 
+    fn wake_all(&self) {
+        let blocked = std::mem::take(&mut *self.blocked.lock());
+        blocked.values().for_each(|room| room.notify_waiters());
+        self.changed.notify_waiters();
+    }
+
     async fn wait_until(&self, reached: impl Fn(&mut LinkState) -> bool) {
         loop {
-            let mut notified = pin!(self.room.notified());
+            let mut notified = pin!(self.changed.notified());
             // Registered before the check, so that no change between the two is missed.
             notified.as_mut().enable();
             if reached(&mut self.state.lock()) {
@@ -458,9 +466,15 @@ impl PeerLink {
                 self.meter.count_refused(reason.into(), stanzas);
                 self.returns.returned(&self.peer, batches, reason);
             }
-            self.state.lock().returns_in_progress -= 1;
+            let mut state = self.state.lock();
+            state.returns_in_progress -= 1;
+            let is_reachable = state.is_reachable();
+            drop(state);
             self.events.progress.raise();
-            self.room.notify_waiters();
+            // The senders to an unreachable peer wait for its returns.
+            if !is_reachable {
+                self.wake_all();
+            }
         }
         result
     }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use switchyard_listener::{Backlog, DeliveryPart, Outbox, OutboxAccount, OutboxShare, Timestamp};
+use switchyard_registry::Name;
 
 use super::flows::Flows;
 use super::held;
@@ -110,7 +111,8 @@ impl SendWindow {
         Ok(())
     }
 
-    /// Whether a refused batch should be retried. If not, [`Self::take_wakeup`] later signals room.
+    /// Whether a refused batch should be retried. If not, [`Self::take_wakeup`] or
+    /// [`Self::take_relieved`] later signals room.
     pub(crate) fn has_room(&mut self, to: &Destination) -> bool {
         self.full |= self.is_full();
         self.flows.is_open(to) && !self.full
@@ -138,9 +140,14 @@ impl SendWindow {
         self.sent = 0;
     }
 
-    /// Returns true once after each change that may unblock senders.
+    /// Returns true once after each change that may unblock the senders to all destinations.
     pub(crate) fn take_wakeup(&mut self) -> bool {
         std::mem::take(&mut self.needs_wakeup)
+    }
+
+    /// See [`Flows::take_relieved`].
+    pub(crate) fn take_relieved(&mut self) -> Vec<Name> {
+        self.flows.take_relieved()
     }
 
     /// Builds a frame of unsent batches, about `max_bytes` and at least one, and marks them as
@@ -199,7 +206,7 @@ impl SendWindow {
             let Some(batch) = entry else { continue };
             let bytes = batch.delivery.bytes.len();
             self.bytes -= bytes;
-            self.needs_wakeup |= self.flows.hold(batch.flow, bytes);
+            self.flows.hold(batch.flow, bytes);
             self.held.insert(seq, batch);
         }
         self.first = through + 1;
@@ -335,12 +342,12 @@ impl SendWindow {
 
     /// Pauses or resumes `to` at the receiver's request.
     pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) {
-        self.needs_wakeup |= self.flows.set_congested(to, congested);
+        self.flows.set_congested(to, congested);
     }
 
     /// Clears all congestion notices, which end with the stream.
     pub(crate) fn clear_congestion(&mut self) {
-        self.needs_wakeup |= self.flows.clear_congestion();
+        self.flows.clear_congestion();
     }
 
     /// How many rejects of this session have arrived.
@@ -431,7 +438,7 @@ impl SendWindow {
     fn forget(&mut self, batch: &LinkBatch) {
         let bytes = batch.delivery.bytes.len();
         self.bytes -= bytes;
-        self.needs_wakeup |= self.flows.release(batch.flow, bytes);
+        self.flows.release(batch.flow, bytes);
     }
 
     fn forget_all(&mut self, batches: &[LinkBatch]) {

@@ -512,13 +512,13 @@ fn contract_d4_one_congested_destination_leaves_room_for_others() {
     assert_eq!(world.pushed, 10, "a destination is bounded on its own");
     world.push(destination(2), 100);
     assert_eq!(world.pushed, 11);
-    assert!(!world.sender.window.take_wakeup());
+    assert_eq!(world.sender.window.take_relieved(), []);
     world.sender.window.set_congested(&destination(0), false);
-    assert!(world.sender.window.take_wakeup(), "senders to it may go on");
+    assert_eq!(world.sender.window.take_relieved(), [destination(0).name]);
     world.push(destination(0), 100);
     assert_eq!(world.pushed, 12);
     world.settle();
-    assert!(world.sender.window.take_wakeup(), "senders to 1 may go on");
+    assert_eq!(world.sender.window.take_relieved(), [destination(1).name]);
     world.check();
 }
 
