@@ -14,7 +14,13 @@ use super::usage::{metric, resident};
 
 /// Parts shrink before the budget is full, so only the excess of each stalled pair can fill it.
 /// That excess depends on timing, so these groups stall one after the other until it is full.
-const GROUPS: [Range<usize>; 4] = [0..400, 400..550, 550..700, 700..PAIRS];
+/// Each has the size of its bodies: small stanzas alone leave too little excess.
+const GROUPS: [(Range<usize>, usize); 4] = [
+    (0..400, 230),
+    (400..550, 16_000),
+    (550..700, 16_000),
+    (700..PAIRS, 16_000),
+];
 const PAIRS: usize = 850;
 const OUTBOXES: u64 = 4 << 20;
 const WAITING: u64 = 28 << 20;
@@ -33,8 +39,7 @@ fn contract_d4_g3_the_same_holds_across_nodes() -> Result<()> {
     stall_pairs(2)
 }
 
-fn stall_pairs(nodes: usize) -> Result<()> {
-    let _turn = crate::undisturbed();
+fn start(nodes: usize) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(nodes)?;
     for node in cluster.iter() {
         node.edit(|text| {
@@ -44,19 +49,25 @@ fn stall_pairs(nodes: usize) -> Result<()> {
         })?;
     }
     cluster.start_all()?;
-    cluster.run(|cluster| {
+    Ok(cluster)
+}
+
+fn connect(node: &Node, end: &str, pairs: usize) -> Result<Vec<TcpStream>> {
+    let one = |pair| Ok(node.connect(&format!("{end}{pair}.example"))?.into_socket());
+    (0..pairs).map(one).collect()
+}
+
+fn stall_pairs(nodes: usize) -> Result<()> {
+    let _turn = crate::undisturbed();
+    start(nodes)?.run(|cluster| {
         let (first, last) = (&cluster[0], &cluster[nodes - 1]);
-        let connect = |node: &Node, end: &str| -> Result<Vec<_>> {
-            let one = |pair| Ok(node.connect(&format!("{end}{pair}.example"))?.into_socket());
-            (0..PAIRS).map(one).collect()
-        };
-        let (_receivers, senders) = (connect(last, "to")?, connect(first, "from")?);
+        let (_receivers, senders) = (connect(last, "to", PAIRS)?, connect(first, "from", PAIRS)?);
         // This also pages in the code for routing.
         healthy_pair(first, last, "-early")?;
         let before = [resident(first)?, resident(last)?];
         let mut counted = [0; 2];
-        for group in GROUPS {
-            flood(first, &senders, group)?;
+        for (group, body) in GROUPS {
+            flood(first, &senders, group, body)?;
             let held = |node| metric(node, "switchyard_outbox_bytes");
             counted = [held(first)?, held(last)?];
             if counted.iter().all(|it| *it >= OUTBOXES) {
@@ -80,12 +91,13 @@ fn message(pair: &str, body: &str) -> String {
 }
 
 /// Writes until `node` reads from none of the senders in `group`.
-fn flood(node: &Node, senders: &[TcpStream], group: Range<usize>) -> Result<()> {
+fn flood(node: &Node, senders: &[TcpStream], group: Range<usize>, body: usize) -> Result<()> {
     let mut floods = Vec::new();
     for (pair, socket) in group.clone().zip(&senders[group]) {
         SockRef::from(socket).set_send_buffer_size(32 * 1024)?;
         socket.set_nonblocking(true)?;
-        let burst = message(&pair.to_string(), &"x".repeat(230)).repeat(200);
+        let burst =
+            message(&pair.to_string(), &"x".repeat(body)).repeat(46_000_usize.div_ceil(body));
         floods.push((socket, burst.into_bytes(), 0));
     }
     let mut read = 0;
