@@ -39,6 +39,25 @@ fn contract_d4_g3_the_same_holds_across_nodes() -> Result<()> {
     stall_pairs(2)
 }
 
+#[test]
+fn contract_g3_a_stalled_pair_holds_one_long_stanza() -> Result<()> {
+    const LONG: usize = 60_000;
+    const STALLED: usize = 300;
+    let _turn = crate::undisturbed();
+    start(1)?.run(|cluster| {
+        let node = &cluster[0];
+        let (_receivers, senders) = (
+            connect(node, "to", STALLED)?,
+            connect(node, "from", STALLED)?,
+        );
+        flood(node, &senders, 0..STALLED, LONG)?;
+        let counted = metric(node, "switchyard_outbox_bytes")?;
+        let each = counted.saturating_sub(OUTBOXES) as usize / STALLED;
+        ensure!(each > 0 && each < LONG / 2 * 3, "each pair holds {each}");
+        Ok(())
+    })
+}
+
 fn start(nodes: usize) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(nodes)?;
     for node in cluster.iter() {

@@ -1,15 +1,16 @@
 //! The node's memory budget for stanzas, and the shares and loans that are charged to it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
-/// One queue may hold an eighth of the free space, not counting the last quarter of the budget.
+use super::turns::Turns;
+
+/// A part starts at an eighth of the budget.
 const PART_DIVISOR: usize = 8;
-/// The last quarter is handed out in much smaller parts, so that it lasts for thousands of stalled
-/// connections.
-const SMALL_PART_DIVISOR: usize = 512;
+/// It halves this many times while the budget fills.
+const HALVINGS: usize = 16;
 const MIN_PART: usize = 1024;
 /// Minimum unacknowledged bytes per connection, so that a long round trip stays usable.
 const MIN_WINDOW: usize = 16 * 1024;
@@ -19,17 +20,16 @@ pub(crate) const LARGE_BYTES: usize = 64 * 1024;
 const LOAN_DIVISOR: usize = 8;
 /// A share reports smaller changes late, so that single stanzas do not touch the shared counter.
 const REPORT_STEP: usize = 1024;
-/// Parts leave this much for each open connection, up to half of the budget. Otherwise the first
-/// few hundred connections to stall would take everything.
-const RESERVE: usize = 4 * 1024;
+/// An open connection counts as using this much. Otherwise the first of thousands to stall would
+/// take large parts, and healthy stanzas would queue behind those.
+const CONNECTION_BYTES: usize = 4 * 1024;
 
 /// The memory budget for stanzas, shared by all connections of a node (contract G3).
 ///
 /// Each queue and buffer reports its size through a [`Share`], and is limited to one
 /// [part](Self::part) of the budget. Parts shrink as the budget fills, so stalled connections share
-/// it and the others continue in small steps (A. K. Choudhury and E. L. Hahne, "Dynamic queue
-/// length thresholds for shared-memory packet switches", 1998). A large stanza cannot move in small
-/// steps, so it borrows beyond a full budget.
+/// it and the others continue in small steps. A large stanza cannot move in small steps, so it
+/// borrows beyond a full budget.
 #[derive(Debug)]
 pub struct OutboxAccount {
     max_bytes: usize,
@@ -37,6 +37,7 @@ pub struct OutboxAccount {
     /// Bytes on loan, by [`LoanKind`].
     lent: [AtomicUsize; 2],
     connections: AtomicUsize,
+    pub(crate) turns: LazyLock<Arc<Turns>>,
 }
 
 /// Counts as an open connection of an [`OutboxAccount`] until it is dropped.
@@ -87,6 +88,7 @@ impl OutboxAccount {
             held: AtomicUsize::new(0),
             lent: [AtomicUsize::new(0), AtomicUsize::new(0)],
             connections: AtomicUsize::new(0),
+            turns: LazyLock::new(Arc::default),
         }
     }
 
@@ -116,18 +118,21 @@ impl OutboxAccount {
         self.held().saturating_sub(self.max_bytes)
     }
 
-    /// True when more than half of the budget is used.
+    /// The held bytes, and up to three eighths of the budget for the open connections.
+    fn used(&self) -> usize {
+        self.held() + (self.connections() * CONNECTION_BYTES).min(self.max_bytes / 8 * 3)
+    }
+
+    /// Whether memory is short: more than half of the budget is used.
     pub(crate) fn is_under_pressure(&self) -> bool {
-        self.held() > self.max_bytes / 2
+        self.used() > self.max_bytes / 2
     }
 
     /// The current byte limit for one queue, and for one read.
     #[must_use]
     pub fn part(&self) -> usize {
-        let reserved = (self.connections() * RESERVE).min(self.max_bytes / 2);
-        let free = (self.max_bytes - reserved).saturating_sub(self.held());
-        let small = (free / SMALL_PART_DIVISOR).clamp(MIN_PART, MIN_WINDOW);
-        small.max(free.saturating_sub(self.max_bytes / 4) / PART_DIVISOR)
+        let halvings = self.used() / (self.max_bytes / HALVINGS).max(1);
+        ((self.max_bytes / PART_DIVISOR) >> halvings.min(HALVINGS)).max(MIN_PART)
     }
 
     /// The current limit on one connection's unacknowledged bytes.
@@ -283,9 +288,21 @@ mod tests {
             share.set(account.part());
             share
         };
-        let _shares: Vec<_> = std::iter::repeat_with(take).take(1800).collect();
+        let _shares: Vec<_> = std::iter::repeat_with(take).take(8000).collect();
         assert_eq!(account.excess(), 0);
         assert_eq!((account.part(), account.window()), (MIN_PART, MIN_WINDOW));
+    }
+
+    #[test]
+    fn contract_g3_a_part_halves_with_each_sixteenth_that_is_used() {
+        let account = Arc::new(OutboxAccount::default());
+        let part_at = |mib: usize| {
+            let mut used = Share::new(Arc::clone(&account));
+            used.set(mib << 20);
+            account.part() / 1024
+        };
+        let parts = [0, 15, 16, 128, 192, 240, 4096].map(part_at);
+        assert_eq!(parts, [32768, 32768, 16384, 128, 8, 1, 1]);
     }
 
     #[test]
@@ -293,9 +310,10 @@ mod tests {
         let account = Arc::new(OutboxAccount::new(BUDGET));
         let part_with = |count| {
             let _open: Vec<_> = (0..count).map(|_| account.open()).collect();
+            assert!(!account.is_under_pressure());
             account.part() / 1024
         };
-        assert_eq!([0, 256, 10_000, 0].map(part_with), [384, 256, 128, 384]);
+        assert_eq!([0, 256, 10_000, 0].map(part_with), [512, 32, 8, 512]);
     }
 
     proptest! {

@@ -2,10 +2,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::account::LARGE_BYTES;
+
 /// Slices of this size or more are not compacted.
 pub(super) const COPIED_BELOW: usize = 4 * 1024;
-/// A shorter slice would waste too much of a 64 KiB read buffer while its receiver is stalled.
-const UNSHARE_BELOW: usize = 56 * 1024;
 /// The size of the allocations that hold the copies.
 const CHUNK: usize = 16 * 1024;
 
@@ -16,10 +16,10 @@ pub struct Compactor {
     chunk: BytesMut,
 }
 
-/// Gives a short slice an allocation of its own size. Even a buffer that is not shared can have
-/// spare capacity.
+/// Gives a slice an allocation of its own size, unless it is large and may be on a loan. Even a
+/// buffer that is not shared can have spare capacity.
 pub(super) fn unshare(bytes: &mut Bytes) {
-    if bytes.len() < UNSHARE_BELOW {
+    if bytes.len() <= LARGE_BYTES {
         *bytes = Bytes::copy_from_slice(bytes);
     }
 }

@@ -9,6 +9,7 @@
 //! | the duty to report to the sending node | [`Receipt`] | `receipt.rs` |
 //! | how far a resumable sender is acknowledged | its [`Outbox`] | `fence.rs` |
 //! | the memory budget | [`OutboxAccount`], one per node | `account.rs` |
+//! | the order in which senders continue while that is short | [`Burst`], one per reader | `turns.rs` |
 //!
 //! Does no I/O: `wire` writes the stanzas and supplies the acknowledgements. Calls `meter`,
 //! `settings` and `xmpp`. Start at [`Outbox`] below.
@@ -25,6 +26,7 @@ mod framed;
 mod ledger;
 mod queue;
 mod receipt;
+mod turns;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -49,6 +51,7 @@ pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};
 pub(crate) use queue::DeliverySink;
 pub use queue::PushError;
 pub use receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
+pub(crate) use turns::Burst;
 
 /// The bounded queue between all senders to one connection and its single writer.
 ///

@@ -92,6 +92,13 @@ pub trait RouteSession: Send + 'static {
         async {}
     }
 
+    /// Waits while a stanza for the address `to` would block the connection, so that the rest of a
+    /// long one stays in the kernel. Call [`Self::flush`] first. Cancel safe.
+    #[doc(hidden)]
+    fn wait_for_receiver(&mut self, _to: &[u8]) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Marks the stanzas routed since the previous call. The result has no strong references left
     /// once each of them has been delivered or bounced. Call [`Self::flush`] first.
     fn checkpoint(&mut self) -> Weak<Sender> {

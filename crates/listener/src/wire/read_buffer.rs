@@ -58,6 +58,13 @@ impl ReadBuffer {
         self.bytes.split_to(length).freeze()
     }
 
+    /// Gives up an allocation that is mostly spare or split off.
+    pub(crate) fn shrink(&mut self) {
+        if self.allocated > 2 * self.bytes.len() {
+            self.reallocate(0);
+        }
+    }
+
     /// Waits for input and reads up to `limit` bytes, which must be at least 1. Returns 0 at EOF.
     /// Cancel safe.
     pub(crate) async fn read_from(

@@ -48,6 +48,10 @@ impl RouteSession for InboundRoutes {
         self.session.flush().await;
     }
 
+    async fn wait_for_receiver(&mut self, to: &[u8]) {
+        self.session.wait_for_receiver(to).await;
+    }
+
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
         self.session.until_answered()
     }

@@ -183,6 +183,20 @@ impl Route {
         })
     }
 
+    /// The sink of the only connection that the route leads to.
+    pub(crate) fn sole_sink(&self) -> Option<&RouteSink> {
+        let Self::Send(targets) = self else {
+            return None;
+        };
+        match &targets.all[..] {
+            [
+                RouteTarget::Component(ComponentTarget { sink, .. })
+                | RouteTarget::Uplink { sink, .. },
+            ] => sink.as_ref(),
+            _ => None,
+        }
+    }
+
     /// The uplink connection that the route leads to.
     pub(crate) fn uplink(&self) -> Option<ConnectionRef> {
         match self {

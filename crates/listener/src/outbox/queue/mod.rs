@@ -21,6 +21,8 @@ use crate::meter::{Backlog, BlockReason};
 const COMPACT_MIN_BYTES: usize = 16 * 1024;
 /// They are also copied once this many are queued, because each may hold a whole read buffer.
 const COMPACT_MIN_DELIVERIES: usize = 4;
+/// A slice of this size wastes little of a read buffer, so it is copied only if it stays queued.
+const WHOLE_READ: usize = 56 * 1024;
 /// An empty queue keeps capacity for at most this many deliveries.
 const IDLE_CAPACITY: usize = 16;
 /// How often a large delivery checks whether it fits into the memory budget.
@@ -477,7 +479,7 @@ impl OutboxState {
             unshare(bytes);
         } else if is_backlogged && bytes.len() < COPIED_BELOW {
             *bytes = self.compactor.compact(std::mem::take(bytes));
-        } else if self.is_draining {
+        } else if self.is_draining || bytes.len() >= WHOLE_READ {
             self.has_slices = true;
         } else {
             unshare(bytes);

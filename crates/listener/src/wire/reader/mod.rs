@@ -1,6 +1,7 @@
 //! The read loop of a stream, with its backpressure, rate limit and memory limits.
 
 mod partial;
+mod pressure;
 mod routing;
 
 use std::future::poll_fn;
@@ -23,7 +24,7 @@ use super::shaper::Shaper;
 use super::transport::{ReadHalf, has_input, is_reset};
 use crate::guard::{FairShare, is_turn_over};
 use crate::meter::BlockReason;
-use crate::outbox::{Outbox, Share};
+use crate::outbox::{Burst, Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
 use crate::xmpp::{Stanza, StreamCondition, StreamError};
@@ -45,6 +46,7 @@ pub(crate) struct Reader<H> {
     pub(crate) shaper: Shaper,
     pub(crate) handler: H,
     partial: PartialStanza,
+    burst: Burst,
     /// The memory for input that is not routed yet.
     share: Share,
     /// The connection's own outbox. Reading pauses while it is full of replies.
@@ -54,6 +56,8 @@ pub(crate) struct Reader<H> {
     bytes_read: u64,
     /// The session has received stanzas since the last read that it buffered across.
     has_fed: bool,
+    /// [`Self::wait_for_receiver`] has run for the stanza at the front of the buffer.
+    has_waited: bool,
     /// Reading ended for another reason than [`ReadEnd::Stopped`].
     has_ended: bool,
     /// The input ended without a closing tag or a stream error.
@@ -91,11 +95,13 @@ impl<H: StreamHandler> Reader<H> {
             shaper,
             handler,
             partial: PartialStanza::default(),
+            burst: Burst::new(),
             share: Share::new(Arc::clone(outbox.account())),
             outbox,
             metrics,
             bytes_read: 0,
             has_fed: false,
+            has_waited: false,
             has_ended: false,
             is_cut_off: false,
             stanzas: Vec::new(),
@@ -146,6 +152,8 @@ impl<H: StreamHandler> Reader<H> {
     /// Like [`Self::run`], by reference.
     pub(crate) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
         let end = self.read_all(stop).await;
+        // A closing stream is read in short runs, until one of them reads nothing.
+        self.burst.complete();
         if let ReadEnd::Xml(error) = &end {
             self.note_fatal(error);
             self.route_rewritten().await;
@@ -219,6 +227,10 @@ impl<H: StreamHandler> Reader<H> {
         let mut stopped = pin!(stop.cancelled());
         loop {
             self.outbox.set_reader_busy(true);
+            if self.needs_turn() {
+                self.handler.session().flush().await;
+                Box::pin(stop.run_until_cancelled(self.wait_for_turn())).await;
+            }
             if self.handler.note_input() && is_reset(&self.socket) {
                 return ReadEnd::Lost(io::ErrorKind::ConnectionReset.into());
             }
@@ -235,8 +247,7 @@ impl<H: StreamHandler> Reader<H> {
             // Stop reading a peer that causes error replies faster than it reads them.
             if self.outbox.is_overfull() {
                 self.handler.session().flush().await;
-                self.stanzas = Vec::new();
-                self.share.set(self.input_size());
+                self.free_spare_memory();
                 let _held = self.outbox.meter().mark_blocked(BlockReason::Replies);
                 tokio::select! {
                     () = self.outbox.wait_for_reply_room() => {}
@@ -285,6 +296,9 @@ impl<H: StreamHandler> Reader<H> {
                 }
                 self.handler.session().flush().await;
             }
+            if self.is_at_long_stanza() {
+                Box::pin(stop.run_until_cancelled(self.wait_for_receiver())).await;
+            }
             if is_shaped {
                 let _held = self.outbox.meter().mark_blocked(BlockReason::Shaper);
                 tokio::select! {
@@ -324,6 +338,7 @@ impl<H: StreamHandler> Reader<H> {
         let idle = poll_fn(|_| {
             self.outbox.set_reader_busy(false);
             self.handler.note_idle();
+            self.burst.complete();
             Poll::Pending
         });
         let read = tokio::select! {
@@ -352,6 +367,7 @@ impl<H: StreamHandler> Reader<H> {
             Ok(read) => {
                 ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
                 self.bytes_read += read as u64;
+                self.burst.note_read(read);
                 self.shaper.charge(read);
                 ControlFlow::Continue(())
             }

@@ -37,6 +37,7 @@ impl<H: StreamHandler> Reader<H> {
             .framer
             .read_elements(self.buffer.as_slice(), max_stanzas, &mut stanzas);
         let chunk = self.buffer.split_to(progress.consumed);
+        self.has_waited &= chunk.is_empty();
         self.outbox.meter().count_in(0, chunk.len() as u64);
         let batch = stanzas.capacity() * size_of::<Stanza>();
         self.share.set(self.input_size() + batch + FUTURES_SIZE);
@@ -285,6 +286,7 @@ impl<H: StreamHandler> Reader<H> {
         }
         self.handler.note_stanza();
         self.skipper = Some(Box::default());
+        self.has_waited = false;
         ControlFlow::Continue(())
     }
 

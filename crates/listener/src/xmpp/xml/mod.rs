@@ -37,6 +37,7 @@ pub(crate) use rewrite::{declarations, final_dot};
 pub(crate) use scope::Rewrite;
 pub(crate) use skipper::Skipper;
 pub use stanza::{Span, Stanza, StanzaKind};
+pub(crate) use tag::recipient_in_start_tag;
 pub use text::{escape, unescape_attribute};
 
 #[cfg(test)]

@@ -39,6 +39,14 @@ pub(super) struct TagSearch {
     quote: u8,
 }
 
+/// The `to` of the element at the start of `bytes`, whose rest may be missing.
+pub(crate) fn recipient_in_start_tag(bytes: &[u8]) -> Option<&[u8]> {
+    let (bytes, mut attributes) = (bytes.trim_ascii_start(), Vec::new());
+    StartTag::read(bytes, 0, &mut attributes, u32::MAX, &mut None).ok()?;
+    let to = attributes.iter().find(|it| it.name.short() == name::TO)?;
+    Some(to.value.of(bytes))
+}
+
 // === impl Attribute ===
 
 impl Attribute {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use switchyard_listener::{BlockReason, Domain, Sender, Timestamp};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::cache::CacheEntry;
 use super::context::SessionContext;
 use crate::router::batch::RouteBatch;
 use crate::router::pending::{Ceiling, QueueKey, QueueKind};
@@ -44,17 +45,18 @@ pub(super) struct RefusedBatch<'a> {
     pub(super) is_stalled: bool,
 }
 
-/// Waits until the sink has room. False if the receiver reads nothing for `limit`, or the node
-/// stops.
+/// Waits until `sink` has room for `bytes`. False if the receiver reads nothing for `limit`, or the
+/// node stops.
 async fn wait_while_read(
     context: &SessionContext,
-    refused: &RefusedBatch<'_>,
+    sink: &RouteSink,
+    bytes: usize,
     limit: Duration,
 ) -> bool {
-    let (sink, mut quiet) = (refused.sink, Duration::ZERO);
+    let mut quiet = Duration::ZERO;
     while quiet < limit && !context.is_stopping() {
         let (progress, step) = (sink.progress(), STALL_TIMEOUT.min(limit - quiet));
-        let room = sink.wait_for_room(refused.batch.len());
+        let room = sink.wait_for_room(bytes);
         if timeout(step, room).await.is_ok() {
             return true;
         }
@@ -64,6 +66,34 @@ async fn wait_while_read(
         };
     }
     false
+}
+
+/// Blocks a sender that has only the receiver of `entry`, before it reads a long stanza that would
+/// block it. `stanza` is the expected size. False if the receiver has stalled.
+pub(super) async fn wait_before_reading(
+    context: &SessionContext,
+    sender: &Sender,
+    entry: &CacheEntry,
+    traffic: TrafficPattern,
+    stanza: usize,
+) -> bool {
+    let (dispatcher, to) = (&context.dispatcher, &entry.envelope.to);
+    let would_block = match traffic {
+        TrafficPattern::Mixed => false,
+        TrafficPattern::Single => dispatcher.pending.is_above(Ceiling::Low(stanza)),
+        TrafficPattern::Exclusive => true,
+    };
+    let is_current = entry.generation.routes == dispatcher.generation().routes
+        && !dispatcher.pending.has_backlog(to);
+    let Some(sink) = entry
+        .route
+        .sole_sink()
+        .filter(|_| would_block && is_current)
+    else {
+        return true;
+    };
+    let _blocked = sender.meter.mark_blocked(BlockReason::Receiver(to.clone()));
+    wait_while_read(context, sink, 0, STALL_TIMEOUT + context.timeout()).await
 }
 
 impl Backpressure {
@@ -84,6 +114,7 @@ impl Backpressure {
             (false, TrafficPattern::Mixed | TrafficPattern::Single) => {
                 return BackpressureAction::Queue;
             }
+            (false, _) if refused.is_stalled => return BackpressureAction::Queue,
             (true, _) if refused.is_stalled => return BackpressureAction::Bounce,
             _ => {}
         }
@@ -102,7 +133,7 @@ impl Backpressure {
             };
         }
         for limit in [STALL_TIMEOUT, context.timeout()] {
-            if wait_while_read(context, &refused, limit).await {
+            if wait_while_read(context, refused.sink, refused.batch.len(), limit).await {
                 return BackpressureAction::Retry;
             }
             if !is_above_ceiling() {
@@ -215,6 +246,8 @@ pub(super) struct TrafficTracker {
     /// Bytes sent to `receiver` since `switched_at`.
     bytes: usize,
     switched_at: Option<Timestamp>,
+    /// The size of the latest stanza.
+    pub(super) last_stanza: usize,
 }
 
 impl TrafficTracker {

@@ -23,7 +23,10 @@ use switchyard_listener::{
 };
 use tokio::time::{Instant, timeout};
 
-use self::backpressure::{Backpressure, BackpressureAction, RefusedBatch, TrafficTracker};
+use self::backpressure::{
+    Backpressure, BackpressureAction, RefusedBatch, TrafficPattern, TrafficTracker,
+    wait_before_reading,
+};
 use self::cache::{RouteCache, StanzaRun};
 pub(crate) use self::context::SessionContext;
 use self::epochs::Epochs;
@@ -238,15 +241,18 @@ impl RouterSession {
         }
     }
 
+    fn traffic_pattern(&self, slot: usize) -> TrafficPattern {
+        let is_uplink = self.cache.entries[slot].route.uplink().is_some();
+        let burst = self.context.dispatcher.pending.limits.sender / 2;
+        (self.traffic).traffic(if is_uplink { UPLINK } else { slot }, burst)
+    }
+
     /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked
     /// before it queues.
     async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: SendRefusal) {
         let (context, entry) = (Arc::clone(&self.context), &self.cache.entries[slot]);
         let (dispatcher, is_uplink) = (&context.dispatcher, entry.route.uplink().is_some());
-        let traffic = self.traffic.traffic(
-            if is_uplink { UPLINK } else { slot },
-            dispatcher.pending.limits.sender / 2,
-        );
+        let traffic = self.traffic_pattern(slot);
         let mut batch = RouteBatch {
             delivery,
             envelope: entry.envelope.clone(),
@@ -382,6 +388,7 @@ impl RouteSession for RouterSession {
             if let Route::Send(_) | Route::Queue(_) = entry.route {
                 self.traffic
                     .note(if is_uplink { UPLINK } else { slot }, range.len(), now);
+                self.traffic.last_stanza = (first.span.end - first.span.start) as usize;
             }
             let is_burst =
                 !self.dirty.is_empty() || stanzas.len() >= BURST && run.len < stanzas.len();
@@ -442,6 +449,17 @@ impl RouteSession for RouterSession {
         if self.is_buffering() {
             Box::pin(self.flush_all()).await;
         }
+    }
+
+    async fn wait_for_receiver(&mut self, to: &[u8]) {
+        let slot = self.cache.find(domain_of(to));
+        let Some(slot) = slot.filter(|it| !self.cache.entries[*it].is_stalled) else {
+            return;
+        };
+        let (traffic, stanza) = (self.traffic_pattern(slot), self.traffic.last_stanza);
+        let entry = &mut self.cache.entries[slot];
+        entry.is_stalled =
+            !wait_before_reading(&self.context, &self.sender, entry, traffic, stanza).await;
     }
 
     fn checkpoint(&mut self) -> Weak<Sender> {
