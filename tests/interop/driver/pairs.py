@@ -1,23 +1,29 @@
-"""Pairs of components on plain sockets, so that a receiver that does not read buffers nothing in this process."""
+"""Pairs of components on bare sockets, so that a receiver that does not read buffers nothing in this process."""
 
 import contextlib
 import select
 import selectors
 import socket
+import ssl
 import threading
 import time
+from typing import NamedTuple
 
 from .component import open_stream, read_until, send_handshake
-
-Address = tuple[str, int]
 
 TIMEOUT_SECONDS = 20
 HANDSHAKES_AT_ONCE = 100
 BURST_BYTES = 64 * 1024
 LARGE_STANZA = 200 * 1024
+WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
-def connect(stack: contextlib.ExitStack, address: Address, domains: list[str], buffer: int = 0) -> list[socket.socket]:
+class Listener(NamedTuple):
+    address: tuple[str, int]
+    tls: ssl.SSLContext | None
+
+
+def connect(stack: contextlib.ExitStack, to: Listener, domains: list[str], buffer: int = 0) -> list[socket.socket]:
     """Connects components that `stack` closes. `buffer` is the size of their socket buffers, unless it is 0."""
     connections: list[socket.socket] = []
     for start in range(0, len(domains), HANDSHAKES_AT_ONCE):
@@ -27,7 +33,9 @@ def connect(stack: contextlib.ExitStack, address: Address, domains: list[str], b
                 connection.setsockopt(socket.SOL_SOCKET, option, buffer)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.settimeout(TIMEOUT_SECONDS)
-            connection.connect(address)
+            connection.connect(to.address)
+            if to.tls:
+                connection = stack.enter_context(to.tls.wrap_socket(connection, server_hostname="localhost"))
             open_stream(connection, domain)
             connections.append(connection)
         for connection in connections[start:]:
@@ -48,7 +56,7 @@ def stanzas(name: str, size: int, total: int) -> bytes:
 class Flood:
     """Senders that each write to their own receiver. None of them reads."""
 
-    def __init__(self, stack: contextlib.ExitStack, first: Address, second: Address, count: int, buffer: int) -> None:
+    def __init__(self, stack: contextlib.ExitStack, first: Listener, second: Listener, count: int, buffer: int) -> None:
         self.stack = stack
         connect(stack, second, [f"to-{number}.example" for number in range(count)], buffer)
         self.senders = connect(stack, first, [f"from-{number}.example" for number in range(count)], buffer)
@@ -72,9 +80,9 @@ class Flood:
                     data = stanzas(str(number), size, BURST_BYTES)
                     try:
                         sent[number] += self.senders[number].send(data[sent[number] % len(data) :])
-                    except BlockingIOError:
+                    except WOULD_BLOCK:
                         continue
-                    except ConnectionError:
+                    except OSError:
                         sent[number] = limit
                     if sent[number] >= limit:
                         selector.unregister(key.fileobj)
@@ -83,7 +91,7 @@ class Flood:
 class Healthy:
     """A pair whose receiver reads. Every stanza must arrive."""
 
-    def __init__(self, stack: contextlib.ExitStack, first: Address, second: Address, name: str) -> None:
+    def __init__(self, stack: contextlib.ExitStack, first: Listener, second: Listener, name: str) -> None:
         self.name = name
         (self.receiver,) = connect(stack, second, [f"to-{name}.example"])
         (self.sender,) = connect(stack, first, [f"from-{name}.example"])
@@ -110,12 +118,13 @@ class Healthy:
             if not (events := poller.poll(TIMEOUT_SECONDS * 1000)):
                 raise TimeoutError(f"the {self.name} pair has stopped")
             for descriptor, event in events:
-                if descriptor == self.receiver.fileno():
-                    if not (data := self.receiver.recv(1 << 20)):
-                        raise ConnectionError(f"the {self.name} receiver was disconnected")
-                    missing -= data.count(b">")
-                elif event == select.POLLOUT:
-                    unsent = unsent[self.sender.send(unsent) :]
-                # A space is a keepalive.
-                elif not (reply := self.sender.recv(1 << 20)).isspace():
-                    raise ConnectionError(f"the {self.name} sender got {reply[-300:]!r}")
+                with contextlib.suppress(*WOULD_BLOCK):
+                    if descriptor == self.receiver.fileno():
+                        if not (data := self.receiver.recv(1 << 20)):
+                            raise ConnectionError(f"the {self.name} receiver was disconnected")
+                        missing -= data.count(b">")
+                    elif event == select.POLLOUT:
+                        unsent = unsent[self.sender.send(unsent) :]
+                    # A space is a keepalive.
+                    elif not (reply := self.sender.recv(1 << 20)).isspace():
+                        raise ConnectionError(f"the {self.name} sender got {reply[-300:]!r}")
