@@ -201,6 +201,28 @@ mod tests {
     }
 
     #[test]
+    fn golden_events_are_read_whole_and_written_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, released) = (dir.path().join(NAME), crate::golden::read(NAME, &[]));
+        fs::write(&path, &released).unwrap();
+        let mut records = Vec::new();
+        read(&path, &mut records).unwrap();
+        assert_eq!([FORMAT, &encode(&records)].concat(), released);
+        let log = EventFile::open(EventLog::default(), dir.path()).log;
+        let events = log.recent(Some("muc.test"), usize::MAX);
+        assert_eq!(
+            Vec::from_iter(events.iter().map(|event| (&*event.kind, &*event.cause))),
+            [
+                ("connected", ""),
+                ("connected", ""),
+                ("disconnected", "closed by the component"),
+                ("takeover", "closed by the component"),
+                ("disconnected", "its node is stopping"),
+            ]
+        );
+    }
+
+    #[test]
     fn a_damaged_byte_costs_one_event() {
         let dir = tempfile::tempdir().unwrap();
         let (path, all) = (dir.path().join(NAME), [1, 2, 3].map(event));

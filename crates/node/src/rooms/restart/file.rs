@@ -36,6 +36,38 @@ pub(super) fn take(path: &Path) -> io::Result<Option<SavedRecord>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::golden;
+    use crate::rooms::JoinChange;
+    use crate::rooms::replication::{decode, encode};
+
+    #[test]
+    fn golden_joins_are_read_whole_and_written_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, released) = (dir.path().join(NAME), golden::read(NAME, &[]));
+        fs::write(&path, &released).unwrap();
+        let mut record = take(&path).unwrap().unwrap();
+        let changes = Vec::from_iter(record.changes.drain(..).filter_map(decode));
+        let describe = |change: &JoinChange| match change {
+            JoinChange::Put(join) => {
+                let (user, has_password) = (&join.occupant.user, join.presence.has_password());
+                format!("{user} {:?} {has_password}", join.phase)
+            }
+            JoinChange::End(..) => "ended".to_owned(),
+        };
+        assert_eq!(
+            Vec::from_iter(changes.iter().map(describe)),
+            [
+                "ended",
+                "replayed@users.test/r Replayed false",
+                "joined@users.test/r Joined true",
+                "requested@users.test/r Requested false",
+                "refused@users.test/r Refused false",
+            ]
+        );
+        record.changes = changes.into_iter().map(encode).collect();
+        write(&path, &record).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), released);
+    }
 
     #[test]
     fn contract_j4_a_file_is_read_once_and_only_if_it_is_intact() {
