@@ -208,6 +208,9 @@ fn read(
     if !root.has("component") || !declared.is_empty() {
         ComponentListener::check_secrets(&listeners, &declared, hosts, diagnostics);
     }
+    for listener in &listeners {
+        listener.check_overridden(&declared, hosts, diagnostics);
+    }
     acl.warn_unsupported_regexps(diagnostics);
     let mut disco = mongooseim::disco_module(&mut root)
         .map(Disco::read)

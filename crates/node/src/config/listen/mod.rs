@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use strum::{EnumString, VariantNames};
 use switchyard_listener::{
-    AccessRule, Balance, ConflictScope, Domain, InstanceOptions, ListenerConfig, Secrets,
+    AccessRule, Balance, ConflictBehaviour, ConflictScope, Domain, InstanceOptions, ListenerConfig,
+    Secrets,
 };
 
 use super::ComponentTls;
@@ -32,6 +33,10 @@ const DEFAULT_ACCESS: &str = "all";
 /// The error for a key of `[[component]]`.
 const MISPLACED: &str =
     "belongs in a [[component]] table: a listener has only domains, a list of allowed names";
+/// The keys that say how many instances a name may have. A declared name may have any number.
+const CONFLICT_KEYS: [&str; 2] = ["conflict_behaviour", "conflict_scope"];
+/// The keys that a `[[component]]` has itself, with its own defaults.
+const REPLACED_KEYS: [&str; 4] = ["balance", "hold", "ping_timeout", "rejoin"];
 
 /// `[[listen.component]]`: a port for components (contract L).
 #[derive(Debug, Clone)]
@@ -49,6 +54,8 @@ pub(crate) struct ComponentListener {
     pub(crate) tls: Option<FromFiles<ComponentTls>>,
     /// Byte offset of its `passwords`, or else of the section.
     at: Option<usize>,
+    /// The written keys that do not apply to declared names, with their byte offsets.
+    overridden: Vec<(&'static str, Option<usize>)>,
 }
 
 impl ComponentListener {
@@ -96,6 +103,11 @@ impl ComponentListener {
             section.reject_misplaced(key, MISPLACED);
         }
         let at = section.offset_of("passwords");
+        let overridden = CONFLICT_KEYS.into_iter().chain(REPLACED_KEYS);
+        let overridden = overridden.filter(|key| section.has(key));
+        let overridden = overridden
+            .map(|key| (key, section.offset_of(key)))
+            .collect();
         let tls = section.section("tls").map(ComponentTls::read);
         skip_erlang_options(&mut section);
         section.finish();
@@ -115,6 +127,7 @@ impl ComponentListener {
             shaper_name,
             tls,
             at,
+            overridden,
         })
     }
 
@@ -153,6 +166,38 @@ impl ComponentListener {
                     diagnostics.warning(listener.at, message);
                 }
             }
+        }
+    }
+
+    /// Reports the keys that an operator would expect to apply to the `declared` names.
+    pub(super) fn check_overridden(
+        &self,
+        declared: &[&Domain],
+        hosts: &[Domain],
+        diagnostics: &Diagnostics,
+    ) {
+        let mut admitted = declared.iter().filter(|name| self.allows(name, hosts));
+        let names = match (admitted.next(), admitted.count()) {
+            (None, _) => return,
+            (Some(name), 0) => name.to_string(),
+            (Some(name), more) => format!("{name} and {more} more"),
+        };
+        let kicks = self.config.conflict == ConflictBehaviour::KickOld;
+        for (key, at) in &self.overridden {
+            let why = match *key {
+                "conflict_behaviour" if self.config.share => continue,
+                "conflict_scope" if self.config.conflict_scope == ConflictScope::Node => continue,
+                // Sample files spell out this default for the listener's own components.
+                "conflict_behaviour" if !kicks && !self.secrets.is_empty() => continue,
+                _ if CONFLICT_KEYS.contains(key) => {
+                    "a [[component]] keeps all its copies, and its balance decides which get traffic"
+                }
+                // With a secret, the listener has components of its own that use the key.
+                _ if !self.secrets.is_empty() => continue,
+                _ => "write it in the [[component]] table",
+            };
+            let message = format!("\"listen.component.{key}\": has no effect on {names}: {why}");
+            diagnostics.warning(*at, message);
         }
     }
 

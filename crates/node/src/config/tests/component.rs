@@ -135,6 +135,23 @@ fn contract_l5_contradictions_are_warnings() {
             "also the secret of the listener",
         ),
         (format!("domains = [\"sms.test\"]\n{IRC}"), "cannot connect"),
+        (
+            format!("conflict_behaviour = \"kick_old\"\npassword = \"z\"\n{IRC}"),
+            "3: \"listen.component.conflict_behaviour\": has no effect on irc.test",
+        ),
+        (
+            format!("conflict_scope = \"cluster\"\n{IRC}"),
+            "conflict_scope\": has no effect",
+        ),
+        (
+            format!("conflict_behaviour = \"share\"\nconflict_scope = \"node\"\n{IRC}"),
+            "",
+        ),
+        (
+            format!("ping_timeout = 5000\n{IRC}"),
+            "write it in the [[component]] table",
+        ),
+        (format!("ping_timeout = 5000\npassword = \"z\"\n{IRC}"), ""),
         (format!("{IRC}hold = 15"), "write 15000"),
         (format!("{IRC}ping_timeout = 10"), "write 10000"),
         (
