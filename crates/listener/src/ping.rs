@@ -17,7 +17,7 @@ use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Unconfirmed};
 use crate::wire::Prober;
 
 /// The time between pings for a peer that ignores them.
-const RARE_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const RARE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The pings of one connection, and what the replies prove. It has no I/O and no clock.
 ///

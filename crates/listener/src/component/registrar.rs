@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::check::ConnectorReport;
 use super::resumption::{Admission, Arrival, Resumption, Suspension};
+use crate::meter::PingStanding;
 use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
 use crate::xmpp::Component;
@@ -112,6 +113,24 @@ pub trait Registrar: Send + Sync + 'static {
     /// host stops acknowledging ends without waiting for `write_timeout` (contract S11).
     fn has_other_instance(&self, _component: &Component) -> bool {
         false
+    }
+
+    /// Whether the table lists more than one instance of `component`. This asks no other node.
+    #[doc(hidden)]
+    fn has_several_instances(&self, _component: &Component) -> bool {
+        false
+    }
+
+    /// Like [`Self::has_other_instance`], for an instance with at least this standing (contract B6).
+    #[doc(hidden)]
+    fn has_instance_with(&self, _component: &Component, _standing: PingStanding) -> bool {
+        false
+    }
+
+    /// Whether the instance of `connection` gets new traffic.
+    #[doc(hidden)]
+    fn takes_traffic(&self, _component: &Component, _connection: ConnectionId) -> bool {
+        true
     }
 }
 

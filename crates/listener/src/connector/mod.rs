@@ -29,9 +29,7 @@ pub use dial::NodeAddress;
 pub use fuzzing::ConnectorDriver;
 pub use secrets::SecretSource;
 pub use server::{Connector, ConnectorConfig};
-pub use status::{
-    COMMAND_NOT_CONNECTED, CheckResults, CommandStage, CommandStatus, ConnectorState,
-    ConnectorStatus,
-};
+pub use session::COMMAND_NOT_RUNNING;
+pub use status::{CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus};
 pub use supervisor::{ConnectorStep, Program, ProgramEvent, SteppedConnector};
 pub use suspend::{SUSPEND_CHECK_INTERVAL, boot_time};

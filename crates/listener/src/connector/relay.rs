@@ -150,7 +150,16 @@ impl SessionRelay {
             Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                 self.session.component_input(buffer.filled(), now);
             }
-            Poll::Ready(_) => self.session.component_closed(now),
+            Poll::Ready(read) => {
+                if read.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
+                    tracing::warn!(
+                        event = "connector_component_reset",
+                        domain = %self.domain,
+                        "The component reset its connection: its last stanzas may be lost"
+                    );
+                }
+                self.session.component_closed(now);
+            }
         }
         true
     }

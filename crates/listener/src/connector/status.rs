@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// What a connector reports while its instance takes traffic that nobody reads yet.
-pub const COMMAND_NOT_CONNECTED: &str = "the command has not connected";
+use crate::meter::COMMAND_NOT_CONNECTED;
 
 /// A handle to a connector's current [`ConnectorState`].
 #[derive(Debug, Clone, Default)]

@@ -15,6 +15,9 @@ use tokio::time::Instant;
 
 use crate::xmpp::{Domain, Stanza, StanzaBatch, StanzaFault, StreamCondition};
 
+/// What a connector reports while its instance takes traffic that nobody reads yet.
+pub const COMMAND_NOT_CONNECTED: &str = "the command has not connected";
+
 /// Counts the traffic, refused stanzas and blocked time of one connection.
 #[derive(Debug, Default)]
 pub struct Meter {
@@ -24,6 +27,7 @@ pub struct Meter {
     bytes_out: AtomicU64,
     observer: OnceLock<Arc<dyn Observer>>,
     endpoint: Mutex<Option<Endpoint>>,
+    ping_standing: Mutex<PingStanding>,
     /// Allocated on first use, because most connections never need it.
     faults: Mutex<Option<Box<FaultStats>>>,
 }
@@ -35,6 +39,19 @@ struct FaultStats {
     block_reason: Option<BlockReason>,
     full: Stopwatch,
     unfitness: Option<String>,
+    is_command_starting: Option<bool>,
+}
+
+/// What pings show about an instance, from worst to best (contract B6).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PingStanding {
+    /// It has replied before, and has stopped.
+    Overdue,
+    /// It gets no pings, or has never replied.
+    #[default]
+    Unknown,
+    /// It replies.
+    Replying,
 }
 
 /// The remote end of a connection.
@@ -126,7 +143,15 @@ impl Meter {
     }
 
     pub(crate) fn set_unfitness(&self, problem: Option<String>) {
-        self.faults.lock().get_or_insert_default().unfitness = problem;
+        let mut faults = self.faults.lock();
+        let faults = faults.get_or_insert_default();
+        let is_starting = |problem: &String| problem.contains(COMMAND_NOT_CONNECTED);
+        faults.is_command_starting = Some(problem.as_ref().is_some_and(is_starting));
+        faults.unfitness = problem;
+    }
+
+    pub(crate) fn set_ping_standing(&self, standing: PingStanding) {
+        *self.ping_standing.lock() = standing;
     }
 }
 
@@ -196,6 +221,18 @@ impl Meter {
     #[must_use]
     pub fn unfitness(&self) -> Option<String> {
         self.faults.lock().as_ref()?.unfitness.clone()
+    }
+
+    /// Whether the connector's command has yet to connect. `None` if it has reported nothing.
+    pub(crate) fn is_command_starting(&self) -> Option<bool> {
+        self.faults.lock().as_ref()?.is_command_starting
+    }
+
+    /// What pings show about the component.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ping_standing(&self) -> PingStanding {
+        *self.ping_standing.lock()
     }
 
     /// Why the connection was last blocked.

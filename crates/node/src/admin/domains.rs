@@ -32,6 +32,7 @@ pub(crate) struct DomainMonitor {
 struct DomainCounters {
     /// The `copies` of its `[[component]]`, or 0.
     copies: u64,
+    has_written_copies: bool,
     components: ReconnectCounter,
     uplinks: ReconnectCounter,
 }
@@ -95,11 +96,12 @@ impl DomainMonitor {
             let domain = name.domain.as_str();
             let counters = || previous.remove(domain).unwrap_or_default();
             let counters = configured.entry(domain.to_owned()).or_insert_with(counters);
-            counters.copies = 0;
+            (counters.copies, counters.has_written_copies) = (0, false);
         }
         for component in &config.components {
             if let Some(counters) = configured.get_mut(component.domain.as_str()) {
                 counters.copies = component.copies;
+                counters.has_written_copies = component.has_written_copies;
             }
         }
         (self.switch.meters().events()).count_takeovers_of(configured.keys().cloned());
@@ -117,6 +119,14 @@ impl DomainMonitor {
             .iter()
             .map(|(name, it)| (name.clone(), it.copies));
         copies.collect()
+    }
+
+    /// Whether the `[[component]]` of `domain` has the key `copies`.
+    pub(crate) fn has_written_copies(&self, domain: &str) -> bool {
+        let configured = self.configured.lock();
+        configured
+            .get(domain)
+            .is_some_and(|counters| counters.has_written_copies)
     }
 
     pub(crate) fn hosts(&self) -> &[Domain] {

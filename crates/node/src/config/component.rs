@@ -33,6 +33,7 @@ pub(crate) struct DeclaredComponent {
     pub(crate) declaration: Declaration,
     /// How many instances the operator expects.
     pub(crate) copies: u64,
+    pub(crate) has_written_copies: bool,
     server: Option<HostPort>,
     origin: SecretOrigin,
     /// The name and clauses of its own access rule, for `check-config`.
@@ -117,6 +118,7 @@ impl DeclaredComponent {
         let (access, access_description) = access.unzip();
         let mut instances = InstanceOptions::default();
         (instances.ping_timeout, instances.rejoin) = (Some(DEFAULT_PING_TIMEOUT), true);
+        instances.needs_replacement = !section.has("ping_timeout");
         INSTANCE_KEYS.read(section, &mut instances);
         let why = "a component's uplink is plain text: for TLS, omit server and write an [[uplink]]. \
                    For TLS towards the component, see [listen.component.tls]";
@@ -136,6 +138,7 @@ impl DeclaredComponent {
                 instances,
             },
             copies: 1,
+            has_written_copies: section.has("copies"),
             server,
             origin,
             access_description,
@@ -183,6 +186,18 @@ impl DeclaredComponent {
         let instances = [old, self].map(|it| &it.declaration.instances);
         let mut changes = KEYS.live_changes(old, self);
         changes.extend(INSTANCE_KEYS.live_changes(instances[0], instances[1]));
+        // Writing the default value of these keys has a meaning of its own.
+        for (key, has_changed) in [
+            ("copies", old.has_written_copies != self.has_written_copies),
+            (
+                "ping_timeout",
+                instances[0].needs_replacement != instances[1].needs_replacement,
+            ),
+        ] {
+            if has_changed && !changes.contains(&key) {
+                changes.push(key);
+            }
+        }
         changes
     }
 
@@ -201,6 +216,11 @@ impl DeclaredComponent {
         lines.extend(KEYS.summary(self, self));
         let instances = &self.declaration.instances;
         lines.extend(INSTANCE_KEYS.summary(instances, &InstanceOptions::default()));
+        if let Some((_, text)) = lines.iter_mut().find(|line| line.0 == "ping_timeout")
+            && instances.needs_replacement
+        {
+            text.push_str(", if something can replace the instance");
+        }
         lines
     }
 }

@@ -1,45 +1,37 @@
 //! Runs the [`Lifecycle`] on this node's registry, router and peers.
 
-use std::collections::{BTreeMap, HashMap};
-use std::io::ErrorKind;
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, maybe_done};
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use switchyard_listener::internal::ConnectorReport;
+use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Outbox, Permit,
     RegisterError, RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::{
-    DomainKey, Loss, Name, NodeId, Registration, RegistrationError, RegistrationId, Registry,
+    Loss, Name, NodeId, Registration, RegistrationError, RegistrationId, Registry,
 };
-use tokio::net::TcpStream;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::Code;
 
 use super::lifecycle::{
-    Action, Application, Context, Intent, Lifecycle, NodeHealth, QUERY_TIMEOUT,
-    has_responsive_instance, millis, name_of, restart,
+    Action, Application, Context, Intent, Lifecycle, QUERY_TIMEOUT, best_standing, millis, name_of,
+    restart,
 };
 use super::local_instance::LocalInstance;
+use super::peers;
 use super::view::ClusterView;
 use crate::events::{EventKind, EventSource};
 use crate::task::spawn;
 use crate::telemetry::meters::Meters;
-use crate::telemetry::proto::ConnectionsRequest;
-use crate::telemetry::proto::traffic_client::TrafficClient;
 use crate::undeliverable::Undeliverable;
 
-/// A timeout makes a new connection a pending successor, which costs little if the node is merely
-/// slow.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a closing connection can still produce a response or a bounce for a request that its
 /// drain has already bounced.
 const CLOSING_PERIOD: Duration = Duration::from_secs(60);
@@ -54,6 +46,9 @@ pub(crate) trait InstanceRouter: Send + Sync {
 
     /// Reports a new instance.
     fn connected(&self, name: &Name, outbox: &Outbox);
+
+    /// Whether the instance of `name` with `connection` gets new traffic.
+    fn takes_traffic(&self, name: &Name, connection: ConnectionId) -> bool;
 
     /// Whether one of the domains of `name` requires an uplink that is down (contract U8).
     fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool>;
@@ -191,8 +186,8 @@ impl Instances {
         closed.count() > 0
     }
 
-    pub(crate) fn has_responsive_instance(&self, domain: &str) -> bool {
-        self.0.read(|_, cx| has_responsive_instance(domain, cx))
+    pub(crate) fn best_standing(&self, domain: &str) -> Option<PingStanding> {
+        self.0.read(|_, cx| best_standing(domain, cx))
     }
 
     /// The number of delayed kicks, and of components whose name another node has taken.
@@ -305,8 +300,26 @@ impl Registrar for Instances {
     }
 
     fn has_other_instance(&self, component: &Component) -> bool {
+        self.has_instance_with(component, PingStanding::Overdue)
+    }
+
+    fn has_several_instances(&self, component: &Component) -> bool {
+        let cluster = &self.0.cluster;
+        let domains = cluster.locals.domains_of(&name_of(component));
+        let mut rows = domains
+            .iter()
+            .filter_map(|domain| cluster.topology.lookup(domain.as_str()));
+        rows.any(|rows| rows.len() > 1)
+    }
+
+    fn has_instance_with(&self, component: &Component, standing: PingStanding) -> bool {
         let name = name_of(component);
-        self.0.update(|it, cx| it.has_replacement(&name, cx))
+        self.0
+            .update(|it, cx| it.has_replacement(&name, standing, cx))
+    }
+
+    fn takes_traffic(&self, component: &Component, connection: ConnectionId) -> bool {
+        self.0.router.takes_traffic(&name_of(component), connection)
     }
 }
 
@@ -502,13 +515,21 @@ impl Driver {
                 this.update(|it, cx| it.confirmed(connection, has_quorum, cx));
             })),
             Action::Probe(connection, rows) => drop(spawn(async move {
-                let probe = async |row: &Registration| ((row.node, row.id), this.probe(row).await);
+                let probe = async |row: &Registration| {
+                    (
+                        (row.node, row.id),
+                        peers::probe(&this.registry, &this.cluster, row).await,
+                    )
+                };
                 let nodes = join_all(rows.iter().map(probe)).await;
                 this.update(|it, cx| it.probed(connection, &nodes, cx));
             })),
-            Action::FindReplacement(name, nodes) => drop(spawn(async move {
-                if timeout(QUERY_TIMEOUT, this.is_any_responsive(&nodes)).await == Ok(true) {
-                    this.lifecycle.lock().found_replacement(&name, now);
+            Action::FindReplacement(name, wanted, nodes) => drop(spawn(async move {
+                let query = peers::is_any_responsive(&this.registry, &nodes, wanted);
+                if timeout(QUERY_TIMEOUT, query).await == Ok(true) {
+                    this.lifecycle
+                        .lock()
+                        .found_replacement(&(name, wanted), now);
                 }
             })),
             Action::Admit(connection, outcome) => {
@@ -527,65 +548,6 @@ impl Driver {
                 sleep(CLOSING_PERIOD).await;
                 this.cluster.locals.set_draining(&instance, false);
             })),
-        }
-    }
-}
-
-// === other nodes ===
-
-impl Driver {
-    async fn probe(&self, row: &Registration) -> NodeHealth {
-        // Read once, because the link can open during the probes.
-        let was_connected = self.cluster.is_connected(row);
-        // A restarted node responds, but has no link to its old incarnation.
-        if was_connected && self.registry.responds(row.node, PROBE_TIMEOUT).await {
-            return NodeHealth::Alive;
-        }
-        if let Some(node) = self.registry.routes().node(row.node)
-            && let Ok(Err(error)) =
-                timeout(PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await
-            && error.kind() == ErrorKind::ConnectionRefused
-        {
-            return NodeHealth::Dead;
-        }
-        // If a link that is still connecting opens in time, its node has just joined.
-        let topology = &self.cluster.topology;
-        let Some(link) = (topology.link(row)).filter(|it| !it.is_down() && !was_connected) else {
-            return NodeHealth::Silent;
-        };
-        let phases = &topology.link_events().phases;
-        let opened = timeout(PROBE_TIMEOUT, async {
-            while let seen = phases.count()
-                && !link.is_open()
-            {
-                phases.changed(seen).await;
-            }
-        });
-        (opened.await).map_or(NodeHealth::Silent, |()| NodeHealth::Alive)
-    }
-
-    async fn is_any_responsive(&self, nodes: &BTreeMap<NodeId, DomainKey>) -> bool {
-        let queries = nodes.iter().map(|(node, it)| self.is_responsive(*node, it));
-        let responses: FuturesUnordered<_> = queries.collect();
-        responses.any(std::future::ready).await
-    }
-
-    /// An unreachable node has no usable instance. If a node's release lacks this query, its
-    /// instances count as responsive.
-    async fn is_responsive(&self, node: NodeId, domain: &DomainKey) -> bool {
-        let node = self.registry.routes().node(node);
-        let Some(channel) = node.and_then(|it| self.registry.channel(&it).ok()) else {
-            return false;
-        };
-        let request = ConnectionsRequest {
-            domain: Some(domain.to_string()),
-            node: self.registry.node_id().0,
-            only_responsiveness: true,
-            ..ConnectionsRequest::default()
-        };
-        match TrafficClient::new(channel).connections(request).await {
-            Ok(response) => !response.into_inner().unresponsive,
-            Err(status) => status.code() == Code::Unimplemented,
         }
     }
 }

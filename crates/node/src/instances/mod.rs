@@ -17,6 +17,7 @@ mod lifecycle;
 mod local_components;
 mod local_instance;
 mod overlap;
+mod peers;
 mod tag;
 mod unanswered;
 mod view;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use switchyard_listener::{Delivery, Domain, Meter, Outbox, Sender};
+use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender};
 use switchyard_registry::Name;
 
 use super::batch::Envelope;
@@ -38,6 +38,15 @@ impl InstanceRouter for Switch {
         if !has_s2s || !outbox.is_federated() {
             self.uplinks.warn_if_missing(name);
         }
+    }
+
+    fn takes_traffic(&self, name: &Name, connection: ConnectionId) -> bool {
+        self.dispatcher.cluster.domains_of(name).any(|domain| {
+            let targets = self.dispatcher.resolver.instances(&domain);
+            let active = targets.components().filter(|target| target.is_active);
+            let mut locals = active.filter_map(|target| target.local.as_ref());
+            locals.any(|local| local.connection == connection)
+        })
     }
 
     fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool> {

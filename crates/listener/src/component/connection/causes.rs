@@ -30,6 +30,8 @@ pub(super) struct EndFacts {
     pub(super) cause: CloseCause,
     /// The input ended without a closing tag.
     pub(super) is_cut_off: bool,
+    /// The component has closed its socket over unread input, which discards its unsent output.
+    pub(super) is_reset: bool,
     pub(super) is_resumable: bool,
     pub(super) runs_command: bool,
 }
@@ -66,7 +68,10 @@ impl EndFacts {
                 .or(lost)
                 .unwrap_or_else(|| self.closed_by_client().to_owned()),
         };
-        (PeerEventKind::Disconnected, why)
+        match self.is_reset {
+            true => (PeerEventKind::Reset, why),
+            false => (PeerEventKind::Disconnected, why),
+        }
     }
 
     fn closed_by_node(self, outbox: &Outbox) -> Option<String> {

@@ -102,6 +102,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             at: SystemTime::now(),
             cause: ending.cause,
             is_cut_off: ended.as_ref().is_some_and(|(it, _)| it.is_cut_off()),
+            is_reset: ending.acks.is_none() && ended.as_ref().is_some_and(|(_, end)| is_reset(end)),
             is_resumable: ending.acks.is_some(),
             runs_command: self.stream.runs_command(),
         };
@@ -449,6 +450,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
 fn is_timeout(end: &ReadEnd) -> bool {
     matches!(end, ReadEnd::Lost(error) if error.kind() == ErrorKind::TimedOut)
+}
+
+fn is_reset(end: &ReadEnd) -> bool {
+    matches!(end, ReadEnd::Lost(error) if error.kind() == ErrorKind::ConnectionReset)
 }
 
 const fn late_input(is_routed: bool) -> LateInput {

@@ -35,6 +35,9 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         if let Some(resumable) = &mut self.resumable {
             resumable.note_stanza();
         }
+        if let Some(pings) = &self.pings {
+            pings.note_stanza();
+        }
     }
 
     fn note_input(&mut self) -> bool {
@@ -78,7 +81,9 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
                 .as_ref()
                 .is_some_and(|it| it.claims(buffer, element))
         {
-            self.note_stanza();
+            if let Some(resumable) = &mut self.resumable {
+                resumable.note_stanza();
+            }
             if let Some(pings) = &self.pings {
                 pings.receive(reply);
             }

@@ -422,8 +422,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let (admission, ping_key) = outcome?;
         let pings = outbox.instance_options().ping_timeout.map(|timeout| {
             transport.acknowledge_promptly();
-            let account = Arc::clone(outbox.account());
-            Pings::new(component, &self.config.hosts, ping_key, timeout, account)
+            let (hosts, runs_command) = (&self.config.hosts, self.stream.runs_command());
+            Pings::new(component, hosts, ping_key, timeout, runs_command, &outbox)
         });
         Ok(RegisteredStream {
             pings,

@@ -64,7 +64,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let ended = {
             let interrupted = pin!(async {
                 let hung = async {
-                    Box::pin(open.pings.as_ref()?.until_hung(&open.outbox, acks.as_ref())).await;
+                    let (pings, registrar) = (open.pings.as_ref()?, &*shared.registrar);
+                    let instance = (component, self.id);
+                    Box::pin(pings.until_hung(registrar, instance, &open.outbox, acks.as_ref()))
+                        .await;
                     Some(())
                 };
                 tokio::select! {

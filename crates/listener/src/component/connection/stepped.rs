@@ -48,7 +48,7 @@ impl SteppedStream {
     pub fn listened(&mut self, time: Duration, now: Instant) -> Option<String> {
         let ((policy, key), position) = (self.pings.as_mut()?, Position::default());
         policy.note_pause(now);
-        policy.add_silence(time, now);
+        policy.add_silence(time, position, now);
         policy.due_at(position, now).filter(|at| *at <= now)?;
         let id = key.id(policy.send(position, now));
         Some(format!(
@@ -65,7 +65,7 @@ impl SteppedStream {
 
     /// Whether the instance must be disconnected.
     pub fn is_hung(&self) -> bool {
-        self.pings.as_ref().is_some_and(|it| it.0.is_hung())
+        self.pings.as_ref().is_some_and(|it| it.0.is_stuck())
     }
 
     /// The last bytes of a stream whose outbox is closed for `reason`.

@@ -19,6 +19,9 @@ use crate::xmpp::StanzaCondition;
 /// end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 
+/// The text of the bounce for a stanza that never reached the command. Nodes recognise it.
+pub const COMMAND_NOT_RUNNING: &str = "the component is not running";
+
 impl ConnectorSession {
     /// Registers an instance for a command that is not running yet.
     pub(in crate::connector) fn for_command(
@@ -99,7 +102,7 @@ impl ConnectorSession {
             let waiting = self.inbound.take_unwritten();
             ElementReader::new(self.header.framer()).read(&waiting, |element| {
                 let condition = StanzaCondition::RemoteServerTimeout;
-                let bounce = element.bounce(condition, "the component is not running");
+                let bounce = element.bounce(condition, COMMAND_NOT_RUNNING);
                 if !bounce.is_empty() {
                     self.outbound.push(&bounce);
                 }

@@ -28,6 +28,7 @@ use super::header::{ComponentHeader, NodeCapabilities};
 use crate::component::PingKey;
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
+pub use command::COMMAND_NOT_RUNNING;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};

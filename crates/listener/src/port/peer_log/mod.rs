@@ -28,6 +28,8 @@ pub(crate) enum PeerEventKind {
     Connected,
     /// A registered component has disconnected.
     Disconnected,
+    /// A registered component has reset its connection before the end of its stream.
+    Reset,
     /// A registered component's stream was closed because of its own error.
     StreamFailed,
     /// A registered component stopped responding and was disconnected.
@@ -76,7 +78,7 @@ impl PeerEventKind {
     const fn event(self) -> &'static str {
         match self {
             Self::Connected => "component_connected",
-            Self::Disconnected => "component_disconnected",
+            Self::Disconnected | Self::Reset => "component_disconnected",
             Self::StreamFailed | Self::Hung => "component_stream_error",
             Self::Stuck => "component_write_timeout",
             Self::HandshakeFailed => "handshake_failed",
@@ -93,6 +95,7 @@ impl PeerEventKind {
         match self {
             Self::Connected => "Component connected",
             Self::Disconnected => "Component disconnected",
+            Self::Reset => "Component disconnected by a reset: its last stanzas may be lost",
             Self::StreamFailed => "Component disconnected for an error in its stream",
             Self::Hung => "Component disconnected because it hangs",
             Self::Stuck => "Component disconnected because it stopped reading",

@@ -11,10 +11,11 @@ use crate::units;
 
 /// Sort order of states. Causes come before effects, so that a hundred servers that are down do not
 /// hide one slow component.
-const STATES: [&str; 10] = [
+const STATES: [&str; 11] = [
     "slow",
     "floods",
     "down",
+    "unresponsive",
     "awaited",
     "absent",
     "held",

@@ -43,6 +43,8 @@ impl DomainStatus {
 pub(super) struct DomainFacts<'a> {
     /// `None` if it is not configured, and 0 if it is without a `[[component]]`.
     pub(super) copies: Option<u64>,
+    /// Its `[[component]]` has the key `copies`.
+    pub(super) has_written_copies: bool,
     pub(super) rows: Vec<&'a Connection>,
     pub(super) uplink_faults: Vec<String>,
     /// It has joins in a full record.
@@ -81,6 +83,7 @@ pub(super) fn assess(
             let verb = if count == 1 { "is" } else { "are" };
             problems.push(format!("only {count} of {copies} copies {verb} connected"));
         }
+        problems.extend(facts.surplus());
         problems.extend(facts.crash_loop(now_ms));
     }
     problems.extend(facts.rows.iter().filter_map(|it| trouble(it)));
@@ -140,6 +143,21 @@ impl DomainFacts<'_> {
         )
     }
 
+    /// A copy that is draining does not count, because its replacement may have started.
+    fn surplus(&self) -> Option<String> {
+        let copies = self.copies.filter(|_| self.has_written_copies)?;
+        let stays = |row: &&&Connection| {
+            row.kind == "component" && matches!(&*row.role, "active" | "standby")
+        };
+        let count = self.rows.iter().filter(stays).count() as u64;
+        (count > copies).then(|| {
+            format!(
+                "{count} instances are connected, more than copies = {copies}: \
+                 a forgotten process may have the traffic"
+            )
+        })
+    }
+
     fn crash_loop(&self, now_ms: u64) -> Option<String> {
         let is_recent = |it: &&Event| now_ms.saturating_sub(it.time_ms) < LOOP_WINDOW_MS;
         let (count, last) = (
@@ -183,6 +201,7 @@ fn trouble(row: &Connection) -> Option<String> {
         _ if is_starting(row) => Some(format!("on {machine}, {why}")),
         "unfit" if row.role == "active" => Some(format!("{machine} could not recover: {why}")),
         "unfit" => Some(format!("{machine} could not take over: {why}")),
+        "unresponsive" => Some(format!("{machine} {why}")),
         "awaited" => Some(format!("an instance on {} is awaited: it {why}", row.node)),
         _ if row.slow => Some(format!("{machine} is slow: {why}")),
         _ => None,

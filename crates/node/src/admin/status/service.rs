@@ -61,7 +61,9 @@ impl StatusService {
         let (configured, events) = (self.monitor.copies(), self.events.recent(None, usize::MAX));
         let mut all: BTreeMap<&str, DomainFacts<'_>> = BTreeMap::new();
         for (name, copies) in &configured {
-            all.entry(name).or_default().copies = Some(*copies);
+            let facts = all.entry(name).or_default();
+            facts.copies = Some(*copies);
+            facts.has_written_copies = self.monitor.has_written_copies(name);
         }
         for row in rows.iter().filter(|it| is_instance(it)) {
             all.entry(&row.name).or_default().rows.push(row);

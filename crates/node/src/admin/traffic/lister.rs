@@ -109,7 +109,7 @@ impl ConnectionLister {
             silent: all.silent.clone(),
             nodes: all.nodes.clone(),
             revision: all.revision,
-            unresponsive: false,
+            ..ConnectionsResponse::default()
         })
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use switchyard_listener::BlockReason;
-use switchyard_listener::internal::ConnectorReport;
+use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
 
@@ -30,6 +30,7 @@ enum State {
     Slow,
     Floods,
     Down,
+    Unresponsive,
     Unfit,
     Awaited,
     Absent,
@@ -117,7 +118,15 @@ fn state_of(stats: &ConnectionStats) -> (State, String) {
             BlockReason::Receiver(domain) => format!("waits for {domain}"),
         });
     let unfit = stats.meter.unfitness().map(|why| (State::Unfit, why));
-    let symptoms = [slow, floods, unfit, held.map(|why| (State::Held, why))];
+    let unresponsive = (stats.meter.ping_standing() == PingStanding::Overdue)
+        .then(|| (State::Unresponsive, "does not respond to pings".to_owned()));
+    let symptoms = [
+        slow,
+        floods,
+        unresponsive,
+        unfit,
+        held.map(|why| (State::Held, why)),
+    ];
     let (states, reasons): (Vec<_>, Vec<_>) = symptoms.into_iter().flatten().unzip();
     (
         states.first().copied().unwrap_or(State::Ok),

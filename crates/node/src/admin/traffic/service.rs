@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
+use switchyard_listener::internal::PingStanding;
 use switchyard_listener::{Domain, jid};
 use switchyard_registry::{Caller, DomainKey, NodeId, Registry};
 use tokio::sync::mpsc;
@@ -240,10 +241,11 @@ impl Traffic for TrafficService {
         self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
         let response = match self.scope {
             TrafficScope::Node if request.get_ref().only_responsiveness => {
+                let best = self.instances.best_standing(request.get_ref().domain());
+                let known = best.filter(|best| *best != PingStanding::Unknown);
                 Ok(ConnectionsResponse {
-                    unresponsive: !self
-                        .instances
-                        .has_responsive_instance(request.get_ref().domain()),
+                    unresponsive: best.is_none(),
+                    replies_to_pings: known.map(|best| best == PingStanding::Replying),
                     ..ConnectionsResponse::default()
                 })
             }

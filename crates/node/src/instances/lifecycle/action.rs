@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::internal::PingStanding;
 use switchyard_listener::{Admission, ConnectionId, RegisterError};
 use switchyard_registry::internal::NodeView;
 use switchyard_registry::{
@@ -49,7 +50,7 @@ pub(crate) enum Action {
     Probe(ConnectionId, Vec<Registration>),
     /// Call `Lifecycle::found_replacement` if one of these nodes has a responsive instance within
     /// `QUERY_TIMEOUT`.
-    FindReplacement(Name, BTreeMap<NodeId, DomainKey>),
+    FindReplacement(Name, PingStanding, BTreeMap<NodeId, DomainKey>),
     /// Respond to the handshake.
     Admit(ConnectionId, Outcome),
     /// The table shows the end of the connection, or will not in time. Its client may reconnect.

@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::internal::PingStanding;
 use switchyard_listener::{
     Admission, CloseReason, ConnectionId, Permit, RegisterError, Suspension,
 };
@@ -44,7 +45,7 @@ use kick_damper::KickDamper;
 use lease::Lease;
 pub(crate) use lease::lease_name;
 use phases::{Connected, Ended};
-pub(super) use silence::{QUERY_TIMEOUT, has_responsive_instance};
+pub(super) use silence::{QUERY_TIMEOUT, best_standing};
 
 /// How long the instance of a broken connection is awaited. A client that is alive resumes much
 /// sooner.
@@ -243,12 +244,18 @@ impl Lifecycle {
         permit.unwrap_or(Permit::Denied)
     }
 
-    pub(super) fn has_replacement(&mut self, name: &Name, cx: Context<'_>) -> bool {
-        self.queries.has_replacement(name, cx, &mut self.actions)
+    pub(super) fn has_replacement(
+        &mut self,
+        name: &Name,
+        wanted: PingStanding,
+        cx: Context<'_>,
+    ) -> bool {
+        self.queries
+            .has_replacement(name, wanted, cx, &mut self.actions)
     }
 
-    pub(super) fn found_replacement(&mut self, name: &Name, started: Instant) {
-        self.queries.found_replacement(name, started);
+    pub(super) fn found_replacement(&mut self, query: &(Name, PingStanding), started: Instant) {
+        self.queries.found_replacement(query, started);
     }
 
     /// The number of delayed kicks, and of components whose name another node has taken.

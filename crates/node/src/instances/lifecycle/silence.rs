@@ -1,12 +1,13 @@
-//! Decides whether a silent instance can be disconnected early (contract B3).
+//! Decides whether a silent instance can be disconnected early (contract B3, B6).
 //!
-//! It can if another instance is responsive: connected, acknowledging and not draining. Two nodes
-//! never both disconnect their last instance, because each reports its own as silent before it
-//! queries the other.
+//! It can if another instance is responsive: connected, acknowledging, not draining, and with the
+//! [`PingStanding`] that the caller wants. Two nodes never both disconnect their last instance,
+//! because each reports its own as silent before it queries the other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use switchyard_listener::internal::PingStanding;
 use switchyard_registry::Name;
 use switchyard_registry::internal::Presence;
 use tokio::time::Instant;
@@ -20,7 +21,7 @@ pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The start of the current query for each name, and whether it has found a replacement.
 #[derive(Default)]
-pub(super) struct Queries(BTreeMap<Name, (Instant, bool)>);
+pub(super) struct Queries(BTreeMap<(Name, PingStanding), (Instant, bool)>);
 
 impl Queries {
     /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in
@@ -28,6 +29,7 @@ impl Queries {
     pub(super) fn has_replacement(
         &mut self,
         name: &Name,
+        wanted: PingStanding,
         cx: Context<'_>,
         actions: &mut Vec<Action>,
     ) -> bool {
@@ -39,7 +41,7 @@ impl Queries {
             let others = rows.iter().map(|it| &it.registration).filter(|it| {
                 !it.placement.is_draining && cx.locals.domains_of(&it.name).contains(domain)
             });
-            if has_responsive_instance(domain.as_str(), cx) {
+            if best_standing(domain.as_str(), cx) >= Some(wanted) {
                 return true;
             }
             let nodes = others.map(|it| it.node).filter(|it| *it != cx.table.node);
@@ -50,27 +52,30 @@ impl Queries {
         if remote.is_empty() {
             return false;
         }
-        let query = self.0.entry(name.clone()).or_insert_with(|| {
-            actions.push(Action::FindReplacement(name.clone(), remote));
+        let query = self.0.entry((name.clone(), wanted)).or_insert_with(|| {
+            actions.push(Action::FindReplacement(name.clone(), wanted, remote));
             (cx.now, false)
         });
         query.1
     }
 
     /// The query that began at `started` has found a responsive instance.
-    pub(super) fn found_replacement(&mut self, name: &Name, started: Instant) {
-        if let Some((_, has_found)) = self.0.get_mut(name).filter(|it| it.0 == started) {
+    pub(super) fn found_replacement(&mut self, query: &(Name, PingStanding), started: Instant) {
+        if let Some((_, has_found)) = self.0.get_mut(query).filter(|it| it.0 == started) {
             *has_found = true;
         }
     }
 }
 
-/// Whether this node has a responsive instance of `domain`.
-pub(crate) fn has_responsive_instance(domain: &str, cx: Context<'_>) -> bool {
-    cx.locals.all_at(domain).iter().any(|instance| {
+/// The best standing among this node's responsive instances of `domain`, if it has any.
+pub(crate) fn best_standing(domain: &str, cx: Context<'_>) -> Option<PingStanding> {
+    let responsive = cx.locals.all_at(domain).into_iter().filter(|instance| {
         let row = cx.table.own_row(&instance.name, instance.registration);
         row.is_some_and(|it| !it.registration.placement.is_draining)
             && !instance.outbox.is_silent()
             && instance.outbox.close_reason().is_none()
-    })
+    });
+    responsive
+        .map(|instance| instance.outbox.meter().ping_standing())
+        .max()
 }

@@ -1,5 +1,6 @@
 //! Single rules of the machine. `model_test` runs it with everything else.
 
+use switchyard_listener::internal::PingStanding;
 use switchyard_listener::{
     Balance, Component, ConflictBehaviour, ConflictScope, Domain, Outbox, OutboxLimits,
     RegisterRequest,
@@ -176,18 +177,18 @@ fn contract_b3_a_result_counts_only_shortly_after_its_query_started() {
     let mut node = Node::new(2, other.replica.table);
     node.connect(1);
     node.locals.all()[0].outbox.close(CloseReason::Ended);
-    let (start, name) = (node.now, name());
+    let (start, query) = (node.now, (name(), PingStanding::Overdue));
     let ask = |node: &mut Node, after| {
         node.now = start + after;
         (
-            node.update(|it, cx| it.has_replacement(&name, cx)),
+            node.update(|it, cx| it.has_replacement(&query.0, query.1, cx)),
             node.queries,
         )
     };
     assert_eq!(ask(&mut node, Duration::ZERO), (false, 1));
-    node.lifecycle.found_replacement(&name, start);
+    node.lifecycle.found_replacement(&query, start);
     assert_eq!(ask(&mut node, QUERY_TIMEOUT / 2), (true, 1));
     assert_eq!(ask(&mut node, QUERY_TIMEOUT), (false, 2));
-    node.lifecycle.found_replacement(&name, start);
+    node.lifecycle.found_replacement(&query, start);
     assert_eq!(ask(&mut node, QUERY_TIMEOUT), (false, 2));
 }

@@ -2,33 +2,39 @@
 //!
 //! The reader passes replies to [`Pings`], the writer asks it for the pings to put between stanzas,
 //! and [`Pings::until_hung`] measures the silence. `policy` has the timing rules.
-//!
-//! The ids of pings, which no sender of an iq can imitate (contract B6).
 
+mod ids;
 mod policy;
+#[cfg(test)]
+mod policy_tests;
+mod workload;
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use memchr::memmem;
-use parking_lot::Mutex;
-use siphasher::sip::SipHasher24;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::component::resumption::ResumeToken;
-use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Progress, Unconfirmed};
+use crate::component::registrar::{ConnectionId, Registrar};
+use crate::meter::PingStanding;
+use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
+pub(crate) use ids::{PingKey, PingReply};
 pub(super) use policy::PingPolicy;
 
 /// The range of the time between two samples.
 const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
+/// The time between two looks at the other instances.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// A resumable client may stop reading its component when so many bytes await the node's
 /// acknowledgement.
 const CLIENT_WINDOW: u64 = 1024 * 1024;
@@ -45,6 +51,8 @@ pub(super) struct Pings {
     /// What follows the id.
     tail: String,
     state: Mutex<State>,
+    /// The stanzas that the instance has written, other than replies.
+    written: AtomicU64,
     unconfirmed: Arc<Unconfirmed>,
 }
 
@@ -52,24 +60,28 @@ struct State {
     policy: PingPolicy,
     /// What the writer has taken.
     position: Position,
+    /// The part of [`Pings::written`] that the policy knows of.
+    written: u64,
     /// `ping_timeout` is off, or the stream is closing.
     is_off: bool,
     /// Replies may be waiting where the node does not read them.
     is_blocked: bool,
     /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
     passed_last_check: bool,
+    is_hung: bool,
     writer: Option<Waker>,
 }
 
 impl Pings {
     /// Pings come from the first of `hosts`, or else from the component's own domain. The stanzas
-    /// that wait for a reply are charged to `account`.
+    /// that wait for a reply are charged to the account of `outbox`.
     pub(super) fn new(
         component: &Component,
         hosts: &[Domain],
         key: PingKey,
         timeout: Duration,
-        account: Arc<OutboxAccount>,
+        runs_command: bool,
+        outbox: &Outbox,
     ) -> Arc<Self> {
         let domain = &component.domain;
         let to = match hosts.first().filter(|_| component.is_subdomain) {
@@ -82,20 +94,33 @@ impl Pings {
             escape(address, &mut escaped);
             String::from_utf8_lossy(&escaped).into_owned()
         });
+        let mut policy = PingPolicy::new(timeout, Instant::now());
+        policy.surroundings.runs_command = runs_command;
+        policy.surroundings.needs_replacement = outbox.instance_options().needs_replacement;
         Arc::new(Self {
             key,
             first: RandomState::new().hash_one(&to) >> 16,
             tail: format!("' from='{from}' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
             state: Mutex::new(State {
-                policy: PingPolicy::new(timeout, Instant::now()),
+                policy,
+                written: 0,
                 position: Position::default(),
                 is_off: false,
                 is_blocked: false,
                 passed_last_check: false,
+                is_hung: false,
                 writer: None,
             }),
-            unconfirmed: Arc::new(Unconfirmed::new(account)),
+            written: AtomicU64::new(0),
+            unconfirmed: Arc::new(Unconfirmed::new(Arc::clone(outbox.account()))),
         })
+    }
+
+    /// The instance has written a stanza. Only the reader calls this.
+    #[inline]
+    pub(super) fn note_stanza(&self) {
+        let written = self.written.load(Ordering::Relaxed);
+        self.written.store(written + 1, Ordering::Relaxed);
     }
 
     pub(super) fn receive(&self, reply: PingReply) {
@@ -123,8 +148,11 @@ impl Pings {
         self.change(|state| {
             let policy = &state.policy;
             let is_behind = has_left && policy.is_behind(Instant::now());
-            let is_stalled = policy.is_hung() || !state.passed_last_check && policy.is_stalled();
+            let is_stalled = state.is_hung || !state.passed_last_check && policy.is_stalled();
             let must_bounce = !state.is_off && (is_behind || is_stalled);
+            if has_left {
+                self.unconfirmed.confirm(policy.handled_at_exit());
+            }
             state.is_off = true;
             self.unconfirmed.set_enabled(must_bounce);
         });
@@ -135,24 +163,37 @@ impl Pings {
         self.unconfirmed.take()
     }
 
+    /// Locks the state, and tells the policy what the instance has written.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        let written = self.written.load(Ordering::Relaxed);
+        let before = std::mem::replace(&mut state.written, written);
+        state.policy.note_written(written - before);
+        state
+    }
+
     /// Changes the state, and then wakes the writer.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let (result, writer) = (change(&mut state), state.writer.take());
         drop(state);
         writer.into_iter().for_each(Waker::wake);
         result
     }
 
-    /// The next ping, if one is due.
+    /// The ping in front of the next stanza, if one is due.
     fn next(&self, state: &mut State, now: Instant) -> Option<Delivery> {
+        let is_due = state.policy.is_due_before(state.position, now);
+        is_due.then(|| self.send(state, now))
+    }
+
+    fn send(&self, state: &mut State, now: Instant) -> Delivery {
         let (policy, position) = (&mut state.policy, state.position);
-        policy.due_at(position, now).filter(|at| *at <= now)?;
         let number = policy.send(position, now);
         self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
         let (id, tail) = (self.key.id(self.first + number), &self.tail);
         let ping = format!("<iq type='get' id='{id}{tail}");
-        Some(Delivery::reply(ping.into(), 0))
+        Delivery::reply(ping.into(), 0)
     }
 }
 
@@ -164,19 +205,29 @@ impl PingSource for Pings {
     /// Waiting for replies that the node does not read could deadlock, so the writer overdraws the
     /// budget first.
     fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
-        let mut state = self.state.lock();
+        let (state, now) = (&mut *self.lock(), Instant::now());
         state.writer = Some(waker.clone());
-        let (policy, needs_writer) = (&state.policy, outbox.meter().is_blocked_by_replies());
-        let may_continue = policy.scheduler.replied_at.is_some()
+        if !state.is_off
+            && state
+                .policy
+                .holds_stanzas(|| outbox.queued_bytes() > 0, now)
+        {
+            return true;
+        }
+        let (policy, needs_writer) = (&mut state.policy, outbox.meter().is_blocked_by_replies());
+        let may_continue = policy.has_replied()
             && (state.is_blocked || needs_writer)
             && outbox.account().may_overdraw();
-        let can_wait = !needs_writer && policy.expects_reply(Instant::now());
+        let can_wait = !needs_writer && policy.expects_reply(now);
         self.unconfirmed.set_lossy(!may_continue && !can_wait);
         let open = state.position.since(policy.scheduler.confirmed);
-        !state.is_off
+        let is_paused = !state.is_off
             && !may_continue
             && can_wait
-            && !self.unconfirmed.has_room(open.stanzas, open.bytes)
+            && !self.unconfirmed.has_room(open.stanzas, open.bytes);
+        // Only a reply ends the pause.
+        policy.is_urgent |= is_paused && policy.gap(state.position).stanzas > 0;
+        is_paused
     }
 
     fn queue(&self, delivery: Delivery, lengths: &[u32], ledger: &mut Ledger) {
@@ -192,12 +243,12 @@ impl PingSource for Pings {
             state.position = end;
             return ledger.push(delivery);
         }
-        state.policy.start();
+        state.policy.note_fed(now);
         if let Some(ping) = self.next(state, now) {
             ledger.push(ping);
         }
         // A ping that is due between two stanzas is also due after the last.
-        if delivery.count == 1 || state.policy.due_at(end, now).is_none_or(|at| now < at) {
+        if delivery.count == 1 || !state.policy.is_due_before(end, now) {
             state.position = end;
             return ledger.push(delivery);
         }
@@ -231,18 +282,26 @@ impl PingSource for Pings {
         if state.is_off {
             return None;
         }
-        let Some(ping) = self.next(state, now) else {
-            return state.policy.due_at(state.position, now);
-        };
-        ledger.push(ping);
+        let due = state.policy.due_at(state.position, now);
+        if due.is_none_or(|at| now < at) {
+            return state.policy.held_until().or(due);
+        }
+        ledger.push(self.send(state, now));
         None
     }
 }
 
 impl Pings {
-    /// Returns when the instance is hung. Must run in the reader's task, so that it sees the reader
-    /// only while that waits.
-    pub(super) async fn until_hung(&self, outbox: &Outbox, acks: Option<&StanzaAcks>) {
+    /// Returns when the instance must be ended. Must run in the reader's task, so that it sees the
+    /// reader only while that waits.
+    pub(super) async fn until_hung(
+        &self,
+        registrar: &impl Registrar,
+        (component, connection): (&Component, ConnectionId),
+        outbox: &Outbox,
+        acks: Option<&StanzaAcks>,
+    ) {
+        let mut survey_at = Instant::now();
         let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
         loop {
             let tick = (self.state.lock().policy.timeout / 10).clamp(TICK.0, TICK.1);
@@ -250,36 +309,69 @@ impl Pings {
             let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
             let is_blocked = outbox.is_reader_busy()
                 || acks.is_some_and(|it| input.note(it.input_counts(), bytes_in) >= CLIENT_WINDOW);
-            let timeout = outbox.instance_options().ping_timeout;
-            let is_hung = self.change(|state| {
+            if survey_at <= Instant::now() {
+                survey_at = Instant::now() + SURVEY_INTERVAL;
+                self.survey(registrar, (component, connection), outbox);
+            }
+            let options = outbox.instance_options();
+            let (standing, wanted) = self.change(|state| {
+                let (policy, now) = (&mut state.policy, Instant::now());
+                policy.surroundings.needs_replacement = options.needs_replacement;
                 if bytes_in == before && !is_blocked {
-                    state.policy.note_pause(Instant::now());
+                    policy.note_pause(now);
                 }
                 // A reload does not cancel the first ping, so that a hang is detected once pings
                 // are on again.
-                state.is_off = timeout.is_none() && state.policy.scheduler.sent() > 0;
+                state.is_off = options.ping_timeout.is_none() && policy.scheduler.sent() > 0;
                 state.is_blocked = is_blocked;
-                let Some(timeout) = timeout else {
+                let Some(timeout) = options.ping_timeout else {
                     self.unconfirmed.set_enabled(false);
-                    return false;
+                    return (PingStanding::Unknown, None);
                 };
-                state.policy.timeout = timeout;
+                policy.timeout = timeout;
                 if !is_blocked {
-                    state.policy.add_silence(tick, Instant::now());
+                    policy.add_silence(tick, state.position, now);
                 }
-                state.policy.is_hung()
+                (policy.standing(), policy.wanted_sibling())
             });
-            if is_hung {
+            // This comes first, so that two stuck instances do not count on each other.
+            outbox.meter().set_ping_standing(standing);
+            let has_replacement =
+                wanted.is_some_and(|wanted| registrar.has_instance_with(component, wanted));
+            let mut state = self.lock();
+            if options.ping_timeout.is_some() && state.policy.must_end(has_replacement) {
+                state.is_hung = true;
                 return;
             }
         }
+    }
+
+    /// Tells the policy what could replace the instance.
+    fn survey(
+        &self,
+        registrar: &impl Registrar,
+        (component, connection): (&Component, ConnectionId),
+        outbox: &Outbox,
+    ) {
+        let (mut around, is_untested) = {
+            let policy = &self.lock().policy;
+            (policy.surroundings, policy.is_untested())
+        };
+        let is_starting = outbox.meter().is_command_starting();
+        around.is_starting = is_starting == Some(true);
+        around.has_sibling = registrar.has_several_instances(component);
+        around.is_serving = is_untested
+            && around.has_sibling
+            && (!around.runs_command || is_starting == Some(false))
+            && registrar.takes_traffic(component, connection);
+        self.lock().policy.surroundings = around;
     }
 
     /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot
     /// bounce what this one has written.
     pub(super) async fn check_once_more(&self) {
         let began = Instant::now();
-        self.change(|state| state.policy.is_urgent = state.policy.scheduler.replied_at.is_some());
+        self.change(|state| state.policy.is_urgent = state.policy.has_replied());
         let is_waiting = || {
             let state = self.state.lock();
             let awaits_reply = state
@@ -330,67 +422,9 @@ impl UnacknowledgedInput {
     }
 }
 
-const PREFIX: &str = "switchyard-ping-";
-
-/// Signs the pings of one instance. An id is `switchyard-ping-SIGNATURE-NUMBER`.
-#[derive(Clone, Copy)]
-pub(crate) struct PingKey(u64, u64);
-
-/// A response whose id has the form of a ping's. Its signature is not verified yet.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct PingReply {
-    signature: u64,
-    pub(super) number: u64,
-}
-
-impl PingKey {
-    /// For an instance that ends with its connection.
-    pub(crate) fn random() -> Self {
-        let random = RandomState::new();
-        Self(random.hash_one(0), random.hash_one(1))
-    }
-
-    /// The same on every node and in the connector, because an instance can resume before it
-    /// replies.
-    pub(crate) fn of(token: &ResumeToken) -> Self {
-        let (first, second) = SipHasher24::new_with_key(&token.first_half()).keys();
-        Self(first, second)
-    }
-
-    pub(crate) fn id(self, number: u64) -> String {
-        format!("{PREFIX}{:016x}-{number}", self.sign(number))
-    }
-
-    /// The reply in `stanza`, if it responds to a ping with this key.
-    #[inline]
-    pub(crate) fn reply_in(self, buffer: &[u8], stanza: &Stanza) -> Option<PingReply> {
-        PingReply::of(buffer, stanza).filter(|it| it.signature == self.sign(it.number))
-    }
-
-    fn sign(self, number: u64) -> u64 {
-        SipHasher24::new_with_keys(self.0, self.1).hash(&number.to_be_bytes())
-    }
-}
-
-impl PingReply {
-    #[inline]
-    pub(crate) fn of(buffer: &[u8], stanza: &Stanza) -> Option<Self> {
-        let id = stanza.id.filter(|_| stanza.kind == StanzaKind::Iq)?;
-        let id = id.of(buffer).strip_prefix(PREFIX.as_bytes())?;
-        let (signature, number) = str::from_utf8(id).ok()?.split_once('-')?;
-        let is_response = matches!(&*stanza.type_in(buffer), "result" | "error");
-        Some(Self {
-            signature: u64::from_str_radix(signature, 16).ok()?,
-            number: number.parse().ok()?,
-        })
-        .filter(|_| is_response && signature.len() == 16)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::xmpp::xml::{Framer, Limits};
 
     #[test]
     fn unacknowledged_input_is_counted_across_the_wrap() {
@@ -400,32 +434,5 @@ mod tests {
         assert_eq!(input.note((9, 3), 800), 700);
         assert_eq!(input.note((9, 4), 820), 300);
         assert_eq!(input.note((9, 9), 840), 0);
-    }
-
-    fn number_in(key: PingKey, id: &str) -> Option<u64> {
-        let (xml, mut found) = (format!("<iq type='result' id='{id}'/>"), Vec::new());
-        Framer::for_stanzas(Limits::default()).read_elements(xml.as_bytes(), 1, &mut found);
-        key.reply_in(xml.as_bytes(), &found[0]).map(|it| it.number)
-    }
-
-    #[test]
-    fn contract_b6_only_the_id_of_a_ping_of_this_instance_is_a_reply() {
-        let (key, other) = (PingKey::random(), PingKey::random());
-        assert_eq!(number_in(key, &key.id(7)), Some(7));
-        assert_eq!(number_in(key, &other.id(7)), None);
-        assert_eq!(number_in(key, &(key.id(7) + "0")), None);
-    }
-
-    /// The test vector of the SipHash paper for eight bytes. Other releases and other clients
-    /// compute the same.
-    #[test]
-    fn a_token_signs_as_documented() {
-        let token: Vec<u8> = (0..32).collect();
-        let key = PingKey::of(&ResumeToken::from_hex(&hex::encode(token)).unwrap());
-        let number = 0x0001_0203_0405_0607;
-        assert_eq!(
-            key.id(number),
-            format!("switchyard-ping-93f5f5799a932462-{number}")
-        );
     }
 }

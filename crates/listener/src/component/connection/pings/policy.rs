@@ -1,94 +1,191 @@
-//! The ping policy for components: when to ping an instance, and when it counts as hung. It has no
-//! I/O and no clock.
+//! The ping policy for components: when to ping an instance, and when to end it. It has no I/O and
+//! no clock.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::ping::{PingScheduler, Position};
+use super::workload::Workload;
+use crate::meter::PingStanding;
+use crate::ping::{PingScheduler, Position, RARE_INTERVAL};
 
-/// The time per stanza that an instance may take without having shown that it is slow.
+/// A short timeout shortens [`MAX_GAP`], so that it leaves this time for each stanza.
 const STANZA_TIME: Duration = Duration::from_millis(500);
 /// The maximum number of stanzas and bytes between two pings.
 const MAX_GAP: Position = Position {
     stanzas: 16,
     bytes: 32 * 1024,
 };
-/// Shorter gaps are limited to one per `DENSE_INTERVAL`, after a burst of `DENSE_BURST`.
-const DENSE_INTERVAL: Duration = Duration::from_millis(50);
-const DENSE_BURST: u32 = 8;
+/// Shorter gaps get one ping in this time, after a burst of `TRAFFIC_BURST`.
+const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
+const TRAFFIC_BURST: u32 = 3;
 const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(2);
-/// An instance may take this many times longer for a gap than its recent pace suggests.
-const MARGIN: u32 = 3;
-/// Bytes per second that an instance is assumed to read at least.
-const MIN_RATE: f64 = 64.0 * 1024.0;
 /// A ping is overdue after this time.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long the first stanza waits for the reply to the first ping.
+const FIRST_REPLY_WAIT: Duration = Duration::from_millis(200);
+/// For how many timeouts the stanzas that an instance writes stand in for a reply.
+const WRITING_TIMEOUTS: u32 = 6;
+/// The most timeouts that an instance gets for one read.
+const BATCH_TIMEOUTS: u32 = 30;
 /// An idle instance that has never replied gets this many pings, at doubling intervals.
-const IDLE_TRIES: u64 = 8;
+pub(super) const IDLE_TRIES: u64 = 8;
 /// An instance that has ignored so many pings, and replied to none, gets them only rarely.
-const TRIES: usize = 1024;
+pub(super) const TRIES: usize = 1024;
 const MAX_PENDING: usize = 64 * 1024;
+
+/// What could take the place of an instance.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Surroundings {
+    /// The operator has not written the timeout, so it ends only an instance that can be replaced.
+    pub(super) needs_replacement: bool,
+    /// Its connector can restart it.
+    pub(super) runs_command: bool,
+    /// That command has not connected yet.
+    pub(super) is_starting: bool,
+    pub(super) has_sibling: bool,
+    /// It runs, and takes traffic. Only known while [`PingPolicy::is_untested`].
+    pub(super) is_serving: bool,
+}
+
+impl Surroundings {
+    /// Whether a missing reply could end the instance.
+    const fn can_end(self) -> bool {
+        !self.needs_replacement || self.runs_command || self.has_sibling
+    }
+}
 
 #[derive(Debug)]
 pub(in crate::component) struct PingPolicy {
     pub(super) scheduler: PingScheduler<TRIES, MAX_PENDING>,
     pub(super) timeout: Duration,
+    pub(super) surroundings: Surroundings,
     /// The next ping is due at once.
     pub(super) is_urgent: bool,
-    /// Until the first ping is due: the time from which a pause in the instance's output makes it
-    /// due.
+    /// Until the first ping is due: since when the instance could have been ended.
     ///
     /// A script that closes its socket over an unread ping resets the connection, and its kernel
     /// discards its last stanzas.
-    deferred_until: Option<Instant>,
+    deferred_since: Option<Instant>,
+    /// Stanzas wait for the first reply until then.
+    held_until: Option<Instant>,
     /// The earliest time for a ping after a short gap.
     dense_at: Option<Instant>,
-    /// The recent time per stanza.
-    pace: Duration,
+    /// When the instance was last sent a stanza.
+    fed_at: Instant,
+    /// The stanzas that it had been sent at the last [`Self::add_silence`].
+    sampled: u64,
+    /// The part of the scheduler's silence since it last wrote a stanza.
+    quiet: Duration,
+    /// The stanzas that it has written since its last reply or its first ping.
+    written: u64,
+    /// The scheduler's silence when another instance was first able to take over.
+    replaceable_at: Option<Duration>,
+    workload: Workload,
 }
+
+// === when to ping ===
 
 impl PingPolicy {
     pub(in crate::component) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
             scheduler: PingScheduler::default(),
             timeout,
+            surroundings: Surroundings::default(),
             is_urgent: false,
-            deferred_until: Some(now + idle_interval(timeout)),
+            deferred_since: Some(now),
+            held_until: None,
             dense_at: None,
-            pace: Duration::ZERO,
+            fed_at: now,
+            sampled: 0,
+            quiet: Duration::ZERO,
+            written: 0,
+            replaceable_at: None,
+            workload: Workload::new(now),
         }
     }
 
-    /// Makes the first ping due, because the instance has something to read anyway.
-    pub(super) const fn start(&mut self) {
-        self.deferred_until = None;
+    /// The instance is sent stanzas. The first ping goes with them, because it has something to read
+    /// anyway.
+    pub(super) const fn note_fed(&mut self, now: Instant) {
+        (self.deferred_since, self.fed_at) = (None, now);
+    }
+
+    /// Whether stanzas must wait a moment for the first reply. Otherwise an instance that gets stuck
+    /// on its first stanza would look like one that ignores pings.
+    ///
+    /// A script that has sent a request may read only once, so nothing waits for it.
+    pub(super) fn holds_stanzas(&mut self, has_any: impl FnOnce() -> bool, now: Instant) -> bool {
+        if self.deferred_since.is_some() && self.written == 0 && !self.has_replied() && has_any() {
+            (self.deferred_since, self.held_until) = (None, Some(now + FIRST_REPLY_WAIT));
+        }
+        self.held_until.take_if(|until| *until <= now);
+        self.held_until.is_some()
+    }
+
+    pub(super) const fn held_until(&self) -> Option<Instant> {
+        self.held_until
     }
 
     /// The instance has sent nothing for a moment.
     pub(in crate::component) fn note_pause(&mut self, now: Instant) {
-        self.deferred_until.take_if(|until| *until <= now);
+        let around = self.surroundings;
+        let delay = match around {
+            // A command with a standby is no script, and that standby cannot vouch for it.
+            _ if around.runs_command && around.has_sibling => Duration::ZERO,
+            _ if !around.needs_replacement => self.idle_interval(),
+            _ if around.can_end() && !around.is_starting => self.script_time(),
+            _ => {
+                self.deferred_since = self.deferred_since.and(Some(now));
+                return;
+            }
+        };
+        self.deferred_since.take_if(|since| *since + delay <= now);
     }
 
-    /// When a ping is due at `position`. `None`: not before more stanzas or a reply.
-    pub(in crate::component) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
-        let scheduler = &self.scheduler;
-        if scheduler.pending.len() >= MAX_PENDING || self.deferred_until.is_some() {
-            return None;
-        }
-        if self.is_urgent {
-            return Some(now);
-        }
-        scheduler.due_at(now, |last| {
-            let gap = position.since(last.position);
-            let (interval, sent) = (idle_interval(self.timeout), scheduler.sent());
-            match gap.stanzas {
-                0 if scheduler.replied_at.is_some() => Some(last.at + interval),
-                0 => (sent < IDLE_TRIES).then(|| last.at + interval * (1 << sent)),
-                _ if self.is_long(gap) => Some(now),
-                _ => self.dense_at.or(Some(now)),
-            }
+    /// Whether a ping is due in front of the stanza at `position`.
+    pub(super) fn is_due_before(&self, position: Position, now: Instant) -> bool {
+        self.schedule(position, now, |last, gap| match gap.stanzas {
+            0 => None,
+            _ if self.is_long(gap) => Some(now),
+            // This also measures the pace at the start of a burst.
+            _ if self.surroundings.can_end() => self.dense_at.or(Some(now)),
+            _ => Some(last + TRAFFIC_INTERVAL),
         })
+        .is_some_and(|at| at <= now)
+    }
+
+    /// When a ping is due at `position`, which no stanza follows yet. `None`: not before more
+    /// stanzas or a reply.
+    pub(in crate::component) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
+        let (interval, sent) = (self.idle_interval(), self.scheduler.sent());
+        let is_silent = self.scheduler.silence >= self.timeout;
+        self.schedule(position, now, |last, gap| match gap.stanzas {
+            0 if is_silent && self.has_replied() => Some(last + self.timeout.min(RARE_INTERVAL)),
+            // Such pings serve only `status`, so they must not be a script's only unread input.
+            _ if !self.surroundings.can_end() => {
+                (gap.stanzas > 0 && self.has_replied()).then(|| self.fed_at + self.script_time())
+            }
+            0 if self.has_replied() => Some(last + interval),
+            0 => (sent < IDLE_TRIES).then(|| last + interval * (1 << sent)),
+            _ if self.is_long(gap) => Some(now),
+            _ => self.dense_at.or(Some(now)),
+        })
+    }
+
+    /// `rule` takes the time of the last ping, and what was sent since.
+    fn schedule(
+        &self,
+        position: Position,
+        now: Instant,
+        rule: impl FnOnce(Instant, Position) -> Option<Instant>,
+    ) -> Option<Instant> {
+        match &self.scheduler {
+            scheduler if scheduler.pending.len() >= MAX_PENDING => None,
+            _ if self.is_urgent => Some(now),
+            _ if self.deferred_since.is_some() => None,
+            scheduler => scheduler.due_at(now, |last| rule(last.at, position.since(last.position))),
+        }
     }
 
     fn is_long(&self, gap: Position) -> bool {
@@ -97,54 +194,175 @@ impl PingPolicy {
             || gap.bytes >= MAX_GAP.bytes
     }
 
+    /// What was sent between the last ping and `position`.
+    pub(super) fn gap(&self, position: Position) -> Position {
+        position.since(self.scheduler.last.map_or(position, |ping| ping.position))
+    }
+
     /// Records a ping at `position`, and returns its number.
     pub(in crate::component) fn send(&mut self, position: Position, now: Instant) -> u64 {
-        let gap = position.since(self.scheduler.last.map_or(position, |it| it.position));
+        let gap = self.gap(position);
         if gap.stanzas > 0 && !self.is_long(gap) {
-            let earliest = now.checked_sub(DENSE_INTERVAL * (DENSE_BURST - 1));
-            self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + DENSE_INTERVAL);
+            let interval = TRAFFIC_INTERVAL.min(self.idle_interval());
+            let earliest = now.checked_sub(interval * (TRAFFIC_BURST - 1));
+            self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + interval);
+        }
+        if self.scheduler.sent() == 0 {
+            self.written = 0;
         }
         self.is_urgent = false;
         self.scheduler.send(position, now)
     }
 
+    fn idle_interval(&self) -> Duration {
+        (self.timeout / 4).min(MAX_IDLE_INTERVAL)
+    }
+
+    /// How long a script can work, by default, before a ping awaits it.
+    fn script_time(&self) -> Duration {
+        2 * self.idle_interval()
+    }
+}
+
+// === what the instance does ===
+
+impl PingPolicy {
     /// Records a reply. `number` is `None` for a ping of an earlier connection.
     pub(in crate::component) fn receive(&mut self, number: Option<u64>, now: Instant) {
-        self.start();
+        if self.surroundings.can_end() {
+            self.deferred_since = None;
+        }
+        (self.held_until, self.replaceable_at) = (None, None);
+        (self.quiet, self.written) = (Duration::ZERO, 0);
         // The first reply also waited for the component to start, so it does not count.
-        let waited = self.waited(now);
-        let handled = self.scheduler.receive(number, now, drop);
-        if let Some((waited, handled)) = waited.zip(handled.filter(|it| it.stanzas > 0)) {
-            let pace = waited.div_f64(handled.stanzas as f64).min(self.timeout);
-            self.pace = (self.pace * 3 + pace) / 4;
+        let waited = self.waited(now).filter(|_| self.has_replied());
+        let asked_at = self.scheduler.pending.front().map(|ping| ping.at);
+        let is_new_read = asked_at > self.scheduler.replied_at;
+        let Some(handled) = self.scheduler.receive(number, now, drop) else {
+            return;
+        };
+        (self.workload).note_confirmed(handled.stanzas, is_new_read, now);
+        if let Some(waited) = waited.filter(|_| handled.stanzas > 0) {
+            let pace = waited.div_f64(handled.stanzas as f64);
+            self.workload.note_pace(pace.min(self.timeout));
+        }
+    }
+
+    /// The instance has written `stanzas`, other than replies.
+    pub(super) const fn note_written(&mut self, stanzas: u64) {
+        if stanzas > 0 {
+            (self.quiet, self.written) = (Duration::ZERO, self.written + stanzas);
+            self.workload.note_written(stanzas);
+        }
+    }
+
+    /// The node has listened for `time` without a reply, and has sent up to `position`. Counting
+    /// these calls leaves out the time for which it did not read, or was suspended.
+    pub(in crate::component) fn add_silence(
+        &mut self,
+        time: Duration,
+        position: Position,
+        now: Instant,
+    ) {
+        let before = std::mem::replace(&mut self.sampled, position.stanzas);
+        if self.scheduler.silence < self.timeout {
+            let unconfirmed = position.since(self.scheduler.confirmed).stanzas;
+            let new = position.stanzas.saturating_sub(before);
+            self.workload.note_sent(unconfirmed, new, self.quiet);
+        }
+        if self.has_replied() || self.is_untested() && self.surroundings.is_serving {
+            let time = time.min(self.waited(now).unwrap_or_default());
+            self.scheduler.silence += time;
+            self.quiet += time;
+        } else {
+            (self.scheduler.silence, self.quiet) = (Duration::ZERO, Duration::ZERO);
         }
     }
 
     /// For how long the next reply has been expected.
     fn waited(&self, now: Instant) -> Option<Duration> {
-        Some(now - self.scheduler.replied_at?.max(self.scheduler.awaited()?.at))
+        let asked_at = self.scheduler.pending.front()?.at;
+        Some(now - self.scheduler.replied_at.unwrap_or(asked_at).max(asked_at))
+    }
+}
+
+// === verdicts ===
+
+impl PingPolicy {
+    pub(super) const fn has_replied(&self) -> bool {
+        self.scheduler.replied_at.is_some()
     }
 
-    /// The node has listened for `time` without a reply. Counting these calls leaves out the time
-    /// for which it did not read, or was suspended.
-    pub(in crate::component) fn add_silence(&mut self, time: Duration, now: Instant) {
-        self.scheduler.silence += time.min(self.waited(now).unwrap_or_default());
+    /// Whether the instance has neither replied nor written since its first ping. It may be stuck,
+    /// or ignore pings.
+    pub(super) const fn is_untested(&self) -> bool {
+        !self.has_replied() && (self.written == 0 || self.scheduler.last.is_none())
     }
 
-    /// Whether the instance replies to pings, or may be about to reply to its first.
+    pub(super) fn standing(&self) -> PingStanding {
+        match self.has_replied() {
+            false => PingStanding::Unknown,
+            true if self.is_suspect() => PingStanding::Overdue,
+            true => PingStanding::Replying,
+        }
+    }
+
+    fn is_suspect(&self) -> bool {
+        self.quiet >= self.timeout / 2
+            || self.scheduler.silence >= self.timeout.saturating_mul(WRITING_TIMEOUTS) / 2
+    }
+
+    /// Whether a reply is worth waiting for. An instance that stays connected without one must
+    /// still get its stanzas.
     pub(super) fn expects_reply(&self, now: Instant) -> bool {
-        let first = self.scheduler.pending.front();
-        self.scheduler.replied_at.is_some() || first.is_none_or(|it| now - it.at < GRACE)
+        if !self.has_replied() {
+            return self.waited(now).is_none_or(|waited| waited < GRACE);
+        }
+        match self.surroundings.can_end() {
+            true => !self.is_stuck(),
+            false => self.scheduler.silence < GRACE,
+        }
     }
 
-    /// Whether the instance must be disconnected.
-    pub(in crate::component) fn is_hung(&self) -> bool {
-        self.is_silent_for(self.timeout)
+    /// The standing that a sibling needs to replace the instance, while that question matters.
+    pub(super) fn wanted_sibling(&self) -> Option<PingStanding> {
+        let matters = self.surroundings.has_sibling && self.is_suspect() && self.needs_sibling();
+        matters.then(|| match self.has_replied() {
+            true => PingStanding::Unknown,
+            // Only such a sibling shows that this program replies to pings.
+            false => PingStanding::Replying,
+        })
     }
 
-    /// Whether the instance seems to have stopped, although it may not be hung yet.
+    const fn needs_sibling(&self) -> bool {
+        let around = self.surroundings;
+        !self.has_replied() || around.needs_replacement && !around.runs_command
+    }
+
+    /// Whether the instance must be disconnected, given whether it has the
+    /// [wanted sibling](Self::wanted_sibling).
+    pub(super) fn must_end(&mut self, has_replacement: bool) -> bool {
+        // Copies that were stuck on the same thing do not recover at the same instant.
+        let (silence, lead) = (self.scheduler.silence, self.idle_interval());
+        let is_replaceable =
+            has_replacement && *self.replaceable_at.get_or_insert(silence) + lead <= silence;
+        self.is_stuck() && (is_replaceable || !self.needs_sibling())
+    }
+
+    /// Whether the instance has been silent for longer than its stanzas explain.
+    pub(in crate::component) fn is_stuck(&self) -> bool {
+        let before_ping = self.scheduler.backlog().unwrap_or_default().stanzas;
+        let batch = self.workload.time_for_batch(before_ping, self.timeout);
+        let batch = batch.min(self.timeout.saturating_mul(BATCH_TIMEOUTS));
+        let limit = self.timeout.max(self.time_to_ping()).max(batch);
+        let while_writing = limit.max(self.timeout.saturating_mul(WRITING_TIMEOUTS));
+        self.quiet >= limit || self.scheduler.silence >= while_writing
+    }
+
+    /// Whether the instance seems to have stopped replying, although it may only be busy.
     pub(super) fn is_stalled(&self) -> bool {
-        self.is_silent_for(self.timeout.min(GRACE))
+        self.has_replied()
+            && self.scheduler.silence >= self.timeout.min(GRACE).max(self.time_to_ping())
     }
 
     /// Whether an instance that replies has a backlog, or has stopped.
@@ -152,161 +370,16 @@ impl PingPolicy {
         self.scheduler.is_overdue(GRACE, now) || self.is_stalled()
     }
 
+    /// The stanzas that an instance has handled if it leaves now. One that has just responded to all
+    /// before the next ping did not need to read on.
+    pub(super) fn handled_at_exit(&self) -> u64 {
+        let next = self.scheduler.backlog().unwrap_or_default().stanzas;
+        let has_responded = self.quiet < GRACE && self.written >= next;
+        self.scheduler.confirmed.stanzas + if has_responded { next } else { 0 }
+    }
+
     /// A slow instance must first handle the stanzas in front of the oldest ping.
-    fn is_silent_for(&self, limit: Duration) -> bool {
-        let Some(work) = self.scheduler.backlog() else {
-            return false;
-        };
-        let stanzas = u32::try_from(work.stanzas).unwrap_or(u32::MAX);
-        let handling = self.pace.saturating_mul(stanzas).saturating_mul(MARGIN);
-        let reading = Duration::from_secs_f64(work.bytes as f64 / MIN_RATE);
-        self.scheduler.silence >= limit.max(handling).max(reading)
-    }
-}
-
-fn idle_interval(timeout: Duration) -> Duration {
-    (timeout / 4).min(MAX_IDLE_INTERVAL)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::VecDeque;
-
-    use super::*;
-
-    const TICK: Duration = Duration::from_millis(10);
-    const TIMEOUT: Duration = Duration::from_secs(2);
-    const NEVER: u32 = u32::MAX;
-
-    /// An instance behind unlimited buffers, with its times in ticks.
-    struct Model {
-        starts_at: u32,
-        hangs_at: u32,
-        /// The range of the time per stanza.
-        pace: (u32, u32),
-        burst: u64,
-    }
-
-    /// Returns the tick at which the instance is declared hung, and the policy.
-    fn run(seed: u64, model: &Model) -> (Option<u32>, PingPolicy) {
-        let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        let (mut policy, mut position) = (PingPolicy::new(TIMEOUT, start), Position::default());
-        // A ping's number, or `None` for a stanza.
-        let mut stream = VecDeque::new();
-        let (mut handled, mut busy_until) = (0, model.starts_at);
-        for tick in 0..6000 {
-            let now = start + TICK * tick;
-            let burst = match random.u16(..300) {
-                0 => random.u64(..=model.burst),
-                _ => 0,
-            };
-            for is_stanza in (0..=burst).map(|it| it > 0) {
-                if is_stanza {
-                    policy.start();
-                    stream.push_back(None);
-                    position.stanzas += 1;
-                    position.bytes += 200;
-                }
-                if policy.due_at(position, now).is_some_and(|at| at <= now) {
-                    stream.push_back(Some(policy.send(position, now)));
-                }
-            }
-            while (busy_until..model.hangs_at).contains(&tick) {
-                match stream.pop_front() {
-                    Some(Some(number)) => {
-                        for _ in 0..random.u8(1..=2) {
-                            policy.receive(Some(number), now);
-                        }
-                        assert_eq!(policy.scheduler.confirmed.stanzas, handled, "seed {seed}");
-                    }
-                    Some(None) => {
-                        handled += 1;
-                        busy_until = tick + random.u32(model.pace.0..=model.pace.1);
-                    }
-                    None => break,
-                }
-            }
-            policy.note_pause(now);
-            policy.add_silence(TICK, now);
-            if policy.is_hung() {
-                return (Some(tick), policy);
-            }
-        }
-        (None, policy)
-    }
-
-    #[test]
-    fn contract_b6_a_hung_instance_is_noticed_after_the_timeout() {
-        for seed in 0..100 {
-            let hangs_at = 100 + 37 * seed as u32;
-            let model = Model {
-                starts_at: 0,
-                hangs_at,
-                pace: (0, 1),
-                burst: 200,
-            };
-            let noticed = run(seed, &model).0.expect("never noticed") - hangs_at;
-            assert!((195..=251).contains(&noticed), "seed {seed}: {noticed}");
-        }
-    }
-
-    #[test]
-    fn contract_b6_a_slow_or_late_instance_is_never_hung() {
-        for seed in 0..100 {
-            for (starts_at, pace) in [(0, (0, 49)), (2000, (0, 49)), (0, (120, 150))] {
-                let model = Model {
-                    starts_at,
-                    hangs_at: NEVER,
-                    pace,
-                    burst: 300,
-                };
-                assert_eq!(run(seed, &model).0, None, "seed {seed}, pace {pace:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn contract_b6_an_instance_that_never_replies_is_not_judged_and_gets_few_pings() {
-        for (burst, max) in [(0, IDLE_TRIES), (5000, TRIES as u64 + 2)] {
-            let model = Model {
-                starts_at: NEVER,
-                hangs_at: NEVER,
-                pace: (0, 0),
-                burst,
-            };
-            let (noticed, policy) = run(1, &model);
-            assert_eq!(noticed, None);
-            let sent = policy.scheduler.sent();
-            assert!((2..=max).contains(&sent), "{sent}");
-        }
-    }
-
-    #[test]
-    fn contract_b6_the_first_ping_waits_for_a_stanza_a_reply_or_a_late_pause() {
-        let now = Instant::now();
-        let causes: [&dyn Fn(&mut PingPolicy); 3] =
-            [&PingPolicy::start, &|it| it.receive(None, now), &|it| {
-                it.note_pause(now + TIMEOUT / 4)
-            }];
-        for cause in causes {
-            let mut policy = PingPolicy::new(TIMEOUT, now);
-            policy.note_pause(now + TIMEOUT / 5);
-            assert_eq!(policy.due_at(Position::default(), now + TIMEOUT), None);
-            cause(&mut policy);
-            assert_eq!(policy.due_at(Position::default(), now), Some(now));
-        }
-    }
-
-    #[test]
-    fn a_reply_with_an_unknown_number_confirms_nothing() {
-        let now = Instant::now();
-        let mut policy = PingPolicy::new(TIMEOUT, now);
-        let (stanzas, bytes) = (3, 30);
-        policy.send(Position { stanzas, bytes }, now);
-        for number in [None, Some(1), Some(u64::MAX)] {
-            policy.receive(number, now);
-        }
-        assert_eq!(policy.scheduler.confirmed, Position::default());
-        assert!(!policy.is_behind(now) && policy.is_behind(now + GRACE));
+    fn time_to_ping(&self) -> Duration {
+        (self.workload).time_for(self.scheduler.backlog().unwrap_or_default())
     }
 }

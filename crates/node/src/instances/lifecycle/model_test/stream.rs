@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::SteppedStream;
+use switchyard_listener::internal::{PingStanding, SteppedStream};
 use switchyard_listener::{
     Admission, Balance, CloseReason, Component, ConnectionId, Domain, Outbox, OutboxLimits, Permit,
     RegisterError, RegisterRequest, StreamCondition, Suspension,
@@ -348,7 +348,10 @@ impl Stream {
         if writer.is_hung() {
             self.release(None, Some(Packet::Xml(HUNG.to_owned())), driver, env);
         } else if silence >= WRITE_TIMEOUT
-            || silence >= 3 * SECOND && driver.update(env, |it, cx| it.has_replacement(&name(), cx))
+            || silence >= 3 * SECOND
+                && driver.update(env, |it, cx| {
+                    it.has_replacement(&name(), PingStanding::Overdue, cx)
+                })
         {
             self.lose(driver, env);
         }

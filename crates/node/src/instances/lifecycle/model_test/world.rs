@@ -10,7 +10,7 @@ use super::env::{Env, FIRST_COPY, MACHINES, MS, Machine, NEVER, SECOND, State, T
 use super::node::Node;
 use super::plan::{Fault, Plan};
 use super::raft::Raft;
-use crate::instances::lifecycle::{Action, NodeHealth, has_responsive_instance};
+use crate::instances::lifecycle::{Action, NodeHealth, best_standing};
 
 pub(super) struct World {
     pub(super) plan: Plan,
@@ -185,14 +185,16 @@ impl World {
                 (self.nodes[node].driver.probes).push((at, connection, found));
                 env.wake(node, at);
             }
-            Action::FindReplacement(name, peers) => {
+            Action::FindReplacement(name, wanted, peers) => {
                 for (peer, domain) in peers {
                     let (peer, now) = (peer.0 as usize, env.clock(node));
                     if env.can_call(node, peer)
-                        && (self.nodes[peer].driver)
-                            .update(env, |_, cx| has_responsive_instance(domain.as_str(), cx))
+                        && (self.nodes[peer].driver).update(env, |_, cx| {
+                            best_standing(domain.as_str(), cx) >= Some(wanted)
+                        })
                     {
-                        (self.nodes[node].driver.lifecycle).found_replacement(&name, now);
+                        (self.nodes[node].driver.lifecycle)
+                            .found_replacement(&(name.clone(), wanted), now);
                     }
                 }
             }
