@@ -275,7 +275,12 @@ fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> 
     start(&host, "recipient", 600_000)?.run(|cluster| {
         let mut old = connect(cluster, 0)?;
         for room in 0..COUNT {
-            join(&host, &mut old, "amy", &format!("r{room}/amy"))?;
+            // The new copy never responds, so it would get no message for a room with a password.
+            let open = format!("><x xmlns='{MUC}'/></presence>");
+            host.send(ROOMS, &presence("amy", &format!("r{room}/amy"), &open))?;
+            let request = old.receive()?;
+            old.send(&notice(&request, "", ""))?;
+            host.receive()?;
         }
         wait_for_record(cluster, COUNT)?;
         let mut new = connect(cluster, 1)?;
