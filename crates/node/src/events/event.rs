@@ -19,6 +19,7 @@ pub(crate) enum EventKind {
     Disconnected,
     Hung,
     Takeover,
+    JoinDropped,
     UplinkUp,
     UplinkDown,
     UplinkHandover,
@@ -44,7 +45,7 @@ impl EventKind {
             Self::Disconnected | Self::Hung | Self::UplinkDown | Self::UplinkHandover => "end",
             Self::NodeLeft | Self::NodeLost | Self::NodeRemoved => "end",
             Self::Draining | Self::Takeover => self.as_ref(),
-            Self::NodeDrained | Self::NodeUndrained => {
+            Self::JoinDropped | Self::NodeDrained | Self::NodeUndrained => {
                 return format!("{node}/{:016x}", fastrand::u64(..));
             }
         };
@@ -64,6 +65,7 @@ impl EventKind {
                 machine(&event.previous_address, &event.previous_instance),
                 event.previous_node
             ),
+            Self::JoinDropped => "a room join is no longer replayed".to_owned(),
             Self::UplinkUp => format!("the uplink to {address} is open on {node}"),
             Self::UplinkDown => format!("the uplink to {address} went down on {node}"),
             Self::UplinkHandover => format!("the uplink to {address} is leaving {node}"),

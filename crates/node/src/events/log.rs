@@ -80,9 +80,14 @@ impl EventLog {
 
     /// Records what has happened to this node.
     pub(crate) fn record_node(&self, kind: EventKind, cause: &str) {
+        self.record_domain(kind, "", cause);
+    }
+
+    /// Records what has happened to a domain on this node, but to none of its connections.
+    pub(crate) fn record_domain(&self, kind: EventKind, domain: &str, cause: &str) {
         let node = EventSource {
             registration: WHOLE_NODE,
-            domain: String::new(),
+            domain: domain.to_owned(),
             instance: String::new(),
             address: String::new(),
         };

@@ -1,21 +1,15 @@
 //! Tells users of ended joins: their own, once they can be reached (contract J3), and those of
 //! others that no room announces (J5).
 
-use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::departures::DELAY;
 use super::join::{Join, JoinPhase};
 use super::presence::{Occupant, RoomNotice};
 use super::state::Rooms;
-
-/// The departures that one occupant can be told of.
-const MAX_MISSED: usize = 256;
-/// Lets the room's response to a replay reach the user before the departures.
-const MISSED_DELAY: Duration = Duration::from_millis(500);
 
 impl Rooms {
     /// What the user must get at once in place of a `notice` that may not have arrived. `rejoins`
@@ -59,38 +53,33 @@ impl Rooms {
         join.is_some_and(|it| it.phase != JoinPhase::Refused)
     }
 
-    /// Queues the new departures for the occupants who remain.
-    pub(super) fn share_departures(&mut self, now: Instant) {
-        for (room, nicks) in self.notices.take_departures() {
-            let others = self.record.in_room(&room);
-            let others = others.filter(|it| self.record.is_confirmed(it.id));
-            for join in Vec::from_iter(others.cloned()) {
-                self.update_progress(join.id, |it| {
-                    let room = MAX_MISSED.saturating_sub(it.missed.len());
-                    it.missed.extend(nicks.iter().take(room).cloned());
+    /// Tells some occupants who has gone, and returns when to continue. `is_clear` says whether a
+    /// stanza for an occupant would be sent without waiting.
+    pub(crate) fn tell_departures(
+        &mut self,
+        is_clear: &mut dyn FnMut(&Occupant) -> bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let mut is_ready = |join: &Join| {
+            let domain = self.domains.get(&join.occupant.domain);
+            let is_back = domain
+                .filter(|_| join.phase == JoinPhase::Joined)
+                .is_some_and(|domain| {
+                    let mut connected = domain.members.iter().filter(|member| member.is_connected);
+                    // The room's response to a replay must reach the user first.
+                    domain
+                        .joins
+                        .get(&join.id)
+                        .is_some_and(|since| *since + DELAY <= now)
+                        && !domain.is_cut_off
+                        && connected.any(|member| member.is_at(&join.location))
                 });
-                self.check_soon(&join, now);
-            }
-        }
-    }
-
-    /// Tells the user of a confirmed `join` who has gone, or returns when to do so.
-    pub(super) fn tell_departures(&mut self, join: &Join, now: Instant) -> Option<Instant> {
-        let (due, missed) = self.update_progress(join.id, |it| {
-            let has_missed = !it.missed.is_empty();
-            let due = has_missed.then(|| *it.missed_due.get_or_insert(now + MISSED_DELAY));
-            match it.missed_due.take_if(|at| *at <= now) {
-                Some(_) => (None, std::mem::take(&mut it.missed)),
-                None => (due, Vec::new()),
-            }
-        });
-        let mut told = HashSet::new();
-        for nick in missed {
-            // Another client can have the same nickname, or the user can be back.
-            if !self.record.has_nick(&join.occupant.room, &nick) && told.insert(Arc::clone(&nick)) {
-                self.output.to_users.push(join.occupant.departure(&nick));
-            }
-        }
-        due
+            is_back && is_clear(&join.occupant)
+        };
+        let departures = &mut self.notices.departures;
+        self.output
+            .to_users
+            .extend(departures.step(&self.record, &mut is_ready, now));
+        departures.next_due()
     }
 }

@@ -7,7 +7,8 @@ use switchyard_listener::{Delivery, Domain, Stanza};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use super::{DomainView, JoinLocation, RoomInstance, RoomNotice, Rooms, UserRequest};
+use super::presence::RoomReport;
+use super::{CrashCount, DomainView, JoinLocation, RoomInstance, RoomNotice, Rooms, UserRequest};
 use crate::instances::InstanceStreamId;
 
 const OWN: NodeId = NodeId(1);
@@ -44,9 +45,13 @@ impl RoomsDriver {
             return;
         };
         let member = self.member();
-        if self.rooms.must_wait(&request.0, member.stream) {
+        if let Some(join) = self
+            .rooms
+            .gate_for(&request.0, &request.1, member.stream)
+            .cloned()
+        {
             let delivery = Delivery::reply(Bytes::copy_from_slice(stanza.span.of(buffer)), 1);
-            self.rooms.hold(&request.0, delivery, self.now);
+            self.rooms.hold(&join, &request.0, delivery, self.now);
         }
         let location = JoinLocation {
             moves: 0,
@@ -54,6 +59,7 @@ impl RoomsDriver {
             connection: member.connection,
             revision: self.connection,
             hold: HOLD,
+            crashes: CrashCount::default(),
         };
         self.rooms.delivered(location, request, (self.now, 0));
     }
@@ -64,6 +70,9 @@ impl RoomsDriver {
         self.rooms
             .replays
             .observe(stream, (buffer, stanza), self.now);
+        if let Some(report) = RoomReport::parse(buffer, stanza) {
+            self.rooms.report(stream, report, self.now);
+        }
         if let Some(notice) = RoomNotice::parse(buffer, stanza) {
             self.rooms.notice(stream, notice, self.now);
         }
@@ -91,6 +100,7 @@ impl RoomsDriver {
         for domain in domains {
             self.rooms.reconcile(&domain, &view, self.now);
         }
+        self.rooms.tell_departures(&mut |_| true, self.now);
         self.rooms.trim(self.now);
         for (position, change) in self.rooms.since(self.copied) {
             self.copy.merge(change, self.now);

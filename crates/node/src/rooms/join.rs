@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use switchyard_registry::{ConnectionKey, NodeId};
 
-use super::presence::{Occupant, Presence};
+use super::presence::{Occupant, Presence, Protection};
 use crate::instances::InstanceStreamId;
 
 /// The memory that a join needs besides its stanza and addresses, mostly for its entries in the
@@ -32,6 +32,26 @@ pub(crate) enum JoinPhase {
     Refused,
 }
 
+/// Whether a join could be the cause if its instance crashed now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Exposure {
+    #[default]
+    Sent,
+    /// The component has not received it.
+    Unsent,
+    /// The component has accepted it as a suspect, or has announced its own shutdown.
+    Answered,
+}
+
+/// How many instances in a row have ended soon after they got a join (contract J7).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CrashCount {
+    /// Before they accepted it, or right afterwards.
+    pub(crate) immediate: u8,
+    /// Within a minute of that.
+    pub(crate) short_runs: u8,
+}
+
 /// The stream that has a join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JoinLocation {
@@ -44,15 +64,18 @@ pub(crate) struct JoinLocation {
     pub(crate) revision: u64,
     /// The listener's `hold`.
     pub(crate) hold: Duration,
+    /// Of the streams that had the join before.
+    pub(crate) crashes: CrashCount,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Join {
     pub(crate) id: JoinId,
     pub(crate) occupant: Arc<Occupant>,
-    /// The version of `phase` and `presence`, and the node that wrote it.
+    /// The version of `phase`, `exposure` and `presence`, and the node that wrote it.
     pub(crate) edit: (u32, NodeId),
     pub(crate) phase: JoinPhase,
+    pub(crate) exposure: Exposure,
     pub(crate) presence: Presence,
     pub(crate) location: JoinLocation,
 }
@@ -60,12 +83,18 @@ pub(crate) struct Join {
 /// A change to the record, as nodes replicate it.
 #[derive(Clone)]
 pub(crate) enum JoinChange {
-    Put(Join),
+    /// Also tells what is known about the room.
+    Put(Join, Protection),
     /// Ends a join. The given stream needs no `unavailable`.
     End(JoinId, InstanceStreamId),
 }
 
 impl Join {
+    /// Its stream, and the bare JID of its user.
+    pub(super) fn stream_and_user(&self) -> (InstanceStreamId, Box<str>) {
+        (self.location.stream, self.occupant.bare_user().into())
+    }
+
     /// The bytes that it is charged in the record.
     pub(crate) fn size(&self) -> usize {
         OVERHEAD + self.text_len()

@@ -7,13 +7,15 @@
 //!
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
 //! Start at [`Rejoin`] in `rejoin.rs`, then [`Rooms`] in `state.rs`. `traffic.rs` and
-//! `undelivered.rs` update the record from the stanzas that `watch.rs` picks. `placement.rs` moves
-//! joins between instances, `replay/` follows them there, and `endings.rs` reports their ends.
+//! `undelivered.rs` update the record from the stanzas that `delivery.rs` and `watch.rs` pick.
+//! `placement.rs` moves joins between instances, `replay/` follows them there with the state in
+//! `guards/`, and `endings.rs` reports their ends.
 
-mod attempts;
+mod delivery;
+mod departures;
 mod endings;
 mod fuzzing;
-mod gates;
+mod guards;
 mod join;
 #[cfg(test)]
 mod model_test;
@@ -33,11 +35,12 @@ mod usage;
 mod view;
 mod watch;
 
+pub(crate) use delivery::{PushOutcome, Recorded};
 pub use fuzzing::RoomsDriver;
-pub(crate) use gates::ReleasedDelivery;
-pub(crate) use join::{Join, JoinChange, JoinId, JoinLocation, JoinPhase};
+pub(crate) use guards::gates::ReleasedDelivery;
+pub(crate) use join::{CrashCount, Join, JoinChange, JoinId, JoinLocation, JoinPhase};
 pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest};
-pub(crate) use rejoin::{Recorded, Rejoin, RoomRouter};
+pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use restart::RecordKeeper;
 pub(crate) use state::Rooms;

@@ -11,8 +11,8 @@ use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
 use super::{
-    DomainView, JoinChange, JoinLocation, Occupant, ReleasedDelivery, RoomInstance, RoomNotice,
-    Rooms, UserRequest,
+    CrashCount, DomainView, JoinChange, JoinLocation, Occupant, ReleasedDelivery, RoomInstance,
+    RoomNotice, Rooms, UserRequest,
 };
 use crate::instances::InstanceStreamId;
 use crate::stanzas::stanzas_in;
@@ -142,6 +142,7 @@ impl World {
     }
 
     fn flush(&mut self, node: usize) {
+        self.nodes[node].tell_departures(&mut |_| true, self.now);
         self.nodes[node].trim(self.now);
         assert!(self.nodes[node].gates.take_rejected().is_empty());
         for (_, stream, stanza) in self.nodes[node].take_for_instances() {
@@ -261,11 +262,13 @@ impl World {
             });
         }
         if matches!(request, UserRequest::Other)
-            && self.nodes[node].must_wait(&occupant, InstanceStreamId(id, 0))
+            && let Some(join) = self.nodes[node]
+                .gate_for(&occupant, &request, InstanceStreamId(id, 0))
+                .cloned()
         {
             self.held += 1;
             let delivery = Delivery::reply(Bytes::copy_from_slice(xml), 1);
-            return self.nodes[node].hold(&occupant, delivery, self.now);
+            return self.nodes[node].hold(&join, &occupant, delivery, self.now);
         }
         if !matches!(request, UserRequest::Other) {
             self.work();
@@ -277,6 +280,7 @@ impl World {
                 connection: (NodeId(node as u64), RegistrationId(id)),
                 revision: view.revision,
                 hold: HOLD,
+                crashes: CrashCount::default(),
             };
             rooms.delivered(location, (occupant, request), (now, clock));
         });
@@ -325,14 +329,16 @@ impl World {
     /// Messages skip a steady record, so it must have nothing to do for them.
     fn check_steadiness(&self, rooms: &Rooms) {
         let joins = rooms.since(0).filter_map(|(_, change)| match change {
-            JoinChange::Put(join) => Some(join),
+            JoinChange::Put(join, _) => Some(join),
             JoinChange::End(..) => None,
         });
         let (joins, domain) = (Vec::from_iter(joins), Domain::prepare("muc.test").unwrap());
         for stream in joins.iter().map(|it| it.location.stream) {
             let has_work = joins.iter().any(|it| {
                 rooms.is_on_other_stream(&it.occupant, stream)
-                    || rooms.must_wait(&it.occupant, stream)
+                    || rooms
+                        .gate_for(&it.occupant, &UserRequest::Other, stream)
+                        .is_some()
                     || it.phase == super::JoinPhase::Replayed
             });
             assert_eq!(rooms.is_steady(&domain, stream), !has_work);
@@ -563,6 +569,7 @@ fn request_join(rooms: &mut Rooms, pair: &Pair, padding: usize, response: &str) 
         connection: (NodeId(0), RegistrationId(1)),
         revision: 0,
         hold: HOLD,
+        crashes: CrashCount::default(),
     };
     let xml = format!(
         "<presence from='{user}' to='{room}/n'><status>{}</status><x xmlns='{MUC}'/></presence>",
@@ -649,10 +656,20 @@ fn contract_j2_g3_a_flood_behind_one_gate_bounces_only_its_own_stanzas() {
         occupant
     });
     for (occupant, size) in [(&flooder, (4 << 20) - 200), (&other, 1000)] {
-        rooms.hold(occupant, Delivery::reply(vec![b' '; size].into(), 1), now);
+        let join = rooms.record.find(occupant).unwrap().clone();
+        rooms.hold(
+            &join,
+            occupant,
+            Delivery::reply(vec![b' '; size].into(), 1),
+            now,
+        );
         rooms.trim(now);
     }
-    let waits = [&flooder, &other].map(|it| rooms.must_wait(it, InstanceStreamId(1, 0)));
+    let waits = [&flooder, &other].map(|it| {
+        rooms
+            .gate_for(it, &UserRequest::Other, InstanceStreamId(1, 0))
+            .is_some()
+    });
     assert_eq!(waits, [true, true]);
     let rejected = rooms.gates.take_rejected();
     assert!(

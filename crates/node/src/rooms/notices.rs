@@ -8,6 +8,7 @@ use bytes::Bytes;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
+use super::departures::Departures;
 use super::join::{Join, JoinId, JoinPhase};
 use super::presence::{Occupant, RoomNotice};
 use super::usage::JoinUsage;
@@ -35,8 +36,7 @@ pub(super) struct Notices {
     ended_order: VecDeque<(JoinId, Arc<Occupant>)>,
     /// The latest leaves that have reached the room that knew the user, newest first.
     unanswered: VecDeque<(InstanceStreamId, Arc<Occupant>)>,
-    /// By room: the nicknames that have gone since the last [`Rooms::trim`].
-    departures: HashMap<Box<str>, Vec<Arc<str>>>,
+    pub(super) departures: Departures,
 }
 
 struct EndedJoin {
@@ -75,7 +75,7 @@ impl Notices {
             self.unanswered.truncate(MAX_UNANSWERED - 1);
             self.unanswered.push_front((stream, Arc::clone(occupant)));
         } else if let Some(nick) = ended.nick.take() {
-            self.departed(occupant, &nick);
+            self.departures.add(&occupant.room, &nick);
         }
     }
 
@@ -94,16 +94,6 @@ impl Notices {
                 false => self.unanswered.push_back((reached, occupant)),
             }
         }
-    }
-
-    /// No room announces that `occupant` has gone.
-    pub(super) fn departed(&mut self, occupant: &Occupant, nick: &str) {
-        let nicks = self.departures.entry(occupant.room.clone()).or_default();
-        nicks.push(nick.into());
-    }
-
-    pub(super) fn take_departures(&mut self) -> HashMap<Box<str>, Vec<Arc<str>>> {
-        std::mem::take(&mut self.departures)
     }
 
     pub(super) fn has_ended(&self, occupant: &Occupant) -> bool {

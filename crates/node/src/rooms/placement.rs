@@ -11,7 +11,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
-use super::join::{Join, JoinId, JoinLocation, JoinPhase};
+use super::join::{Exposure, Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
 use super::view::{DomainView, RoomInstance};
@@ -48,7 +48,7 @@ impl Rooms {
         } else {
             state.members.clone_from(&view.members);
             (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off);
-            state.joins.iter().copied().collect()
+            state.joins.keys().copied().collect()
         };
         ids.sort_unstable();
         for id in ids {
@@ -99,7 +99,7 @@ impl Rooms {
                 ids.sort_unstable();
                 ids
             }
-            Some(state) if !is_alone => state.joins.iter().copied().collect(),
+            Some(state) if !is_alone => state.joins.keys().copied().collect(),
             _ => vec![first.id],
         };
         for id in ids {
@@ -135,6 +135,7 @@ impl Rooms {
         let (unconfirmed, withheld) = self.update_progress(join.id, |it| {
             let since = |known: Option<Instant>, holds: bool| holds.then(|| known.unwrap_or(now));
             it.unconfirmed_since = since(it.unconfirmed_since, timeout.is_some());
+            it.lost_at = since(it.lost_at, !is_connected);
             it.orphaned_since = since(it.orphaned_since, is_overdue);
             let outage = it.cut_off_since.map(|at| now.duration_since(at));
             it.needs_session_check |= outage.is_some_and(|it| it >= join.location.hold);
@@ -145,7 +146,7 @@ impl Rooms {
         });
         let unconfirmed = unconfirmed.map(|at| at + self.stagger(join, view));
         if unconfirmed.is_some_and(|at| at <= now) && join.phase == JoinPhase::Replayed {
-            self.give_up(join, now);
+            self.time_out(join, now);
             return Some(now);
         }
         let deadline = unconfirmed.into_iter().chain(withheld).min();
@@ -169,7 +170,7 @@ impl Rooms {
                 if needs_check && is_here {
                     self.output.to_users.push(join.occupant.session_check());
                 }
-                self.tell_departures(&join, now)
+                self.check_query(&join, now)
             }
             _ => None,
         };
@@ -244,7 +245,21 @@ impl Rooms {
                 false => self.end_and_notify(join, now),
             };
         };
+        let is_new_stream = member.stream != join.location.stream;
+        let crashes = match is_new_stream {
+            true => self.count_crash(join, view, now),
+            false => Some(join.location.crashes),
+        };
+        let Some(crashes) = crashes else {
+            return;
+        };
+        let waits = crashes.is_suspect() && (is_new_stream || join.exposure == Exposure::Unsent);
         let moved = Join {
+            exposure: if waits {
+                Exposure::Unsent
+            } else {
+                Exposure::Sent
+            },
             phase: JoinPhase::Replayed,
             location: JoinLocation {
                 moves: join.location.moves.saturating_add(1),
@@ -252,22 +267,32 @@ impl Rooms {
                 connection: member.connection,
                 revision: view.revision,
                 hold,
+                crashes,
             },
             ..join.clone()
         };
         self.edit(moved.clone(), now);
         self.gates.close(join.id);
-        self.replays.start(join, member, now);
-        self.send_to_current(&moved, moved.presence.bytes().clone());
-        self.output.replayed += 1;
+        let protection = self.record.protection(&join.occupant.room);
+        self.replays.start((join, &moved), member, protection, now);
+        match waits {
+            true => drop(self.check_suspect(&moved, now)),
+            false => self.send_replay(&moved, now),
+        }
     }
 
     /// Ends `join` and tells its user.
     pub(super) fn end_and_notify(&mut self, join: &Join, now: Instant) {
+        self.end_with_reason(join, "", now);
+    }
+
+    pub(super) fn end_with_reason(&mut self, join: &Join, reason: &str, now: Instant) {
         self.update_progress(join.id, |it| it.withheld = None);
         self.end(join, now);
         self.notices.left(&join.occupant, None);
-        self.output.to_users.push(join.presence.removal());
+        self.output
+            .to_users
+            .push(join.presence.removal_because(reason));
         self.output.lost += 1;
     }
 

@@ -2,13 +2,14 @@
 //! order they got them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
-use super::presence::Occupant;
+use super::presence::{Occupant, PasswordUse, Protection};
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
 
@@ -32,11 +33,19 @@ pub(super) enum MergeResult {
 pub(super) struct JoinRecord {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
-    ended: HashMap<JoinId, (InstanceStreamId, u64)>,
+    /// Each with its position in `log`, if this node passes it on.
+    ended: HashMap<JoinId, (InstanceStreamId, Option<u64>)>,
     ended_order: VecDeque<JoinId>,
+    /// The newest join whose end is no longer remembered.
+    forgotten: Option<JoinId>,
     by_occupant: HashMap<Arc<Occupant>, JoinId>,
     /// The joins of each room, with their nicknames.
     by_room: HashMap<Box<str>, Nicknames>,
+    /// For the rooms of `by_room` about which anything is known.
+    protections: HashMap<Box<str>, Protection>,
+    /// The joins that wait for a response, by the hash of their room and bare JID.
+    unanswered: BTreeSet<(u64, JoinId)>,
+    hasher: RandomState,
     /// How many joins of each domain each stream has. Those being replayed count under `None`, and
     /// refused ones do not count.
     places: HashMap<Domain, HashMap<Option<InstanceStreamId>, usize>>,
@@ -81,12 +90,55 @@ impl JoinRecord {
 
     /// Whether a confirmed join has `nick` in `room`.
     pub(super) fn has_nick(&self, room: &str, nick: &Arc<str>) -> bool {
-        let [first, last] = [0, u64::MAX].map(|time| {
-            let node = NodeId(time);
-            (Some(Arc::clone(nick)), JoinId { time, node })
-        });
+        let [first, last] = id_range().map(|id| (Some(Arc::clone(nick)), id));
         let joins = self.by_room.get(room);
         joins.is_some_and(|it| it.range(first..=last).any(|it| self.is_confirmed(it.1)))
+    }
+
+    /// The joins of all clients of the user of `occupant` that wait for its room's response.
+    pub(super) fn unanswered_of(&self, occupant: &Occupant) -> impl Iterator<Item = &Join> {
+        let key = (&occupant.room, occupant.bare_user());
+        let [first, last] = id_range().map(|id| (self.hasher.hash_one(key), id));
+        let joins = self
+            .unanswered
+            .range(first..=last)
+            .filter_map(|(_, id)| self.get(*id));
+        joins.filter(move |join| (&join.occupant.room, join.occupant.bare_user()) == key)
+    }
+
+    pub(super) fn protection(&self, room: &str) -> Protection {
+        self.protections.get(room).copied().unwrap_or_default()
+    }
+
+    /// Stores what this node has learnt about `room`.
+    pub(super) fn protect(&mut self, room: &str, mut protection: Protection) {
+        protection.version = self
+            .protection(room)
+            .version
+            .max(self.latest)
+            .saturating_add(1);
+        self.merge_protection(room, protection);
+    }
+
+    fn merge_protection(&mut self, room: &str, protection: Protection) {
+        if protection > Protection::default()
+            && protection > self.protection(room)
+            && self.announce_room(room)
+        {
+            self.protections.insert(room.into(), protection);
+        }
+    }
+
+    /// Passes the first join of `room` on again, which carries its protection. False if it has none.
+    fn announce_room(&mut self, room: &str) -> bool {
+        let Some(id) = self.in_room(room).next().map(|join| join.id) else {
+            return false;
+        };
+        let position = self.append(id);
+        if let Some((_, logged)) = self.joins.get_mut(&id) {
+            self.log.remove(&std::mem::replace(logged, position));
+        }
+        true
     }
 
     /// Whether a room has accepted the join, and none has refused it since.
@@ -115,7 +167,9 @@ impl JoinRecord {
     pub(super) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
         self.log.range(seen + 1..).filter_map(|(position, id)| {
             let ended = || Some(JoinChange::End(*id, self.ended.get(id)?.0));
-            let change = self.get(*id).cloned().map(JoinChange::Put).or_else(ended)?;
+            let put =
+                |join: &Join| JoinChange::Put(join.clone(), self.protection(&join.occupant.room));
+            let change = self.get(*id).map(put).or_else(ended)?;
             Some((*position, change))
         })
     }
@@ -129,16 +183,31 @@ impl JoinRecord {
 
     pub(super) fn merge(&mut self, change: JoinChange) -> MergeResult {
         match change {
-            JoinChange::Put(join) => self.put(join),
-            JoinChange::End(id, stream) => self
-                .end(id, stream)
-                .map_or(MergeResult::Unchanged, MergeResult::Ended),
+            JoinChange::Put(join, protection) => {
+                let (occupant, result) = (Arc::clone(&join.occupant), self.put(join));
+                self.merge_protection(&occupant.room, protection);
+                result
+            }
+            JoinChange::End(id, stream) => {
+                let Some(join) = self.end(id, stream) else {
+                    return MergeResult::Unchanged;
+                };
+                // This join may have been about to carry the protection to the other nodes.
+                let room = &join.occupant.room;
+                if self.protections.contains_key(room) && !self.announce_room(room) {
+                    self.protections.remove(room);
+                }
+                MergeResult::Ended(join)
+            }
         }
     }
 
     fn put(&mut self, mut join: Join) -> MergeResult {
         self.latest = self.latest.max(join.id.time);
-        if self.ended.contains_key(&join.id) {
+        if let Some((stream, position)) = self.ended.get(&join.id).copied() {
+            // The sender has missed the end.
+            let position = position.unwrap_or_else(|| self.append(join.id));
+            self.ended.insert(join.id, (stream, Some(position)));
             return MergeResult::Unchanged;
         }
         let earlier = self.find(&join.occupant).cloned();
@@ -150,7 +219,8 @@ impl JoinRecord {
             Some(known) if known.id == join.id => {
                 // A move on one node must not undo a nickname change on another.
                 join.location = join.location.max(known.location);
-                if join.edit <= known.edit {
+                // Releases before 0.4.0 pass a join on without its exposure.
+                if (join.edit, join.exposure) <= (known.edit, known.exposure) {
                     join = Join {
                         location: join.location,
                         ..known.clone()
@@ -201,6 +271,16 @@ impl JoinRecord {
             true => self.confirmed.add(join.id, &join.occupant, join.size()),
             false => self.unconfirmed.add(join.id, &join.occupant, join.size()),
         }
+        // Releases before 0.4.0 record nothing else about a room.
+        if is_confirmed && join.presence.has_password() {
+            let offered = Protection {
+                password: PasswordUse::Offered,
+                ..Protection::default()
+            };
+            self.protections
+                .entry(join.occupant.room.clone())
+                .or_insert(offered);
+        }
         self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
         let room = self.by_room.entry(join.occupant.room.clone()).or_default();
         room.insert((join.presence.nick.clone(), join.id));
@@ -209,6 +289,15 @@ impl JoinRecord {
     fn count_place(&mut self, join: &Join, change: isize) {
         if join.phase == JoinPhase::Refused {
             return;
+        }
+        if join.phase != JoinPhase::Joined {
+            let hash = self
+                .hasher
+                .hash_one((&join.occupant.room, join.occupant.bare_user()));
+            match change > 0 {
+                true => self.unanswered.insert((hash, join.id)),
+                false => self.unanswered.remove(&(hash, join.id)),
+            };
         }
         let place = (join.phase != JoinPhase::Replayed).then_some(join.location.stream);
         let places = self.places.entry(join.occupant.domain.clone()).or_default();
@@ -227,14 +316,17 @@ impl JoinRecord {
         if self.ended.contains_key(&id) {
             return None;
         }
-        let position = self.append(id);
+        // An end that this node may have forgotten would evict another, and circulate for ever.
+        let is_news = self.joins.contains_key(&id) || Some(id) > self.forgotten;
+        let position = is_news.then(|| self.append(id));
         self.ended.insert(id, (stream, position));
         self.ended_order.push_back(id);
         if self.ended_order.len() > MIN_ENDED.max(self.most_joins)
             && let Some(oldest) = self.ended_order.pop_front()
             && let Some((_, position)) = self.ended.remove(&oldest)
         {
-            self.log.remove(&position);
+            self.forgotten = self.forgotten.max(Some(oldest));
+            position.and_then(|position| self.log.remove(&position));
         }
         self.take(id)
     }
@@ -260,6 +352,14 @@ impl JoinRecord {
         self.log.insert(self.head, id);
         self.head
     }
+}
+
+/// The lowest and the highest id.
+fn id_range() -> [JoinId; 2] {
+    [0, u64::MAX].map(|time| JoinId {
+        time,
+        node: NodeId(time),
+    })
 }
 
 /// The part of `limit` for joins that a room has confirmed. Unconfirmed joins get the remaining

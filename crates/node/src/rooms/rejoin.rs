@@ -1,31 +1,29 @@
-//! Connects [`Rooms`] to the router: shows it the routes and the passing stanzas, runs its timers
-//! and sends its output.
+//! Connects [`Rooms`] to the router: shows it the routes, runs its timers and sends its output.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::mem::take;
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchyard_listener::{Decision, Delivery, Domain, LogLimit, Stanza, jid};
+use switchyard_listener::{Delivery, Domain, LogLimit, jid};
 use tokio::time::{Instant, sleep_until};
 
-use super::gates::ReleasedDelivery;
-use super::join::JoinLocation;
-use super::presence::{Occupant, UserRequest};
+use super::guards::gates::ReleasedDelivery;
+use super::presence::Occupant;
 use super::state::Rooms;
 use super::view::DomainView;
-use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
+use crate::instances::{ClusterView, InstanceStreamId, RouteGeneration};
 use crate::signal::Signal;
-use crate::stanzas::{FramedDelivery, split};
 use crate::telemetry::metrics::Count;
 use crate::undeliverable::{Rejections, Undeliverable};
 
 /// Stanzas are sent in deliveries of at most this many.
 const MAX_BATCH: usize = 128;
+/// Of the joins that one crash ends, so many get an event.
+const MAX_EVENTS: usize = 10;
 
 /// What rooms need from the router.
 pub(crate) trait RoomRouter: Send + Sync {
@@ -41,7 +39,8 @@ pub(crate) trait RoomRouter: Send + Sync {
         batches: &mut dyn Iterator<Item = (Bytes, u32)>,
     );
 
-    /// Sends stanzas that waited at a gate. Returns them if their stream cannot take them.
+    /// Sends stanzas that waited at a gate, even to a full outbox. Returns them if their stream has
+    /// ended.
     fn release(&self, released: ReleasedDelivery, rejected: &mut Rejections) -> Option<Delivery>;
 
     /// Routes stanzas again, ahead of newer ones.
@@ -50,42 +49,18 @@ pub(crate) trait RoomRouter: Send + Sync {
     /// Routes stanzas that this node has built, according to their addresses.
     fn send(&self, delivery: Delivery);
 
+    /// Whether the route between two domains has no backlog.
+    fn is_clear(&self, from: &Domain, to: &Domain) -> bool;
+
+    /// Records the event that a join of `domain` has ended because of crashes.
+    fn report_dropped_join(&self, domain: &Domain, cause: &str);
+
     fn bounce(&self, delivery: &Delivery, why: Undeliverable);
 
     fn discard(&self, delivery: &Delivery, why: &str);
 
     /// Makes this node responsible for a delivery from another node.
     fn adopt(&self, delivery: &mut Delivery);
-}
-
-/// A delivery that has passed the record. The egress takes no other, so no path to an instance can
-/// skip [`Rejoin::deliver_after_joins`].
-pub(crate) struct Recorded(FramedDelivery);
-
-impl Recorded {
-    pub(crate) fn into_framed(self) -> FramedDelivery {
-        self.0
-    }
-}
-
-impl From<ReleasedDelivery> for Recorded {
-    fn from(released: ReleasedDelivery) -> Self {
-        Self(released.delivery.into())
-    }
-}
-
-impl Deref for Recorded {
-    type Target = FramedDelivery;
-
-    fn deref(&self) -> &FramedDelivery {
-        &self.0
-    }
-}
-
-impl DerefMut for Recorded {
-    fn deref_mut(&mut self) -> &mut FramedDelivery {
-        &mut self.0
-    }
 }
 
 /// This node's [`Rooms`], shared between tasks (contract J).
@@ -109,7 +84,7 @@ pub(crate) struct Rejoin {
 pub(super) struct RejoinState {
     pub(super) rooms: Rooms,
     /// The routes that all joins were last checked against.
-    checked: Option<RouteGeneration>,
+    pub(super) checked: Option<RouteGeneration>,
     /// Released stanzas to route again or to bounce, once the lock is free.
     unsent: Vec<Delivery>,
     rejected: Rejections,
@@ -142,8 +117,9 @@ impl Rejoin {
             let due = self.with_rooms(router, |joins| {
                 self.reconcile(router, joins);
                 let removal = joins.rooms.resend_removals(Instant::now());
+                let departure = tell_departures(router, &mut joins.rooms);
                 let checks = joins.rooms.domains().filter_map(|(_, due)| due);
-                checks.chain(removal).min()
+                checks.chain(removal).chain(departure).min()
             });
             tokio::select! {
                 () = self.changes.changed(changes) => {}
@@ -206,7 +182,16 @@ impl Rejoin {
             let (bytes, count) = concat(stanzas.iter());
             router.send(Delivery::reply(bytes, count));
         }
-
+        for (occupant, crashes) in output.crashing.iter().take(MAX_EVENTS) {
+            let Occupant { domain, room, user } = &**occupant;
+            let cause = format!("{crashes} instances in a row ended after {user} joined {room}");
+            router.report_dropped_join(domain, &cause);
+            tracing::warn!(
+                event = "room_join_dropped",
+                %domain, crashes, joins = output.crashing.len(),
+                "A room join is no longer replayed, because instances crash after it"
+            );
+        }
         for (counter, count) in [
             (&self.replayed, output.replayed),
             (&self.lost, output.lost),
@@ -229,7 +214,7 @@ impl Rejoin {
     }
 
     /// Checks the domains that are due, or all if the routes have changed.
-    fn reconcile(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
+    pub(super) fn reconcile(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
         let (generation, now) = (Some(self.cluster.generation()), Instant::now());
         let is_stale = std::mem::replace(&mut joins.checked, generation) != generation;
         let domains: Vec<_> = joins
@@ -245,7 +230,7 @@ impl Rejoin {
         }
     }
 
-    fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
+    pub(super) fn send_to_instances(&self, router: &dyn RoomRouter, joins: &mut RejoinState) {
         // Set this before the instance can respond.
         let is_replaying = !joins.rooms.replays.is_empty();
         self.is_replaying.store(is_replaying, Ordering::Release);
@@ -266,169 +251,17 @@ impl Rejoin {
     }
 }
 
-impl Rejoin {
-    /// Queues `delivery` for `instance` with `push`, after replaying the joins that its senders
-    /// need.
-    ///
-    /// `taken` holds the result to return if a gate keeps the stanzas, and a predicate that tells
-    /// whether a result means that they were accepted.
-    #[inline]
-    pub(crate) fn deliver_after_joins<T>(
-        &self,
-        router: &dyn RoomRouter,
-        instance: Option<&LocalInstance>,
-        delivery: FramedDelivery,
-        push: impl FnOnce(Recorded) -> T,
-        taken: (T, fn(&T) -> bool),
-    ) -> T {
-        match instance.filter(|it| it.rejoins()) {
-            Some(instance) => self.push_behind_joins(router, instance, delivery, push, taken),
-            None => push(Recorded(delivery)),
-        }
-    }
-
-    fn push_behind_joins<T>(
-        &self,
-        router: &dyn RoomRouter,
-        instance: &LocalInstance,
-        delivery: FramedDelivery,
-        push: impl FnOnce(Recorded) -> T,
-        (taken, is_taken): (T, fn(&T) -> bool),
-    ) -> T {
-        let topology = &self.cluster.topology;
-        let location = JoinLocation {
-            moves: 0,
-            stream: instance.stream().id(topology.own_node()),
-            connection: (topology.own_node(), instance.registration),
-            revision: topology.revision(),
-            hold: instance.hold,
+/// Calls [`Rooms::tell_departures`], and looks at each route once.
+fn tell_departures(router: &dyn RoomRouter, rooms: &mut Rooms) -> Option<Instant> {
+    let mut routes = HashMap::new();
+    let mut is_clear = |occupant: &Occupant| {
+        let Ok(server) = jid::prepared_domain(occupant.user.as_bytes()) else {
+            return true;
         };
-        // Messages and iqs matter only while a join is elsewhere or being replayed.
-        let domains = recipient_domains(&delivery);
-        let is_steady = |rooms: &Rooms| {
-            domains
-                .iter()
-                .all(|it| rooms.is_steady(it, location.stream))
-        };
-        let was_steady = is_steady(&self.state.lock().rooms);
-        let mut requests = requests_in(&delivery, instance, was_steady);
-        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
-        // The lock is held throughout, so that the instance's response finds the join in the
-        // record.
-        self.with_rooms(router, |joins| {
-            for (occupant, request) in &requests {
-                if matches!(request, UserRequest::Leave) {
-                    joins.rooms.leave(occupant, now);
-                }
-            }
-            if joins.checked != Some(self.cluster.generation()) {
-                self.reconcile(router, joins);
-            }
-            let rooms = &mut joins.rooms;
-            if was_steady && !is_steady(rooms) {
-                requests = requests_in(&delivery, instance, false);
-            }
-            for (occupant, request) in &requests {
-                rooms.resume_wait(occupant, &location);
-                if !matches!(request, UserRequest::Join(_))
-                    && rooms.is_on_other_stream(occupant, location.stream)
-                {
-                    router.view(&occupant.domain, &mut |view| {
-                        if let Some(member) =
-                            view.members.iter().find(|it| it.stream == location.stream)
-                        {
-                            rooms.catch_up(occupant, member, view, now);
-                        }
-                    });
-                }
-            }
-            self.send_to_instances(router, joins);
-            let rooms = &mut joins.rooms;
-            let waiting = requests
-                .iter()
-                .find(|it| rooms.must_wait(&it.0, location.stream));
-            let result = match waiting {
-                Some((first, _)) if !instance.outbox.is_congested() => {
-                    hold(router, rooms, (&first.domain, location.stream), delivery);
-                    taken
-                }
-                _ => push(Recorded(delivery)),
-            };
-            if is_taken(&result) {
-                for request in requests {
-                    rooms.delivered(location, request, (now, time));
-                }
-            }
-            result
-        })
-    }
-}
-
-/// The domains that `delivery` is for: usually one.
-fn recipient_domains(delivery: &FramedDelivery) -> Vec<Domain> {
-    let (mut domains, mut last): (_, &[u8]) = (Vec::new(), b"");
-    for stanza in delivery.stanzas() {
-        let spelling = jid::domain_of(stanza.recipient_in(&delivery.bytes));
-        if std::mem::replace(&mut last, spelling) != spelling {
-            domains.extend(jid::prepared_domain(spelling));
-        }
-    }
-    domains
-}
-
-/// The requests that the access rule of `instance` admits. With `only_changes`, those that can
-/// change a join.
-fn requests_in(
-    delivery: &FramedDelivery,
-    instance: &LocalInstance,
-    only_changes: bool,
-) -> Vec<(Arc<Occupant>, UserRequest)> {
-    let (bytes, access) = (&delivery.bytes, instance.outbox.access());
-    let is_wanted = |stanza: &&Stanza| {
-        (!only_changes || UserRequest::may_change_join(bytes, stanza))
-            && (access.as_ref())
-                .is_none_or(|it| it.decide(stanza.sender_in(bytes)) != Decision::Deny)
+        let route = routes.entry((occupant.domain.clone(), server));
+        *route.or_insert_with_key(|(from, to)| router.is_clear(from, to))
     };
-    let stanzas = delivery.stanzas().iter().filter(is_wanted);
-    stanzas
-        .filter_map(|it| UserRequest::parse(bytes, it))
-        .collect()
-}
-
-/// Takes `delivery` over, and puts the stanzas that must wait behind their gates.
-fn hold(
-    router: &dyn RoomRouter,
-    rooms: &mut Rooms,
-    (domain, stream): (&Domain, InstanceStreamId),
-    mut delivery: FramedDelivery,
-) {
-    // A link cannot report on stanzas that are written out of order.
-    if let Some(receipt) = delivery.take_receipt() {
-        receipt.written();
-        router.adopt(delivery.unframed());
-    }
-    let bytes = delivery.bytes.clone();
-    let parts = split(delivery, |stanza| {
-        let (occupant, _) = UserRequest::parse(&bytes, stanza)?;
-        // Each waits for its own time.
-        let key = (Arc::clone(&occupant), stanza.span.start);
-        rooms.must_wait(&occupant, stream).then_some(key)
-    });
-    for (occupant, mut delivery) in parts {
-        match occupant {
-            Some((occupant, _)) => {
-                // A slice would keep its whole read buffer.
-                delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
-                rooms.hold(&occupant, delivery, Instant::now());
-            }
-            None => rooms.gates.pass(ReleasedDelivery {
-                domain: domain.clone(),
-                stream: Some(stream),
-                delivery,
-            }),
-        }
-    }
+    rooms.tell_departures(&mut is_clear, Instant::now())
 }
 
 pub(super) fn concat<'a>(stanzas: impl ExactSizeIterator<Item = &'a Bytes>) -> (Bytes, u32) {

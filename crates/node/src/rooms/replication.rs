@@ -12,8 +12,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
+use super::join::{CrashCount, Exposure};
+use super::presence::{PasswordUse, Protection};
 use super::proto::joins_client::JoinsClient;
 use super::proto::joins_server::{Joins, JoinsServer};
+use super::proto::room_protection::Password;
 use super::proto::{MergeRequest, MergeResponse, join};
 use super::rejoin::{Rejoin, RoomRouter};
 use super::{Join, JoinChange, JoinId, JoinLocation, JoinPhase, Occupant, Presence, proto};
@@ -23,7 +26,7 @@ use crate::instances::{InstanceStreamId, millis};
 const REQUEST_BYTES: usize = 128 * 1024;
 const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
 /// The most that the numbers and field headers of one change take.
-const FIELD_BYTES: usize = 160;
+const FIELD_BYTES: usize = 192;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -141,7 +144,7 @@ impl Replication {
         let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
         for (position, change) in self.rejoin.state.lock().rooms.since(copied) {
             bytes += FIELD_BYTES;
-            if let JoinChange::Put(join) = &change {
+            if let JoinChange::Put(join, _) = &change {
                 bytes += join.text_len();
             }
             last = position;
@@ -172,9 +175,11 @@ impl Joins for Replication {
 pub(super) fn encode(change: JoinChange) -> proto::Change {
     let (id, stream, join) = match change {
         JoinChange::End(id, stream) => (id, stream, None),
-        JoinChange::Put(join) => (join.id, join.location.stream, Some(join)),
+        JoinChange::Put(join, protection) => {
+            (join.id, join.location.stream, Some((join, protection)))
+        }
     };
-    let join = join.map(|it| proto::Join {
+    let join = join.map(|(it, protection)| proto::Join {
         room: it.occupant.room.to_string(),
         user: it.occupant.user.to_string(),
         edits: it.edit.0,
@@ -191,6 +196,23 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         registration: it.location.connection.1.0,
         revision: it.location.revision,
         hold_ms: millis(it.location.hold),
+        crashes: it.location.crashes.immediate.into(),
+        short_runs: it.location.crashes.short_runs.into(),
+        exposure: i32::from(match it.exposure {
+            Exposure::Sent => join::Exposure::Sent,
+            Exposure::Unsent => join::Exposure::Unsent,
+            Exposure::Answered => join::Exposure::Answered,
+        }),
+        protection: (protection != Protection::default()).then(|| proto::RoomProtection {
+            version: protection.version,
+            password: i32::from(match protection.password {
+                PasswordUse::None => Password::None,
+                PasswordUse::Offered => Password::Offered,
+                PasswordUse::Required => Password::Required,
+            }),
+            members_only: protection.is_members_only,
+            advertised: protection.is_advertised,
+        }),
     });
     proto::Change {
         time: id.time,
@@ -211,8 +233,24 @@ pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
     let Some(it) = change.join else {
         return Some(JoinChange::End(id, stream));
     };
-    Some(JoinChange::Put(Join {
+    let room = it.protection.unwrap_or_default();
+    let protection = Protection {
+        version: room.version,
+        password: match room.password() {
+            Password::None => PasswordUse::None,
+            Password::Offered => PasswordUse::Offered,
+            Password::Required => PasswordUse::Required,
+        },
+        is_members_only: room.members_only,
+        is_advertised: room.advertised,
+    };
+    let join = Join {
         id,
+        exposure: match it.exposure() {
+            join::Exposure::Sent => Exposure::Sent,
+            join::Exposure::Unsent => Exposure::Unsent,
+            join::Exposure::Answered => Exposure::Answered,
+        },
         phase: match it.phase() {
             join::Phase::Unspecified => return None,
             join::Phase::Requested => JoinPhase::Requested,
@@ -233,6 +271,11 @@ pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
             connection: (NodeId(it.node), RegistrationId(it.registration)),
             revision: it.revision,
             hold: Duration::from_millis(it.hold_ms.into()),
+            crashes: CrashCount {
+                immediate: it.crashes.try_into().unwrap_or(u8::MAX),
+                short_runs: it.short_runs.try_into().unwrap_or(u8::MAX),
+            },
         },
-    }))
+    };
+    Some(JoinChange::Put(join, protection))
 }

@@ -1,6 +1,6 @@
 //! This node's copy of the record, with its timers and the stanzas that it must send.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
-use super::attempts::Replays;
-use super::gates::Gates;
+use super::guards::attempts::Replays;
+use super::guards::gates::Gates;
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::notices::Notices;
-use super::presence::{Occupant, Presence};
+use super::presence::{Occupant, Presence, Protection};
 use super::record::{JoinRecord, MergeResult};
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
@@ -57,11 +57,14 @@ pub(crate) struct RoomOutput {
     pub(crate) lost: u64,
     /// Joins evicted from a full record. Their users stay in the room.
     pub(crate) unrecorded: u64,
+    /// Joins that ended because instances crashed on them, each with the number of crashes.
+    pub(crate) crashing: Vec<(Arc<Occupant>, u8)>,
 }
 
 #[derive(Default)]
 pub(super) struct DomainState {
-    pub(super) joins: BTreeSet<JoinId>,
+    /// Each with the time at which this node learnt of its phase and stream.
+    pub(super) joins: BTreeMap<JoinId, Instant>,
     /// When each join needs its next check.
     pub(super) due: BTreeSet<(Instant, JoinId)>,
     /// From the last view.
@@ -70,6 +73,8 @@ pub(super) struct DomainState {
     pub(super) is_cut_off: bool,
     /// A stream that has sent status 201 for a room that was not locked.
     pub(super) creates_open_rooms: Option<InstanceStreamId>,
+    /// The last streams that ended with suspects, and whether they left one without a response.
+    pub(super) lost_streams: Vec<(InstanceStreamId, bool)>,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -85,6 +90,8 @@ pub(super) struct JoinProgress {
     pub(super) due: Option<Instant>,
     pub(super) unconfirmed_since: Option<Instant>,
     /// When its stream lost its connection.
+    pub(super) lost_at: Option<Instant>,
+    /// Since when an instance could have taken it over.
     pub(super) orphaned_since: Option<Instant>,
     /// When this node first wanted to move it, but had no newer revision.
     pub(super) deferred_since: Option<Instant>,
@@ -92,9 +99,8 @@ pub(super) struct JoinProgress {
     pub(super) cut_off_since: Option<Instant>,
     /// Its user may have gone offline during an outage.
     pub(super) needs_session_check: bool,
-    /// The nicknames whose departure its user has missed, and when the user is told.
-    pub(super) missed: Vec<Arc<str>>,
-    pub(super) missed_due: Option<Instant>,
+    /// When to ask its room for its features.
+    pub(super) query_at: Option<Instant>,
     /// A new presence, which replaces the recorded one when the room accepts it.
     pub(super) update: Option<Presence>,
     /// A shutdown notice, and when the user gets it if the stream is still open.
@@ -105,10 +111,7 @@ impl JoinProgress {
     fn waiting_bytes(&self) -> usize {
         let withheld = self.withheld.as_ref().and_then(|it| it.1.as_ref());
         let update = self.update.as_ref().map(Presence::bytes);
-        let stanzas = withheld.into_iter().chain(update).map(Bytes::len);
-        stanzas
-            .chain(self.missed.iter().map(|it| size_of_val(it) + it.len()))
-            .sum()
+        withheld.into_iter().chain(update).map(Bytes::len).sum()
     }
 }
 
@@ -182,10 +185,10 @@ impl Rooms {
             self.end(&join, now);
             self.output.unrecorded += 1;
         }
-        self.share_departures(now);
+        self.wakeups += u64::from(self.notices.departures.schedule(now));
         while let Some(id) = self.waiting.newest_over(MAX_WAITING_BYTES) {
             self.update_progress(id, |it| {
-                (it.update, it.missed) = Default::default();
+                it.update = None;
                 it.withheld = it.withheld.take().map(|(at, _)| (at, None));
             });
         }
@@ -199,9 +202,21 @@ impl Rooms {
     }
 
     /// Applies a change, from this node or another.
-    pub(crate) fn merge(&mut self, change: JoinChange, now: Instant) {
+    pub(crate) fn merge(&mut self, mut change: JoinChange, now: Instant) {
+        // Late news from the old instance must not count as the new one's acceptance.
+        if let JoinChange::Put(join, _) = &mut change
+            && join.edit.1 != self.own
+            && join.phase != JoinPhase::Refused
+            && self.replays.contains(join.id)
+            && let Some(known) = self.record.get(join.id)
+            && join.edit > known.edit
+            && join.location <= known.location
+        {
+            (join.phase, join.exposure) = (known.phase, known.exposure);
+            join.edit = (join.edit.0.saturating_add(1), self.own);
+        }
         let (id, exempt) = match &change {
-            JoinChange::Put(join) => (join.id, None),
+            JoinChange::Put(join, _) => (join.id, None),
             JoinChange::End(id, stream) => (*id, Some(*stream)),
         };
         let was_confirmed = self.record.is_confirmed(id);
@@ -227,7 +242,10 @@ impl Rooms {
             return;
         };
         let domain = self.domains.entry(join.occupant.domain.clone());
-        domain.or_default().joins.insert(id);
+        let place = |join: &Join| (join.id, join.phase, join.location.stream);
+        if earlier.as_ref().map(place) != Some(place(&join)) {
+            domain.or_default().joins.insert(id, now);
+        }
         if let Some(earlier) = earlier {
             if earlier.location.stream != join.location.stream {
                 self.gates.open(&earlier, None);
@@ -239,7 +257,6 @@ impl Rooms {
                         due: it.due,
                         cut_off_since: it.cut_off_since,
                         needs_session_check: it.needs_session_check,
-                        missed: std::mem::take(&mut it.missed),
                         ..JoinProgress::default()
                     };
                 });
@@ -254,6 +271,16 @@ impl Rooms {
             JoinPhase::Replayed => {}
             JoinPhase::Refused => self.gates.reject(id),
             _ => self.gates.open(&join, Some(join.location.stream)),
+        }
+        if join.phase == JoinPhase::Joined
+            && !self.replays.is_empty()
+            && let Some(other) = self
+                .replays
+                .logins
+                .accept(&join)
+                .and_then(|id| self.record.get(id))
+        {
+            self.gates.release_private(other);
         }
         if join.phase != JoinPhase::Replayed {
             self.replays.end(&join);
@@ -316,11 +343,22 @@ impl Rooms {
         self.to_instances.push((domain, stream, stanza));
     }
 
-    /// Stores a new phase and presence.
+    /// For how long `join` had been in its phase `at` that time.
+    pub(super) fn age_of_phase(&self, join: &Join, at: Instant) -> Duration {
+        let domain = self.domains.get(&join.occupant.domain);
+        let since = domain.and_then(|domain| domain.joins.get(&join.id));
+        since.map_or(Duration::ZERO, |since| at - *since)
+    }
+
+    pub(super) fn put(&mut self, join: Join, now: Instant) {
+        self.merge(JoinChange::Put(join, Protection::default()), now);
+    }
+
+    /// Stores a new phase, exposure and presence.
     pub(super) fn edit(&mut self, join: Join, now: Instant) {
-        if self.record.get(join.id) != Some(&join) {
-            let edit = (join.edit.0.saturating_add(1), self.own);
-            self.merge(JoinChange::Put(Join { edit, ..join }), now);
+        if let Some(known) = self.record.get(join.id).filter(|known| **known != join) {
+            let edit = (known.edit.0.saturating_add(1), self.own);
+            self.put(Join { edit, ..join }, now);
         }
     }
 

@@ -6,10 +6,13 @@ use std::time::Duration;
 use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
-use super::attempts::TICK;
-use super::gates::ReleasedDelivery;
-use super::join::{Join, JoinChange, JoinLocation, JoinPhase};
-use super::presence::{Occupant, Presence, RoomError, RoomNotice, RoomNoticeKind, UserRequest};
+use super::guards::attempts::TICK;
+use super::guards::suspects::PROBATION;
+use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase};
+use super::presence::{
+    Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
+    UserRequest,
+};
 use super::state::Rooms;
 use super::undelivered::NO_STREAM;
 use crate::instances::InstanceStreamId;
@@ -40,27 +43,35 @@ impl Rooms {
         self.record.is_steady(domain, stream)
     }
 
-    /// Whether the stanzas of `occupant` for `stream` must wait for a replayed join.
-    pub(crate) fn must_wait(&self, occupant: &Occupant, stream: InstanceStreamId) -> bool {
-        let join = self.record.find(occupant);
-        join.is_some_and(|it| it.location.stream == stream && self.gates.is_closed(it.id))
+    /// The replayed join for which `request` must wait before it goes to `stream`.
+    pub(crate) fn gate_for(
+        &self,
+        occupant: &Occupant,
+        request: &UserRequest,
+        stream: InstanceStreamId,
+    ) -> Option<&Join> {
+        let join = match (self.record.find(occupant), request) {
+            (None, UserRequest::Private) => self
+                .record
+                .get(self.replays.logins.gate_for(occupant, stream)?),
+            (own, _) => own,
+        };
+        join.filter(|join| join.location.stream == stream && self.gates.is_closed(join.id))
     }
 
-    /// Keeps stanzas that [must wait](Self::must_wait).
-    pub(crate) fn hold(&mut self, occupant: &Occupant, delivery: Delivery, now: Instant) {
-        match self.record.find(occupant).cloned() {
-            Some(join) => {
-                self.gates.hold(&join, delivery, now);
-                // The checks of the join also expire its stanzas.
-                if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
-                    self.check_soon(&join, now);
-                }
-            }
-            None => self.gates.pass(ReleasedDelivery {
-                domain: occupant.domain.clone(),
-                stream: None,
-                delivery,
-            }),
+    /// Keeps a stanza of `occupant` at the [gate](Self::gate_for) of `join`.
+    pub(crate) fn hold(
+        &mut self,
+        join: &Join,
+        occupant: &Occupant,
+        delivery: Delivery,
+        now: Instant,
+    ) {
+        self.gates
+            .hold(join, delivery, *join.occupant != *occupant, now);
+        // The checks of the join also expire its stanzas.
+        if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
+            self.check_soon(join, now);
         }
     }
 
@@ -99,15 +110,42 @@ impl Rooms {
                     occupant,
                     edit: (0, self.own),
                     phase: JoinPhase::Requested,
+                    exposure: Exposure::Sent,
                     presence,
                     location,
                 };
-                self.merge(JoinChange::Put(join), now);
+                self.put(join, now);
             }
             (UserRequest::Update(presence), Some(join)) => {
                 self.update_progress(join.id, |it| it.update = presence.rejoining(&join.presence));
             }
-            (UserRequest::Gone | UserRequest::Update(_) | UserRequest::Other, _) => {}
+            (UserRequest::Configure(form), _) => {
+                self.learn_from_form(&occupant.room, location.stream, form, now)
+            }
+            (
+                UserRequest::Gone
+                | UserRequest::Update(_)
+                | UserRequest::Private
+                | UserRequest::Other,
+                _,
+            ) => {}
+        }
+    }
+
+    /// The instance with `stream` has sent `report`.
+    pub(crate) fn report(
+        &mut self,
+        stream: InstanceStreamId,
+        (occupant, report): (Arc<Occupant>, RoomReport),
+        now: Instant,
+    ) {
+        let Occupant { room, user, .. } = &*occupant;
+        match report {
+            RoomReport::Ping(error) => self.ping_response(stream, (&occupant, error), now),
+            RoomReport::Features(features) => self.learn_from_features(room, stream, features, now),
+            RoomReport::Reconfigured(change) => {
+                self.learn_from_announcement((room, user), stream, change)
+            }
         }
     }
 
@@ -119,6 +157,9 @@ impl Rooms {
         now: Instant,
     ) -> bool {
         self.expire_injected_leaves(now);
+        if notice.protection != ProtectionReport::default() {
+            self.learn_from_refusal(&occupant, stream, notice.protection, now);
+        }
         let join = self.record.find(&occupant).cloned();
         if let (None, RoomNoticeKind::Error(error)) = (&join, &notice.kind)
             && *occupant.user == *occupant.bare_user()
@@ -158,7 +199,7 @@ impl Rooms {
         }
     }
 
-    fn on_current_notice(
+    pub(super) fn on_current_notice(
         &mut self,
         join: Join,
         notice: RoomNotice,
@@ -167,6 +208,11 @@ impl Rooms {
     ) -> bool {
         match notice.kind {
             RoomNoticeKind::Error(error) => return self.refused(join, &notice, error, now),
+            RoomNoticeKind::Present if !is_self => {
+                if let Some(replay) = self.replays.joins.get_mut(&join.id) {
+                    replay.has_company = true;
+                }
+            }
             _ if !is_self => {}
             RoomNoticeKind::Present if !self.is_admitted(&join, &notice, now) => return false,
             RoomNoticeKind::Present => {
@@ -189,6 +235,10 @@ impl Rooms {
                 self.update_progress(join.id, |it| {
                     it.withheld.get_or_insert(withheld);
                 });
+                // An orderly restart is not the fault of the latest joins.
+                if join.phase == JoinPhase::Joined && self.age_of_phase(&join, now) < PROBATION {
+                    self.set_exposure(&join, Exposure::Answered, now);
+                }
                 self.check_soon(&join, now);
                 return false;
             }
@@ -215,6 +265,13 @@ impl Rooms {
         {
             return true;
         }
+        if is_replayed && notice.is_unread {
+            let replay = self.replays.joins.get(&join.id);
+            if replay.is_some_and(|replay| !replay.is_repeated) {
+                self.set_exposure(&join, Exposure::Unsent, now);
+            }
+            return false;
+        }
         // This is how a locked room refuses others.
         if let (RoomError::NotFound, Some(creator)) = (error, self.creator_of(&join)) {
             self.withdraw(&creator, now);
@@ -235,13 +292,14 @@ impl Rooms {
         error: RoomError,
         now: Instant,
     ) -> bool {
-        let joins = self.record.in_room(&user.room).filter(|it| {
-            (it.phase, it.location.stream) == (JoinPhase::Replayed, stream)
-                && it.occupant.bare_user() == user.bare_user()
-        });
+        let joins = self.record.unanswered_of(user);
+        let joins = joins.filter(|join| join.location.stream == stream);
         let mut is_passed = true;
         for join in Vec::from_iter(joins.cloned()) {
-            is_passed &= self.replay_failed(&join, error, now);
+            match join.phase {
+                JoinPhase::Replayed => is_passed &= self.replay_failed(&join, error, now),
+                _ => self.set(join, JoinPhase::Refused, None, now),
+            }
         }
         is_passed
     }
@@ -257,9 +315,11 @@ impl Rooms {
             && self.record.is_confirmed(join.id)
             && let Some(nick) = &join.presence.nick
         {
-            self.notices.departed(&join.occupant, nick);
+            self.notices.departures.add(&join.occupant.room, nick);
         }
-        join.phase = phase;
+        if join.phase != phase {
+            (join.phase, join.exposure) = (phase, Exposure::Sent);
+        }
         join.presence = presence.unwrap_or(join.presence);
         self.edit(join, now);
     }

@@ -10,7 +10,7 @@ use switchyard_listener::{Delivery, Outbox, Stanza, StanzaCondition, StanzaKind}
 use tokio::time::Instant;
 
 use super::presence::{
-    Occupant, RoomError, RoomNotice, UserRequest, is_own_removal, is_own_response,
+    Occupant, RoomNotice, RoomReport, UserRequest, is_own_removal, is_own_response,
 };
 use super::rejoin::{Rejoin, RoomRouter, concat};
 use super::undelivered::UncertainEnds;
@@ -62,8 +62,9 @@ impl Rejoin {
             Some(_) => (true, self.is_replaying.load(Ordering::Acquire)),
             None => (false, false),
         };
-        let is_watched =
-            |it: &Stanza| it.kind == StanzaKind::Presence || rejoins && is_own_response(bytes, it);
+        let is_watched = |it: &Stanza| {
+            it.kind == StanzaKind::Presence || rejoins && RoomReport::may_be(bytes, it)
+        };
         if !is_replaying && !stanzas.iter().any(is_watched) {
             return None;
         }
@@ -87,16 +88,13 @@ impl Rejoin {
         let (routed, withheld): (Vec<_>, Vec<_>) = self.with_rooms(router, |joins| {
             let rooms = &mut joins.rooms;
             let decisions = stanzas.iter().zip(notices).map(|(stanza, notice)| {
-                if is_own_response(bytes, stanza) {
-                    if let Some(occupant) = Occupant::receiving(bytes, stanza)
-                        && let Some(stream) = self.stream_of(source, &occupant)
-                    {
-                        let error = RoomError::parse(bytes, stanza);
-                        rooms.ping_response(stream, (&occupant, error), now);
-                    }
-                    return false;
+                if let Some(report) = RoomReport::parse(bytes, stanza)
+                    && let Some(stream) = self.stream_of(source, &report.0)
+                {
+                    rooms.report(stream, report, now);
                 }
-                stream.is_none_or(|it| rooms.replays.observe(it, (bytes, stanza), now))
+                !is_own_response(bytes, stanza)
+                    && stream.is_none_or(|it| rooms.replays.observe(it, (bytes, stanza), now))
                     && notice.is_none_or(|(stream, notice)| rooms.notice(stream, notice, now))
             });
             let decided = stanzas.iter().zip(decisions);

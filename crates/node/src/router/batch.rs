@@ -28,6 +28,8 @@ pub(crate) struct Envelope {
     /// For replies to an ended connection: its stream, which gets them if it is awaited or has
     /// resumed.
     pub(crate) stream: Option<InstanceStreamId>,
+    /// The stanzas come from a room's gate. A full outbox takes them, or later ones would overtake.
+    pub(crate) is_released: bool,
 }
 
 impl Envelope {
@@ -38,6 +40,7 @@ impl Envelope {
             ticket,
             needs_inspection: false,
             stream: None,
+            is_released: false,
         }
     }
 }

@@ -228,13 +228,10 @@ impl Dispatcher {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
         };
-        match self.rejoin.deliver_after_joins(
-            self,
-            instance,
-            delivery,
-            send,
-            (Ok(()), Result::is_ok),
-        ) {
+        match self
+            .rejoin
+            .deliver_after_joins(self, instance, delivery, send)
+        {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone))
                 if !is_active && !is_held && envelope.stream.is_none() =>

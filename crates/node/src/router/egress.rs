@@ -70,14 +70,14 @@ impl Egress {
         let delivery = delivery.into_framed();
         match target {
             RouteTarget::Component(component) => match self.announce(targets, component) {
-                Ok(()) => self.send_to_component(
+                Err(blocked) if !envelope.is_released => Err((delivery.into_delivery(), blocked)),
+                _ => self.send_to_component(
                     component,
                     targets.set_hash,
                     envelope,
                     delivery,
                     rejected,
                 ),
-                Err(blocked) => Err((delivery.into_delivery(), blocked)),
             },
             RouteTarget::Uplink {
                 uplink,
@@ -211,7 +211,7 @@ impl Egress {
         if let RouteSink::Outbox(outbox) = sink {
             self.apply_rules(outbox, &mut delivery, rejected);
         }
-        let push = |it| self.push(sink, set_hash, &envelope.to, it, &self.metrics.to_local);
+        let push = |it| self.push(sink, set_hash, envelope, it, &self.metrics.to_local);
         let Some(instance) = &component.local else {
             return push(delivery);
         };
@@ -275,7 +275,7 @@ impl Egress {
         self.push(
             sink,
             InstanceSetHash::default(),
-            &envelope.to,
+            envelope,
             delivery.into(),
             &self.metrics.to_remote,
         )
@@ -310,7 +310,7 @@ impl Egress {
             delivery.bytes = respell_for_stream(&bytes, from, to);
         }
         delivery.bytes = for_servers(&delivery.bytes).unwrap_or(delivery.bytes);
-        self.push_to_outbox(&outbox, delivery.into(), &self.metrics.to_remote)
+        self.push_to_outbox(&outbox, envelope, delivery.into(), &self.metrics.to_remote)
             .map_err(|(delivery, blocked)| {
                 let blocked = if let Blocked::Gone = blocked {
                     Blocked::Reopening(outbox)
@@ -327,19 +327,21 @@ impl Egress {
         &self,
         sink: &RouteSink,
         set_hash: InstanceSetHash,
-        to: &Domain,
+        envelope: &Envelope,
         delivery: FramedDelivery,
         local: &Count,
     ) -> Sent {
         let (link, destination) = match sink {
             _ if delivery.count == 0 => return Ok(()),
-            RouteSink::Outbox(outbox) => return self.push_to_outbox(outbox, delivery, local),
+            RouteSink::Outbox(outbox) => {
+                return self.push_to_outbox(outbox, envelope, delivery, local);
+            }
             RouteSink::Link(link, destination) => (link, destination),
         };
         let (count, attempt) = (delivery.count, self.attempt(&delivery));
         match link.try_send(LinkBatch::new(
             destination.clone(),
-            to.clone(),
+            envelope.to.clone(),
             set_hash,
             delivery.into_delivery(),
         )) {
@@ -367,11 +369,18 @@ impl Egress {
     fn push_to_outbox(
         &self,
         outbox: &Arc<Outbox>,
+        envelope: &Envelope,
         delivery: FramedDelivery,
         counter: &Count,
     ) -> Sent {
         let (count, attempt) = (delivery.count, self.attempt(&delivery));
-        match outbox.push_framed(delivery) {
+        let pushed = match envelope.is_released {
+            true => outbox
+                .push_reply(delivery.into_delivery())
+                .map_err(PushError::Closed),
+            false => outbox.push_framed(delivery),
+        };
+        match pushed {
             Ok(()) => {
                 attempt.record(|| queued_event(outbox));
                 counter.add(count.into());

@@ -138,15 +138,11 @@ impl LocalDelivery for Switch {
             true => accept_from_version_1(&self.dispatcher, &instance, it),
             false => self.dispatcher.egress.accept_from_peer(&instance, it),
         };
-        let is_taken = |it: &DeliveryOutcome| {
-            matches!(it, DeliveryOutcome::Accepted | DeliveryOutcome::Congested)
-        };
         self.dispatcher.rejoin.deliver_after_joins(
             &self.dispatcher,
             Some(&instance),
             delivery.into(),
             accept,
-            (DeliveryOutcome::Accepted, is_taken),
         )
     }
 

@@ -6,19 +6,25 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender};
+use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender, Timestamp};
 use switchyard_registry::Name;
 
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
-use super::egress::Blocked;
-use super::route::{ComponentTarget, RouteSink};
+use super::egress::{Blocked, Sent};
+use super::route::{ComponentTarget, Route, RouteSink, RouteTarget, Wait};
 use super::session::RouterSession;
 use super::switch::Switch;
+use crate::events::EventKind;
 use crate::instances::{InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
-use crate::rooms::{DomainView, Occupant, ReleasedDelivery, RoomInstance, RoomRouter};
+use crate::peer::DeliveryOutcome;
+use crate::rooms::{DomainView, Occupant, PushOutcome, ReleasedDelivery, RoomInstance, RoomRouter};
+use crate::stanzas::FramedDelivery;
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::{Uplink, UplinkRouter};
+
+/// An outbox with less than this has no backlog.
+const CLEAR_BYTES: usize = 64 * 1024;
 
 impl InstanceRouter for Switch {
     fn reservation(&self, domain: &str) -> Option<&'static str> {
@@ -183,6 +189,7 @@ impl RoomRouter for Arc<Dispatcher> {
         };
         let envelope = Envelope {
             needs_inspection: true,
+            is_released: true,
             ..Envelope::new(domain, 0)
         };
         let sent = self.egress.try_send(
@@ -205,6 +212,37 @@ impl RoomRouter for Arc<Dispatcher> {
         self.reply(None, delivery);
     }
 
+    fn is_clear(&self, from: &Domain, to: &Domain) -> bool {
+        let envelope = Envelope {
+            from: (!self.resolver.domains.contains(to)).then(|| from.clone()),
+            ..Envelope::new(to.clone(), self.resolver.ticket())
+        };
+        let is_clear = |target: &RouteTarget| match target {
+            RouteTarget::Component(ComponentTarget {
+                is_active: false, ..
+            })
+            | RouteTarget::Server(_) => true,
+            RouteTarget::Component(ComponentTarget { sink, .. })
+            | RouteTarget::Uplink { sink, .. } => match sink {
+                Some(RouteSink::Outbox(outbox)) => {
+                    !outbox.is_congested() && outbox.queued_bytes() < CLEAR_BYTES
+                }
+                Some(RouteSink::Link(link, _)) => !link.has_replies_until(Timestamp::now()),
+                None => false,
+            },
+        };
+        match self.route(&envelope, None) {
+            Route::Send(targets) => targets.all.iter().all(is_clear),
+            route => !matches!(route, Route::Queue(Wait::Backlog)),
+        }
+    }
+
+    fn report_dropped_join(&self, domain: &Domain, cause: &str) {
+        self.meters
+            .events()
+            .record_domain(EventKind::JoinDropped, domain.as_str(), cause);
+    }
+
     fn bounce(&self, delivery: &Delivery, why: Undeliverable) {
         Dispatcher::bounce(self, delivery, why);
     }
@@ -215,6 +253,45 @@ impl RoomRouter for Arc<Dispatcher> {
 
     fn adopt(&self, delivery: &mut Delivery) {
         Dispatcher::adopt(self, delivery);
+    }
+}
+
+/// A sender on this node waits while the outbox is congested.
+impl PushOutcome for Sent {
+    fn divert(
+        delivery: FramedDelivery,
+        outbox: &Arc<Outbox>,
+        keep: impl FnOnce(FramedDelivery),
+    ) -> Self {
+        if outbox.is_congested() {
+            let sink = RouteSink::Outbox(Arc::clone(outbox));
+            return Err((delivery.into_delivery(), Blocked::Full(Box::new(sink))));
+        }
+        keep(delivery);
+        Ok(())
+    }
+
+    fn is_taken(&self) -> bool {
+        self.is_ok()
+    }
+}
+
+/// Another node would bounce what is refused, so it is only asked to pause.
+impl PushOutcome for DeliveryOutcome {
+    fn divert(
+        delivery: FramedDelivery,
+        outbox: &Arc<Outbox>,
+        keep: impl FnOnce(FramedDelivery),
+    ) -> Self {
+        keep(delivery);
+        match outbox.is_congested() {
+            true => Self::Congested,
+            false => Self::Accepted,
+        }
+    }
+
+    fn is_taken(&self) -> bool {
+        matches!(self, Self::Accepted | Self::Congested)
     }
 }
 

@@ -142,6 +142,13 @@ impl Outbox {
         self.congested.load(Ordering::Acquire)
     }
 
+    /// True when [`Self::push_from_peer`] fails whatever the memory budget.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_at_hard_limit(&self) -> bool {
+        self.is_congested() && self.queued_bytes() >= self.limits.hard
+    }
+
     /// True when replies have reached the hard limit or this outbox's part of the budget. The
     /// connection should not be read until it has consumed them.
     #[must_use]

@@ -5,6 +5,9 @@
 //! join is also repeated without a response, and a ping tells a refusal from a slow or lost
 //! connection.
 
+mod admission;
+mod crashes;
+mod protection;
 #[cfg(test)]
 mod tests;
 
@@ -12,9 +15,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::attempts::{CreatedRoom, MAX_SEEN, RESPONSE_WAIT, TICK, pair};
+use super::guards::attempts::{MAX_SEEN, RESPONSE_WAIT, TICK};
+use super::guards::room_check::RoomCheck;
 use super::join::{Join, JoinLocation, JoinPhase};
-use super::presence::{MAX_STANZA, Occupant, RoomError, RoomNotice};
+use super::presence::{Occupant, RoomError};
 use super::state::Rooms;
 use crate::instances::InstanceStreamId;
 
@@ -29,23 +33,40 @@ const SLOW_WAIT: Duration = Duration::from_secs(120);
 /// The longest time between two checks of a join that the instance has not reached. With one at each
 /// tick, a takeover would take quadratic time.
 const MAX_QUEUED_PAUSE: Duration = Duration::from_secs(5);
-/// How long a new room has to show that it is not locked.
-const CREATED_WAIT: Duration = Duration::from_secs(5);
 
 impl Rooms {
+    /// Sends `join` to the instance that it has moved to.
+    pub(super) fn send_replay(&mut self, join: &Join, now: Instant) {
+        let check = self
+            .replays
+            .check_of(join.location.stream, &join.occupant.room);
+        if check.is_some_and(RoomCheck::asks_ahead) {
+            self.send_to_current(join, join.presence.query_features());
+        }
+        if let Some(replay) = self.replays.joins.get_mut(&join.id) {
+            replay.note_sent(now);
+        }
+        self.send_to_current(join, join.presence.bytes().clone());
+        self.output.replayed += 1;
+    }
+
     /// Acts on a replay at an instance of this node, and returns when it needs the next check.
     pub(super) fn check_replay(&mut self, join: &Join, now: Instant) -> Option<Instant> {
         self.gates.expire(join, now);
-        if let Some(deadline) = self.replays.created_by(join).map(|it| it.deadline) {
-            if self.creates_open_rooms(join) {
-                self.accept_created(join, now);
-            } else if deadline <= now {
-                self.withdraw(join, now);
-            }
-            return Some(now + TICK);
+        let replay = self.replays.joins.get(&join.id)?;
+        if replay.is_unsent {
+            return Some(self.check_suspect(join, now));
         }
+        if replay.accepted_at.is_some() {
+            return Some(self.check_accepted(join, now));
+        }
+        let check = self
+            .replays
+            .check_of(join.location.stream, &join.occupant.room);
+        let may_leak = check.is_some_and(|check| !check.is_kept());
+        let mut batch_time = self.replays.batch_time(join.location.stream);
         let replay = self.replays.joins.get_mut(&join.id)?;
-        let addressed = self.replays.addressed.get_mut(&pair(join));
+        let addressed = self.replays.addressed.get_mut(&join.stream_and_user());
         let addressed = addressed.filter(|it| it.at >= Some(replay.started));
         let pause = ((now - replay.started) / 4).clamp(TICK, MAX_QUEUED_PAUSE);
         let mut is_progressing = false;
@@ -54,6 +75,7 @@ impl Rooms {
             // The instance may still be working through the joins before this one, which can be
             // those of the same user.
             let is_queued = accepted.is_some_and(|it| it.count <= replay.position);
+            replay.is_reached |= accepted.is_some_and(|it| it.furthest > replay.position);
             let was_queued = std::mem::replace(&mut replay.is_queued, is_queued);
             if let Some(accepted) =
                 accepted.filter(|_| is_queued || was_queued || addressed.is_none())
@@ -62,8 +84,11 @@ impl Rooms {
                 is_progressing = is_queued && now < accepted.at + 2 * pause;
             }
         }
-        if replay.deferred.is_none() && replay.deadline.is_some_and(|at| at <= now) {
-            self.give_up(join, now);
+        if replay.is_reached {
+            batch_time = Duration::ZERO;
+        }
+        if replay.deferred.is_none() && replay.deadline.is_some_and(|at| at + batch_time <= now) {
+            self.time_out(join, now);
             return Some(now + TICK);
         }
         // Pings and repetitions would only lengthen the instance's backlog.
@@ -76,12 +101,14 @@ impl Rooms {
         };
         replay.is_pinged |= pings;
         let is_silent = addressed.is_none() && !replay.is_repeated && replay.deadline.is_some();
-        match is_silent && (SILENT_WAIT..PING_DELAY).contains(&(now - replay.started)) {
+        // An instance with a backlog may not have read the join.
+        let may_ignore_joins = is_silent && !may_leak && !is_waiting && batch_time < RESPONSE_WAIT;
+        match may_ignore_joins && (SILENT_WAIT..PING_DELAY).contains(&(now - replay.started)) {
             true => self.gates.open(join, Some(join.location.stream)),
             false => self.gates.close(join.id),
         }
         if let Some(addressed) = addressed.filter(|_| repeats) {
-            let reporter = reporter(&join.occupant);
+            let reporter = join.occupant.network().to_owned();
             if !addressed.reporters.contains(&reporter) && addressed.reporters.len() < MAX_SEEN {
                 addressed.reporters.push(reporter);
             }
@@ -112,7 +139,7 @@ impl Rooms {
     }
 
     /// The instance with `stream` has responded to a ping of [`Self::check_replay`].
-    pub(crate) fn ping_response(
+    pub(super) fn ping_response(
         &mut self,
         stream: InstanceStreamId,
         (occupant, error): (&Occupant, Option<RoomError>),
@@ -123,6 +150,7 @@ impl Rooms {
         let Some(replay) = join.and_then(|it| self.replays.joins.get_mut(&it.id)) else {
             return;
         };
+        replay.is_reached = true;
         let deadline = replay.deadline.get_or_insert(now + PING_EXTENSION);
         match error {
             Some(RoomError::Temporary | RoomError::Conflict) => replay.deferred = Some(now),
@@ -143,7 +171,8 @@ impl Rooms {
     /// The room has responded to the replay of `join` with `error`. False if the user must not get
     /// that.
     pub(super) fn replay_failed(&mut self, join: &Join, error: RoomError, now: Instant) -> bool {
-        let addressed = self.replays.addressed.get(&pair(join));
+        self.note_response(join, now);
+        let addressed = self.replays.addressed.get(&join.stream_and_user());
         let messaged = addressed.and_then(|it| it.messaged);
         let replay = self.replays.joins.get_mut(&join.id);
         let is_temporary = match error {
@@ -168,88 +197,24 @@ impl Rooms {
     }
 
     /// Tells the user that the replay has failed. The room can still accept it.
-    pub(super) fn give_up(&mut self, join: &Join, now: Instant) {
+    fn give_up(&mut self, join: &Join, now: Instant) {
         self.set(join.clone(), JoinPhase::Refused, None, now);
         self.output.to_users.push(join.presence.removal());
         self.output.lost += 1;
     }
 
-    /// The room has accepted `join` with `notice`. False if that cannot count yet, because the room
-    /// may be locked.
-    pub(super) fn is_admitted(&mut self, join: &Join, notice: &RoomNotice, now: Instant) -> bool {
-        if let Some(creator) = self.creator_of(join) {
-            if creator.id == join.id {
-                return false;
+    /// Ends a replay that the room has not accepted in time.
+    pub(super) fn time_out(&mut self, join: &Join, now: Instant) {
+        match self
+            .replays
+            .check_of(join.location.stream, &join.occupant.room)
+        {
+            // Nothing would check a later acceptance.
+            Some(check) if !check.is_kept() => {
+                self.inject_leave(join, now);
+                self.end_and_notify(join, now);
             }
-            // A locked room admits only its owners.
-            if !notice.is_owner && creator.occupant.bare_user() != join.occupant.bare_user() {
-                if let Some(domain) = self.domains.get_mut(&join.occupant.domain) {
-                    domain.creates_open_rooms = Some(join.location.stream);
-                }
-                self.accept_created(&creator, now);
-            }
-        }
-        let Some(is_awaited) = self.replays.joins.get(&join.id).map(|it| it.is_awaited) else {
-            return true;
-        };
-        self.replays.accept(join, now);
-        if !notice.is_created || is_awaited {
-            return true;
-        }
-        if join.presence.has_password() {
-            self.withdraw(join, now);
-            return false;
-        }
-        if self.creates_open_rooms(join) {
-            return true;
-        }
-        let created = CreatedRoom {
-            creator: join.id,
-            deadline: now + CREATED_WAIT,
-            response: Some(notice.stanza.clone()).filter(|it| it.len() <= MAX_STANZA),
-        };
-        let room = join.occupant.room.clone();
-        self.replays.created.insert(room, created);
-        false
-    }
-
-    /// The replayed join that has just created the room of `join`, at the same instance.
-    pub(super) fn creator_of(&self, join: &Join) -> Option<Join> {
-        let created = self.replays.created.get(&join.occupant.room)?;
-        let creator = self.record.get(created.creator)?;
-        (creator.location.stream == join.location.stream).then(|| creator.clone())
-    }
-
-    fn creates_open_rooms(&self, join: &Join) -> bool {
-        let domain = self.domains.get(&join.occupant.domain);
-        domain.is_some_and(|it| it.creates_open_rooms == Some(join.location.stream))
-    }
-
-    fn accept_created(&mut self, creator: &Join, now: Instant) {
-        let created = self.replays.created.remove(&creator.occupant.room);
-        let response = created.and_then(|it| it.response);
-        self.output.to_users.extend(response);
-        self.set(creator.clone(), JoinPhase::Joined, None, now);
-    }
-
-    /// Removes the room that `creator` has created, and tells its occupants. The first to join
-    /// again then configures it, as without `rejoin`.
-    pub(super) fn withdraw(&mut self, creator: &Join, now: Instant) {
-        // jabber-muc keeps an empty room locked for minutes.
-        self.send_to_current(creator, creator.presence.cancel_creation());
-        let joins = self.record.in_room(&creator.occupant.room).filter(|it| {
-            it.location.stream == creator.location.stream
-                && matches!(it.phase, JoinPhase::Replayed | JoinPhase::Joined)
-        });
-        for join in Vec::from_iter(joins.cloned()) {
-            self.inject_leave(&join, now);
-            self.end_and_notify(&join, now);
+            _ => self.give_up(join, now),
         }
     }
-}
-
-/// The address of the network that has the room `CHANNEL%NETWORK@DOMAIN`, or else of the gateway.
-fn reporter(occupant: &Occupant) -> String {
-    let network = occupant.room.rsplit_once('%').map(|it| it.1);
-    network.unwrap_or(occupant.domain.as_str()).to_owned()
 }

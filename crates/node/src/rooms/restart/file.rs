@@ -48,7 +48,7 @@ mod tests {
         let mut record = take(&path).unwrap().unwrap();
         let changes = Vec::from_iter(record.changes.drain(..).filter_map(decode));
         let describe = |change: &JoinChange| match change {
-            JoinChange::Put(join) => {
+            JoinChange::Put(join, _) => {
                 let (user, has_password) = (&join.occupant.user, join.presence.has_password());
                 format!("{user} {:?} {has_password}", join.phase)
             }

@@ -202,9 +202,9 @@ impl RecordKeeper {
             let (rooms, now) = (&mut joins.rooms, Instant::now());
             for change in saved.changes.into_iter().filter_map(decode) {
                 match change {
-                    JoinChange::Put(join) if is_too_old && join.phase == JoinPhase::Refused => {}
-                    JoinChange::Put(join) if is_too_old && restores => {
-                        rooms.merge(JoinChange::Put(join.clone()), now);
+                    JoinChange::Put(join, _) if is_too_old && join.phase == JoinPhase::Refused => {}
+                    JoinChange::Put(join, _) if is_too_old && restores => {
+                        rooms.put(join.clone(), now);
                         rooms.end_and_notify(&join, now);
                     }
                     JoinChange::End(id, _) if rooms.record.get(id).is_some() => {

@@ -11,9 +11,9 @@ use memchr::memmem;
 use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
 
-use super::join::{Join, JoinId};
-use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
+use crate::rooms::join::{Join, JoinId};
+use crate::rooms::usage::JoinUsage;
 use crate::stanzas::stanzas_in;
 use crate::undeliverable::{Rejections, Undeliverable};
 
@@ -34,9 +34,15 @@ pub(crate) struct Gates {
 
 #[derive(Default)]
 struct Gate {
-    /// Each with the time at which it bounces.
-    stanzas: Vec<(Option<Instant>, Delivery)>,
+    stanzas: Vec<GatedStanza>,
     bytes: usize,
+}
+
+struct GatedStanza {
+    delivery: Delivery,
+    bounces_at: Option<Instant>,
+    /// It is not for the room, and waits only for its user's login.
+    is_private: bool,
 }
 
 /// Stanzas that have left a gate.
@@ -48,21 +54,31 @@ pub(crate) struct ReleasedDelivery {
 }
 
 impl Gates {
-    pub(super) fn is_closed(&self, id: JoinId) -> bool {
+    pub(crate) fn is_closed(&self, id: JoinId) -> bool {
         self.closed.contains_key(&id)
     }
 
-    pub(super) fn has_stanzas(&self, id: JoinId) -> bool {
+    pub(crate) fn has_stanzas(&self, id: JoinId) -> bool {
         self.held.contains(id)
     }
 
-    pub(super) fn close(&mut self, id: JoinId) {
+    pub(crate) fn close(&mut self, id: JoinId) {
         self.closed.entry(id).or_default();
     }
 
     /// Releases the stanzas of `join` to `stream`.
-    pub(super) fn open(&mut self, join: &Join, stream: Option<InstanceStreamId>) {
-        for delivery in self.remove(join.id) {
+    pub(crate) fn open(&mut self, join: &Join, stream: Option<InstanceStreamId>) {
+        let stanzas = self.remove(join.id);
+        self.release(join, stream, stanzas);
+    }
+
+    fn release(
+        &mut self,
+        join: &Join,
+        stream: Option<InstanceStreamId>,
+        stanzas: impl IntoIterator<Item = Delivery>,
+    ) {
+        for delivery in stanzas {
             self.released.push(ReleasedDelivery {
                 domain: join.occupant.domain.clone(),
                 stream,
@@ -72,7 +88,7 @@ impl Gates {
     }
 
     /// Bounces the stanzas of a join that has failed.
-    pub(super) fn reject(&mut self, id: JoinId) {
+    pub(crate) fn reject(&mut self, id: JoinId) {
         let stanzas = self.remove(id).map(|it| (it, Undeliverable::Away));
         self.rejected.extend(stanzas);
     }
@@ -80,53 +96,83 @@ impl Gates {
     fn remove(&mut self, id: JoinId) -> impl Iterator<Item = Delivery> + use<> {
         self.held.remove(id);
         let gate = self.closed.remove(&id).unwrap_or_default();
-        gate.stanzas.into_iter().map(|it| it.1)
+        gate.stanzas.into_iter().map(|stanza| stanza.delivery)
     }
 
     /// Keeps one stanza behind the gate of `join`.
-    pub(super) fn hold(&mut self, join: &Join, delivery: Delivery, now: Instant) {
+    pub(crate) fn hold(&mut self, join: &Join, delivery: Delivery, is_private: bool, now: Instant) {
         let was_closed = self.is_closed(join.id);
         self.held.add(join.id, &join.occupant, size(&delivery));
         let gate = self.closed.entry(join.id).or_default();
         gate.bytes += size(&delivery);
-        let deadline = longest_wait(&delivery.bytes).map(|it| now + it);
-        gate.stanzas.push((deadline, delivery));
+        let bounces_at = longest_wait(&delivery.bytes).map(|it| now + it);
+        gate.stanzas.push(GatedStanza {
+            delivery,
+            bounces_at,
+            is_private,
+        });
         if !was_closed {
             self.open(join, Some(join.location.stream));
         }
     }
 
     /// Bounces the stanzas of `join` that have waited too long.
-    pub(super) fn expire(&mut self, join: &Join, now: Instant) {
-        let is_over = |it: &mut (Option<Instant>, _)| it.0.is_some_and(|at| at <= now);
-        let gate = self.closed.get_mut(&join.id);
-        let over = gate.map(|it| Vec::from_iter(it.stanzas.extract_if(.., is_over)));
-        for (_, delivery) in over.into_iter().flatten() {
-            self.bounce(join, delivery, Undeliverable::Away);
-        }
+    pub(crate) fn expire(&mut self, join: &Join, now: Instant) {
+        let over = self.take(join, |stanza| stanza.bounces_at.is_some_and(|at| at <= now));
+        self.rejected.extend(
+            over.into_iter()
+                .map(|delivery| (delivery, Undeliverable::Away)),
+        );
+    }
+
+    /// Releases the private messages that wait with the stanzas of `join`.
+    pub(crate) fn release_private(&mut self, join: &Join) {
+        let messages = self.take(join, |stanza| stanza.is_private);
+        self.release(join, Some(join.location.stream), messages);
+    }
+
+    fn take(
+        &mut self,
+        join: &Join,
+        is_meant: impl FnMut(&mut GatedStanza) -> bool,
+    ) -> Vec<Delivery> {
+        let Some(gate) = self.closed.get_mut(&join.id) else {
+            return Vec::new();
+        };
+        let taken = Vec::from_iter(
+            gate.stanzas
+                .extract_if(.., is_meant)
+                .map(|stanza| stanza.delivery),
+        );
+        taken
+            .iter()
+            .for_each(|delivery| self.discount(join, delivery));
+        taken
     }
 
     /// The gate to shorten next, while the gates are above their byte limit.
-    pub(super) fn excess(&self) -> Option<JoinId> {
+    pub(crate) fn excess(&self) -> Option<JoinId> {
         self.held.newest_over(MAX_BYTES)
     }
 
     /// Bounces the newest stanza of `join`.
-    pub(super) fn shorten(&mut self, join: &Join) {
+    pub(crate) fn shorten(&mut self, join: &Join) {
         let gate = self.closed.get_mut(&join.id);
         match gate.and_then(|it| it.stanzas.pop()) {
-            Some((_, delivery)) => self.bounce(join, delivery, Undeliverable::Overloaded),
+            Some(GatedStanza { delivery, .. }) => {
+                self.discount(join, &delivery);
+                self.rejected.push((delivery, Undeliverable::Overloaded));
+            }
             None => self.held.remove(join.id),
         }
     }
 
-    fn bounce(&mut self, join: &Join, delivery: Delivery, why: Undeliverable) {
+    fn discount(&mut self, join: &Join, delivery: &Delivery) {
         self.held.remove(join.id);
         if let Some(gate) = self.closed.get_mut(&join.id) {
-            gate.bytes -= size(&delivery);
+            gate.bytes -= size(delivery);
             self.held.add(join.id, &join.occupant, gate.bytes);
         }
-        self.rejected.push((delivery, why));
     }
 
     /// Queues `released` behind the stanzas that were released before.

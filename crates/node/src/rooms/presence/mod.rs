@@ -1,5 +1,9 @@
 //! Reads and builds the presence that users and rooms exchange (XEP-0045).
 
+mod protection;
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,8 +12,11 @@ use quick_xml::escape::escape;
 use quick_xml::events::Event;
 use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
+use switchyard_listener::internal::COMMAND_NOT_RUNNING;
 use switchyard_listener::{Domain, Stanza, StanzaKind, Tree, jid};
 
+use self::protection::{DISCO_INFO, MUC_OWNER};
+pub(crate) use self::protection::{PasswordUse, Protection, ProtectionReport};
 use crate::stanzas::{is_response, stanzas_in};
 
 const MUC: &str = "http://jabber.org/protocol/muc";
@@ -18,6 +25,8 @@ const MUC_USER: &str = "http://jabber.org/protocol/muc#user";
 pub(super) const MAX_STANZA: usize = 8 * 1024;
 /// The id of the requests and messages that the node sends in the name of a user or a room.
 const OWN_ID: &str = "switchyard-rejoin";
+/// The same, for a request for the features of a room.
+const FEATURES_ID: &str = "switchyard-rejoin-features";
 /// The id of a removal is this, followed by how often it has bounced. Any node can then send it
 /// again.
 const REMOVAL_ID: &str = "switchyard-removal-";
@@ -48,11 +57,26 @@ pub(crate) enum UserRequest {
     Leave,
     /// The bounce of an [`Occupant::session_check`].
     Gone,
-    /// A message or an iq request.
+    /// A submitted configuration form.
+    Configure(ProtectionReport),
+    /// A message for one person, whose address may not be a room's.
+    Private,
+    /// Any other message or iq request.
     Other,
 }
 
+/// What an instance sends, other than presence, that concerns the record.
+pub(crate) enum RoomReport {
+    /// The response to [`Presence::ping`].
+    Ping(Option<RoomError>),
+    /// The response to [`Presence::query_features`]. `None` for an error.
+    Features(Option<ProtectionReport>),
+    /// A room announces new settings.
+    Reconfigured(ProtectionReport),
+}
+
 /// A presence that a room sends to a user.
+#[derive(Clone)]
 pub(crate) struct RoomNotice {
     /// The nickname that it is about.
     pub(super) nick: Option<Arc<str>>,
@@ -61,13 +85,20 @@ pub(crate) struct RoomNotice {
     /// It has status 201.
     pub(super) is_created: bool,
     pub(super) is_owner: bool,
+    pub(super) is_moderator: bool,
+    /// Whether the affiliation is at least `member`, if it names one.
+    pub(super) is_member: Option<bool>,
+    /// What an error shows about the room.
+    pub(super) protection: ProtectionReport,
+    /// A connector bounces a presence that its command never got.
+    pub(super) is_unread: bool,
     /// Present for a removal that a node has built.
     pub(super) bounces: Option<u32>,
     pub(super) kind: RoomNoticeKind,
     pub(super) stanza: Bytes,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RoomNoticeKind {
     Present,
     Renamed(String),
@@ -114,6 +145,12 @@ impl Occupant {
         self.user.split('/').next().unwrap_or_default()
     }
 
+    /// The address of the network that has the room `CHANNEL%NETWORK@DOMAIN`, or else of the gateway.
+    pub(super) fn network(&self) -> &str {
+        let parts = self.room.rsplit_once('%');
+        parts.map_or(self.domain.as_str(), |(_, network)| network)
+    }
+
     /// The occupant to whom a room sends `stanza`.
     pub(super) fn receiving(buffer: &[u8], stanza: &Stanza) -> Option<Arc<Self>> {
         Self::new(stanza.recipient_in(buffer), stanza.sender_in(buffer))
@@ -136,9 +173,10 @@ impl Occupant {
     }
 }
 
-/// Whether `stanza` responds to a request that a node has sent in a user's name.
+/// Whether `stanza` responds to a request that a node has sent in a user's name, or echoes it.
 pub(super) fn is_own_response(buffer: &[u8], stanza: &Stanza) -> bool {
-    has_own_id(buffer, stanza) && is_response(buffer, stanza)
+    stanza.kind == StanzaKind::Iq
+        && (has_id(buffer, stanza, OWN_ID) || has_id(buffer, stanza, FEATURES_ID))
 }
 
 /// Whether `stanza` is a removal that a node has built.
@@ -147,19 +185,39 @@ pub(super) fn is_own_removal(buffer: &[u8], stanza: &Stanza) -> bool {
     id.is_some_and(|it| it.starts_with(REMOVAL_ID.as_bytes()))
 }
 
-fn has_own_id(buffer: &[u8], stanza: &Stanza) -> bool {
-    stanza
-        .id
-        .is_some_and(|it| it.of(buffer) == OWN_ID.as_bytes())
+fn has_id(buffer: &[u8], stanza: &Stanza, id: &str) -> bool {
+    stanza.id.is_some_and(|it| it.of(buffer) == id.as_bytes())
+}
+
+impl RoomReport {
+    /// False if [`Self::parse`] returns `None`. This is cheap for other stanzas.
+    #[inline]
+    pub(super) fn may_be(buffer: &[u8], stanza: &Stanza) -> bool {
+        let has = |text: &[u8]| memmem::find(stanza.span.of(buffer), text).is_some();
+        match stanza.kind {
+            StanzaKind::Message => {
+                memchr::memchr(b'/', stanza.sender_in(buffer)).is_none()
+                    && stanza.type_in(buffer) == "groupchat"
+                    && (has(MUC_USER.as_bytes()) || has(b">Mode "))
+            }
+            _ => is_own_response(buffer, stanza),
+        }
+    }
+
+    pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<(Arc<Occupant>, Self)> {
+        let tree = Self::may_be(buffer, stanza).then(|| Tree::read(stanza.span.of(buffer)))??;
+        let report = match stanza.kind {
+            StanzaKind::Message => Self::Reconfigured(ProtectionReport::in_announcement(&tree)?),
+            _ if has_id(buffer, stanza, FEATURES_ID) => {
+                Self::Features(ProtectionReport::in_features(&tree))
+            }
+            _ => Self::Ping((stanza.type_in(buffer) == "error").then(|| RoomError::of(&tree))),
+        };
+        Some((Occupant::receiving(buffer, stanza)?, report))
+    }
 }
 
 impl RoomError {
-    /// `None` unless `stanza` has the type `error`.
-    pub(super) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<Self> {
-        let tree = (stanza.type_in(buffer) == "error").then(|| Tree::read(stanza.span.of(buffer)));
-        Some(Self::of(&tree??))
-    }
-
     fn of(stanza: &Tree) -> Self {
         const TEMPORARY: [&str; 5] = [
             "internal-server-error",
@@ -195,18 +253,24 @@ impl UserRequest {
             }
             (StanzaKind::Presence, "unavailable" | "error") => Self::Leave,
             (StanzaKind::Message, "error") if is_session_gone(stanza.span.of(buffer)) => {
-                match has_own_id(buffer, stanza) {
+                match has_id(buffer, stanza, OWN_ID) {
                     true => Self::Gone,
                     false => Self::Leave,
                 }
             }
             (StanzaKind::Presence, _) | (_, "error") => return None,
+            (StanzaKind::Message, kind) if kind != "groupchat" => Self::Private,
+            (StanzaKind::Iq, _) if Self::may_change_join(buffer, stanza) => {
+                let form = Tree::read(stanza.span.of(buffer));
+                let form = form.as_ref().and_then(ProtectionReport::in_form);
+                form.map_or(Self::Other, Self::Configure)
+            }
             _ => Self::Other,
         };
         Some((Occupant::new(stanza.sender_in(buffer), to)?, request))
     }
 
-    /// False if [`Self::parse`] returns nothing but [`Self::Other`] for `stanza`.
+    /// False if [`Self::parse`] returns nothing but [`Self::Private`] or [`Self::Other`].
     #[inline]
     pub(super) fn may_change_join(buffer: &[u8], stanza: &Stanza) -> bool {
         match stanza.kind {
@@ -215,7 +279,11 @@ impl UserRequest {
                 None | Some(b"groupchat" | b"chat") => false,
                 Some(_) => stanza.type_in(buffer) == "error",
             },
-            StanzaKind::Iq | StanzaKind::Other => false,
+            StanzaKind::Iq => {
+                stanza.type_in(buffer) == "set"
+                    && memmem::find(stanza.span.of(buffer), MUC_OWNER.as_bytes()).is_some()
+            }
+            StanzaKind::Other => false,
         }
     }
 
@@ -273,11 +341,21 @@ impl RoomNotice {
             "error" => RoomNoticeKind::Error(RoomError::of(&tree)),
             _ => return None,
         };
+        let affiliation = details().find_map(|item| item.attribute("affiliation"));
+        let is_error = matches!(kind, RoomNoticeKind::Error(_));
         let notice = Self {
             nick: resource_of(from),
             is_self: has("110"),
             is_created: has("201"),
             is_owner: details().any(|it| it.attribute("affiliation") == Some("owner")),
+            is_moderator: details().any(|item| item.attribute("role") == Some("moderator")),
+            is_member: affiliation.map(|name| matches!(name, "member" | "admin" | "owner")),
+            protection: ProtectionReport {
+                password: has_condition(&tree, "not-authorized").then_some(true),
+                members_only: has_condition(&tree, "registration-required").then_some(true),
+            },
+            is_unread: is_error
+                && error_children(&tree).any(|child| child.text == COMMAND_NOT_RUNNING),
             bounces: tree
                 .attribute("id")
                 .and_then(|it| it.strip_prefix(REMOVAL_ID)?.parse().ok()),
@@ -301,7 +379,11 @@ impl RoomNotice {
 
     /// See [`Presence::removal`].
     pub(super) fn removal(&self, bounces: u32) -> Bytes {
-        removal(&self.stanza, ["from", "to"], bounces)
+        let tree = Tree::read(&self.stanza).unwrap_or_default();
+        let status = tree.children.iter().find(|child| child.name() == "status");
+        let reason = status.filter(|_| self.bounces.is_some());
+        let reason = reason.map_or("", |status| &status.text);
+        removal(&addresses(&tree, ["from", "to"]), reason, bounces)
     }
 }
 
@@ -343,7 +425,12 @@ impl Presence {
 
     /// The presence that tells the user that a technical fault has ended the occupancy.
     pub(super) fn removal(&self) -> Bytes {
-        removal(&self.xml, ["to", "from"], 0)
+        self.removal_because("")
+    }
+
+    pub(super) fn removal_because(&self, reason: &str) -> Bytes {
+        let tree = Tree::read(&self.xml).unwrap_or_default();
+        removal(&addresses(&tree, ["to", "from"]), reason, 0)
     }
 
     /// The user's self-ping (XEP-0410).
@@ -356,18 +443,31 @@ impl Presence {
     /// The request that destroys a room which is still locked, and changes no other (XEP-0045
     /// §10.1.3).
     pub(super) fn cancel_creation(&self) -> Bytes {
+        let query =
+            format!("<query xmlns='{MUC_OWNER}'><x xmlns='jabber:x:data' type='cancel'/></query>");
+        self.room_request("set", OWN_ID, &query)
+    }
+
+    /// The user's request for the features of the room (XEP-0045 §6.4).
+    pub(super) fn query_features(&self) -> Bytes {
+        self.room_request(
+            "get",
+            FEATURES_ID,
+            &format!("<query xmlns='{DISCO_INFO}'/>"),
+        )
+    }
+
+    fn room_request(&self, kind: &str, id: &str, payload: &str) -> Bytes {
         let tree = Tree::read(&self.xml).unwrap_or_default();
         let [from, to] = ["from", "to"].map(|it| escape(tree.attribute(it).unwrap_or_default()));
         let room = to.split('/').next().unwrap_or_default();
-        format!(
-            "<iq type='set' id='{OWN_ID}' from='{from}' to='{room}'><query xmlns='{MUC}#owner'>\
-             <x xmlns='jabber:x:data' type='cancel'/></query></iq>"
-        )
-        .into()
+        format!("<iq type='{kind}' id='{id}' from='{from}' to='{room}'>{payload}</iq>").into()
     }
 
     pub(super) fn has_password(&self) -> bool {
-        Tree::read(&self.xml).is_some_and(|it| password(&it).is_some_and(|it| !it.is_empty()))
+        memmem::find(&self.xml, b"<password>").is_some()
+            && Tree::read(&self.xml)
+                .is_some_and(|it| password(&it).is_some_and(|it| !it.is_empty()))
     }
 
     /// Without `<history/>`, a room would send its default history again.
@@ -396,12 +496,19 @@ impl Presence {
     }
 }
 
-/// `names` are the attributes of `presence` that hold the occupant address and the user.
-fn removal(presence: &[u8], names: [&str; 2], bounces: u32) -> Bytes {
-    let addresses = addresses(&Tree::read(presence).unwrap_or_default(), names);
+/// Some clients show the status as the reason, and others the item's.
+fn removal(addresses: &str, reason: &str, bounces: u32) -> Bytes {
+    let (item_end, status) = match &*escape(reason) {
+        "" => ("/>".to_owned(), String::new()),
+        text => (
+            format!("><reason>{text}</reason></item>"),
+            format!("<status>{text}</status>"),
+        ),
+    };
     format!(
         "<presence type='unavailable' id='{REMOVAL_ID}{bounces}' {addresses}><x xmlns='{MUC_USER}'>\
-         <item affiliation='none' role='none'/><status code='110'/><status code='333'/></x></presence>"
+         <item affiliation='none' role='none'{item_end}<status code='110'/><status code='333'/></x>\
+         {status}</presence>"
     )
     .into()
 }
@@ -422,8 +529,12 @@ fn addresses(stanza: &Tree, names: [&str; 2]) -> String {
 }
 
 fn has_condition(stanza: &Tree, name: &str) -> bool {
-    let error = stanza.children.iter().find(|it| it.name() == "error");
-    error.is_some_and(|it| it.children.iter().any(|it| it.name() == name))
+    error_children(stanza).any(|child| child.name() == name)
+}
+
+fn error_children(stanza: &Tree) -> impl Iterator<Item = &Tree> {
+    let error = stanza.children.iter().find(|child| child.name() == "error");
+    error.into_iter().flat_map(|error| &error.children)
 }
 
 /// Whether a server has bounced a room's message because the session no longer exists, as after a
@@ -453,73 +564,5 @@ fn without_join_element(presence: &[u8]) -> Option<Vec<u8>> {
             kept.extend_from_slice(presence.get(start..end)?);
         }
         is_skipping &= depth > 1;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn request(xml: &str) -> Option<(Arc<Occupant>, UserRequest)> {
-        UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])
-    }
-
-    fn join(xml: &str) -> Presence {
-        match request(xml) {
-            Some((_, UserRequest::Join(it))) => it,
-            _ => panic!("not a join: {xml}"),
-        }
-    }
-
-    #[test]
-    fn contract_j2_a_replayed_join_keeps_everything_but_the_history() {
-        let join = join(&format!(
-            "<presence from='U@a.test/r' to=\"R@b.test/o'n\" id='1' xmlns:m='{MUC}'><show>dnd</show>\
-             <m:x><m:history seconds='9'/><m:password>a&amp;<![CDATA[<]]></m:password></m:x>\
-             <e xmlns='urn:e'><x xmlns='{MUC}'/></e></presence>"
-        ));
-        assert_eq!(
-            join.renamed("n'\"&").unwrap().xml,
-            format!(
-                "<presence from='U@a.test/r' to=\"r@b.test/n&apos;&quot;&amp;\" id='1' xmlns:m='{MUC}'>\
-                 <show>dnd</show><e xmlns='urn:e'><x xmlns='{MUC}'/></e><x xmlns='{MUC}'>\
-                 <history maxchars='0' maxstanzas='0'/><password>a&amp;&lt;</password></x></presence>"
-            )
-        );
-        assert_eq!(
-            join.leave(),
-            "<presence type='unavailable' from='U@a.test/r' to='R@b.test/o&apos;n'/>"
-        );
-    }
-
-    #[test]
-    fn contract_j4_a_long_join_is_reduced_to_its_addresses_and_password() {
-        let status = "x".repeat(MAX_STANZA);
-        let join = join(&format!(
-            "<presence from='u@a.test/r' to='r@b.test/n'><status>{status}</status>\
-             <x xmlns='{MUC}'><password>p</password></x></presence>"
-        ));
-        assert_eq!(
-            join.xml,
-            format!(
-                "<presence from='u@a.test/r' to='r@b.test/n'><x xmlns='{MUC}'>\
-                 <history maxchars='0' maxstanzas='0'/><password>p</password></x></presence>"
-            )
-        );
-    }
-
-    #[test]
-    fn contract_j1_spellings_of_one_address_are_one_occupant() {
-        let [one, same, other] = [
-            "from='u@a.test/r' to='r@b.test/n'",
-            "from='U@A.test/&#114;' to='R@B.test'",
-            "from='u@a.test/R' to='r@b.test/n'",
-        ]
-        .map(|it| {
-            request(&format!("<presence type='unavailable' {it}/>"))
-                .unwrap()
-                .0
-        });
-        assert!(one == same && one != other);
     }
 }

@@ -9,13 +9,22 @@ use memchr::memmem;
 use switchyard_listener::{Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
-use super::join::{Join, JoinId, JoinPhase};
-use super::view::RoomInstance;
+use super::logins::Logins;
+use super::room_check::RoomCheck;
+use super::suspects::SuspectQueue;
 use crate::instances::InstanceStreamId;
+use crate::rooms::join::{Exposure, Join, JoinId, JoinPhase};
+use crate::rooms::presence::{Protection, RoomNotice};
+use crate::rooms::view::RoomInstance;
 
-pub(super) const TICK: Duration = Duration::from_secs(1);
+pub(crate) const TICK: Duration = Duration::from_secs(1);
 /// How long a connected component has to respond.
-pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(16);
+pub(crate) const RESPONSE_WAIT: Duration = Duration::from_secs(16);
+/// It gets this much more for each join beyond [`SMALL_BATCH`], because some libraries respond only
+/// after a whole read.
+const JOIN_TIME: Duration = Duration::from_secs(1);
+const SMALL_BATCH: usize = 10;
+const LARGEST_BATCH: usize = 300;
 /// For this long, a join that fails without a message is repeated at each tick. slidge refuses
 /// joins until it has logged the user in.
 const LOGIN_TIME: Duration = Duration::from_secs(30);
@@ -24,75 +33,92 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(18);
 /// Recipients are tracked up to this many more than there are replays.
 const MAX_ADDRESSED: usize = 64 * 1024;
-pub(super) const MAX_SEEN: usize = 16;
+pub(crate) const MAX_SEEN: usize = 16;
 
 /// The replays under way at this node's instances.
 #[derive(Default)]
 pub(crate) struct Replays {
-    pub(super) joins: HashMap<JoinId, Replay>,
+    pub(crate) joins: HashMap<JoinId, Replay>,
     /// What each stream has sent to each bare JID while there were replays.
-    pub(super) addressed: HashMap<(InstanceStreamId, Box<str>), Addressed>,
+    pub(crate) addressed: HashMap<(InstanceStreamId, Box<str>), Addressed>,
     /// The streams that have sent anything meanwhile, and how far each has got.
-    pub(super) streams: HashMap<InstanceStreamId, Option<Accepted>>,
+    pub(crate) streams: HashMap<InstanceStreamId, Option<Accepted>>,
     /// How many replays each stream has been sent.
     sent: HashMap<InstanceStreamId, usize>,
     /// By room.
-    pub(super) created: HashMap<Box<str>, CreatedRoom>,
+    pub(crate) created: HashMap<Box<str>, CreatedRoom>,
+    /// By stream and room.
+    checks: HashMap<(InstanceStreamId, Box<str>), RoomCheck>,
+    pub(crate) logins: Logins,
+    pub(crate) suspects: HashMap<InstanceStreamId, SuspectQueue>,
     hasher: RandomState,
 }
 
 /// The replays that a stream has accepted.
 #[derive(Clone, Copy)]
-pub(super) struct Accepted {
+pub(crate) struct Accepted {
     /// When it last accepted one.
-    pub(super) at: Instant,
-    pub(super) count: usize,
+    pub(crate) at: Instant,
+    pub(crate) count: usize,
+    /// The highest [`Replay::position`] among them.
+    pub(crate) furthest: usize,
 }
 
-pub(super) struct Replay {
-    pub(super) started: Instant,
+pub(crate) struct Replay {
+    pub(crate) started: Instant,
     /// The last attempt.
     sent: Instant,
     /// The consecutive attempts before the last that caused messages.
     noisy: u32,
     /// Those of them that caused a report again, but no temporary error.
-    pub(super) refusals: u32,
+    pub(crate) refusals: u32,
     /// When the user is told, unless it is deferred. `None` until a command has connected, which
     /// only its connector limits.
-    pub(super) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// The last temporary error.
-    pub(super) deferred: Option<Instant>,
+    pub(crate) deferred: Option<Instant>,
     /// The instance is known to have had it without accepting it.
-    pub(super) is_repeated: bool,
-    pub(super) is_pinged: bool,
+    pub(crate) is_repeated: bool,
+    pub(crate) is_pinged: bool,
     /// How many replays its stream was sent before it.
-    pub(super) position: usize,
+    pub(crate) position: usize,
     /// At the last check, the instance had accepted no more than that.
-    pub(super) is_queued: bool,
+    pub(crate) is_queued: bool,
     /// The client itself still waits for the room.
-    pub(super) is_awaited: bool,
+    pub(crate) is_awaited: bool,
+    /// It is a suspect that waits for its turn.
+    pub(crate) is_unsent: bool,
+    /// The instance has responded to its ping, or has accepted a later join.
+    pub(crate) is_reached: bool,
+    /// Its room has a [`RoomCheck`].
+    is_checked: bool,
+    /// The room has told its user of another occupant.
+    pub(crate) has_company: bool,
+    pub(crate) accepted_at: Option<Instant>,
+    /// The room's acceptance, while it cannot count yet.
+    pub(crate) withheld: Option<Box<RoomNotice>>,
 }
 
 #[derive(Default)]
-pub(super) struct Addressed {
+pub(crate) struct Addressed {
     /// The last stanza.
-    pub(super) at: Option<Instant>,
+    pub(crate) at: Option<Instant>,
     /// The last message, other than a groupchat message.
-    pub(super) messaged: Option<Instant>,
+    pub(crate) messaged: Option<Instant>,
     /// The last such message that repeated an earlier one.
     repeated: Option<Instant>,
     /// Hashes of such messages from bare JIDs.
     seen: Vec<u64>,
     /// The addresses from which the gateway reports on the attempts.
-    pub(super) reporters: Vec<String>,
+    pub(crate) reporters: Vec<String>,
 }
 
 /// A room that a replayed join has created, and that may be locked (XEP-0045 §10.1.1).
-pub(super) struct CreatedRoom {
-    pub(super) creator: JoinId,
-    pub(super) deadline: Instant,
+pub(crate) struct CreatedRoom {
+    pub(crate) creator: JoinId,
+    pub(crate) deadline: Instant,
     /// The room's response, which would make a client configure the room.
-    pub(super) response: Option<Bytes>,
+    pub(crate) response: Option<Bytes>,
 }
 
 impl Replays {
@@ -100,14 +126,26 @@ impl Replays {
         self.joins.is_empty()
     }
 
-    pub(super) fn contains(&self, id: JoinId) -> bool {
+    pub(crate) fn contains(&self, id: JoinId) -> bool {
         self.joins.contains_key(&id)
     }
 
-    /// `join` has gone to `member`. `earlier` is its former version.
-    pub(super) fn start(&mut self, earlier: &Join, member: &RoomInstance, now: Instant) {
+    /// `join` has moved to `member`. `earlier` is its former version, and `protection` that of its
+    /// room.
+    pub(crate) fn start(
+        &mut self,
+        (earlier, join): (&Join, &Join),
+        member: &RoomInstance,
+        protection: Protection,
+        now: Instant,
+    ) {
+        let is_repeated = earlier.location.stream == member.stream;
+        if let Some(replay) = self.joins.get_mut(&join.id) {
+            replay.is_repeated |= is_repeated;
+            return;
+        }
         let sent = self.sent.entry(member.stream).or_default();
-        let replay = self.joins.entry(earlier.id).or_insert_with(|| Replay {
+        let replay = Replay {
             position: std::mem::replace(sent, *sent + 1),
             started: now,
             sent: now,
@@ -115,29 +153,81 @@ impl Replays {
             refusals: 0,
             deadline: (!member.runs_command).then(|| now + RESPONSE_WAIT),
             deferred: None,
-            is_repeated: false,
+            is_repeated,
             is_pinged: false,
             is_queued: false,
             is_awaited: earlier.phase == JoinPhase::Requested,
-        });
-        replay.is_repeated |= earlier.location.stream == member.stream;
+            is_unsent: join.exposure == Exposure::Unsent,
+            is_reached: false,
+            is_checked: protection.is_protected(),
+            has_company: false,
+            accepted_at: None,
+            withheld: None,
+        };
+        if replay.is_unsent {
+            self.suspects.entry(member.stream).or_default().add(join.id);
+        }
+        if replay.is_checked {
+            let check = self
+                .checks
+                .entry((member.stream, join.occupant.room.clone()));
+            check.or_insert_with(|| RoomCheck::new(protection)).replays += 1;
+        }
+        self.logins.start(join);
+        self.joins.insert(join.id, replay);
+    }
+
+    pub(crate) fn check_of(
+        &mut self,
+        stream: InstanceStreamId,
+        room: &str,
+    ) -> Option<&mut RoomCheck> {
+        (!self.checks.is_empty()).then(|| self.checks.get_mut(&(stream, room.into())))?
+    }
+
+    /// The extra time that `stream` gets for the replays that it has been sent.
+    pub(crate) fn batch_time(&self, stream: InstanceStreamId) -> Duration {
+        let sent = self.sent.get(&stream).copied().unwrap_or(0);
+        JOIN_TIME * sent.saturating_sub(SMALL_BATCH).min(LARGEST_BATCH) as u32
     }
 
     /// The instance has accepted the replay of `join`.
-    pub(super) fn accept(&mut self, join: &Join, at: Instant) {
+    pub(crate) fn accept(&mut self, join: &Join, at: Instant) {
+        let Some(replay) = self.joins.get_mut(&join.id) else {
+            return;
+        };
+        replay.accepted_at = Some(at);
         let accepted = self.streams.entry(join.location.stream).or_default();
+        let furthest = accepted
+            .map_or(0, |accepted| accepted.furthest)
+            .max(replay.position);
         let count = accepted.map_or(0, |it| it.count) + 1;
-        *accepted = Some(Accepted { at, count });
+        *accepted = Some(Accepted {
+            at,
+            count,
+            furthest,
+        });
     }
 
-    pub(super) fn end(&mut self, join: &Join) {
-        if self.joins.remove(&join.id).is_none() {
+    pub(crate) fn end(&mut self, join: &Join) {
+        let Some(replay) = self.joins.remove(&join.id) else {
             return;
+        };
+        let (stream, room) = (join.location.stream, &join.occupant.room);
+        if let Some(check) = self.check_of(stream, room).filter(|_| replay.is_checked) {
+            check.replays -= 1;
+            if check.replays == 0 {
+                self.checks.remove(&(stream, room.clone()));
+            }
         }
+        if let Some(queue) = self.suspects.get_mut(&stream) {
+            queue.remove(join.id);
+        }
+        self.logins.end(join);
         if self.created_by(join).is_some() {
             self.created.remove(&join.occupant.room);
         }
-        if let Some(addressed) = self.addressed.get_mut(&pair(join)) {
+        if let Some(addressed) = self.addressed.get_mut(&join.stream_and_user()) {
             addressed.reporters.clear();
         }
         if self.joins.is_empty() {
@@ -181,15 +271,23 @@ impl Replays {
         true
     }
 
-    pub(super) fn created_by(&self, join: &Join) -> Option<&CreatedRoom> {
+    pub(crate) fn created_by(&self, join: &Join) -> Option<&CreatedRoom> {
         let created = self.created.get(&join.occupant.room);
         created.filter(|it| it.creator == join.id)
     }
 }
 
 impl Replay {
+    /// Starts the timers of a suspect whose turn has come.
+    pub(crate) fn note_sent(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_unsent) {
+            (self.started, self.sent) = (now, now);
+            self.deadline = self.deadline.and(Some(now + RESPONSE_WAIT));
+        }
+    }
+
     /// Whether the next attempt is due.
-    pub(super) fn repeats(&mut self, addressed: Option<&Addressed>, now: Instant) -> bool {
+    pub(crate) fn repeats(&mut self, addressed: Option<&Addressed>, now: Instant) -> bool {
         let (messaged, repeated) = addressed.map_or((None, None), |it| (it.messaged, it.repeated));
         let since = |time: Instant, event: Option<Instant>| event.is_some_and(|it| it >= time);
         self.is_repeated |= since(self.started, messaged) || self.deferred.is_some();
@@ -206,10 +304,6 @@ impl Replay {
         }
         is_due
     }
-}
-
-pub(super) fn pair(join: &Join) -> (InstanceStreamId, Box<str>) {
-    (join.location.stream, join.occupant.bare_user().into())
 }
 
 /// Reports can differ in their ids and timestamps.

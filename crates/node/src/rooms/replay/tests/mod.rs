@@ -1,5 +1,9 @@
 //! Takeovers on one node, with simulated time and a gateway that behaves like biboumi 9.0.
 
+mod crashes;
+mod protection;
+mod scale;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,9 +12,10 @@ use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
 use crate::instances::InstanceStreamId;
-use crate::rooms::presence::{RoomError, is_own_response};
+use crate::rooms::presence::{RoomReport, is_own_response};
+use crate::rooms::replication::{decode, encode};
 use crate::rooms::{
-    DomainView, JoinLocation, Occupant, RoomInstance, RoomNotice, Rooms, UserRequest,
+    CrashCount, DomainView, JoinLocation, RoomInstance, RoomNotice, Rooms, UserRequest,
 };
 use crate::stanzas::stanzas_in;
 
@@ -37,6 +42,8 @@ struct Takeover {
     stream: Option<u64>,
     runs_command: bool,
     is_cut_off: bool,
+    /// The route to the users has no backlog.
+    is_clear: bool,
     /// What the instance has yet to handle, what users have got, and what has bounced.
     inbox: Vec<String>,
     to_users: Vec<String>,
@@ -83,6 +90,7 @@ impl Takeover {
             stream: Some(1),
             runs_command: false,
             is_cut_off: false,
+            is_clear: true,
             inbox: Vec::new(),
             to_users: Vec::new(),
             bounced: Vec::new(),
@@ -105,6 +113,22 @@ impl Takeover {
         self
     }
 
+    /// The instance ends, and another starts on a node that has only the replicated record.
+    fn move_to_another_node(&mut self) {
+        let mut other = Rooms::new(NodeId(self.rooms.own.0 + 1));
+        for (_, change) in self.rooms.since(0) {
+            other.merge(decode(encode(change)).unwrap(), self.now);
+        }
+        self.rooms = other;
+        self.replace();
+    }
+
+    fn replace(&mut self) {
+        self.stream = self.stream.map(|id| id + 1);
+        self.inbox.clear();
+        self.step();
+    }
+
     fn location(&self) -> JoinLocation {
         let id = self.stream.unwrap();
         JoinLocation {
@@ -113,6 +137,7 @@ impl Takeover {
             connection: (NodeId(0), RegistrationId(id)),
             revision: id,
             hold: HOLD,
+            crashes: CrashCount::default(),
         }
     }
 
@@ -122,9 +147,13 @@ impl Takeover {
         if matches!(request.1, UserRequest::Leave) {
             self.rooms.leave(&request.0, self.now);
         }
-        if self.rooms.must_wait(&request.0, location.stream) {
+        if let Some(join) = self
+            .rooms
+            .gate_for(&request.0, &request.1, location.stream)
+            .cloned()
+        {
             let delivery = Delivery::reply(Bytes::from(xml.to_owned()), 1);
-            self.rooms.hold(&request.0, delivery, self.now);
+            self.rooms.hold(&join, &request.0, delivery, self.now);
         } else {
             self.inbox.push(xml.to_owned());
         }
@@ -134,10 +163,11 @@ impl Takeover {
     fn room_sends(&mut self, xml: &str) {
         let (bytes, stream, now) = (xml.as_bytes(), self.location().stream, self.now);
         let (stanza, rooms) = (&stanzas_in(bytes)[0], &mut self.rooms);
-        if is_own_response(bytes, stanza) {
-            let occupant = Occupant::receiving(bytes, stanza).unwrap();
-            rooms.ping_response(stream, (&occupant, RoomError::parse(bytes, stanza)), now);
-        } else if rooms.replays.observe(stream, (bytes, stanza), now)
+        if let Some(report) = RoomReport::parse(bytes, stanza) {
+            rooms.report(stream, report, now);
+        }
+        if !is_own_response(bytes, stanza)
+            && rooms.replays.observe(stream, (bytes, stanza), now)
             && RoomNotice::parse(bytes, stanza).is_none_or(|it| rooms.notice(stream, it, now))
         {
             self.to_users.push(xml.to_owned());
@@ -167,6 +197,7 @@ impl Takeover {
         let rooms = &mut self.rooms;
         rooms.reconcile(&Domain::prepare("muc.test").unwrap(), &view, self.now);
         rooms.resend_removals(self.now);
+        rooms.tell_departures(&mut |_| self.is_clear, self.now);
         rooms.trim(self.now);
         let (inbox, gates) = (&mut self.inbox, &mut rooms.gates);
         self.bounced
@@ -512,4 +543,55 @@ fn contract_j3_the_old_copys_last_stanzas_do_not_count_as_the_new_commands() {
     it.stream = Some(2);
     it.wait(60);
     assert!(it.presence("amy").is_empty());
+}
+
+fn private(user: &str, to: &str) -> String {
+    format!("<message type='chat' from='{user}@a.test/phone' to='{to}@muc.test'/>")
+}
+
+#[test]
+fn contract_j2_private_messages_wait_for_a_join_on_their_network_or_bounce() {
+    for (seconds, arrives) in [(30, true), (430, false)] {
+        let mut it = Takeover::of(&["amy"], "").started();
+        let others = [private("bob", "joe%irc"), private("amy", "joe%other")];
+        let own = [private("amy", "joe%irc"), private("amy", "irc")];
+        own.iter().chain(&others).for_each(|xml| it.user_sends(xml));
+        it.run(Network::HoldsName, seconds);
+        assert_eq!(
+            Vec::from_iter(it.inbox.extract_if(.., |xml| xml.starts_with("<message"))),
+            others
+        );
+        it.run(Network::Open, 25);
+        assert_eq!(if arrives { it.inbox } else { it.bounced }, own);
+    }
+}
+
+#[test]
+fn contract_j2_any_accepted_join_releases_private_messages() {
+    let second = |xml: String| xml.replace("#a%", "#b%");
+    let mut it = Takeover::of(&["amy"], "");
+    it.stream = Some(1);
+    it.user_sends(&second(join("amy", "")));
+    it.room_sends(&second(present("amy", "")));
+    it.replace();
+    it.inbox.clear();
+    it.user_sends(&message("waits"));
+    it.user_sends(&private("amy", "one%irc"));
+    assert!(it.inbox.is_empty());
+    it.room_sends(&second(present("amy", "")));
+    it.step();
+    it.user_sends(&private("amy", "two%irc"));
+    assert_eq!(
+        it.inbox,
+        [private("amy", "one%irc"), private("amy", "two%irc")]
+    );
+}
+
+#[test]
+fn contract_j1_a_join_that_was_refused_to_the_bare_jid_is_not_replayed() {
+    let mut it = Takeover::of(&[], "").started();
+    it.user_sends(&join("eve", ""));
+    it.room_sends(&error("eve", "", "not-authorized"));
+    it.replace();
+    assert_eq!((it.presence("eve"), it.inbox.len()), (vec!["error"], 0));
 }

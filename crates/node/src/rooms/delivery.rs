@@ -1,0 +1,224 @@
+//! Passes the stanzas for an instance through the record and its gates (contract J1, J2).
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use switchyard_listener::{Decision, Domain, Outbox, Stanza, jid};
+use tokio::time::Instant;
+
+use super::guards::gates::ReleasedDelivery;
+use super::join::{CrashCount, JoinLocation};
+use super::presence::{Occupant, UserRequest};
+use super::rejoin::{Rejoin, RoomRouter};
+use super::state::Rooms;
+use crate::instances::{InstanceStreamId, LocalInstance};
+use crate::stanzas::{FramedDelivery, split};
+
+/// The result of queueing a delivery for an instance.
+pub(crate) trait PushOutcome {
+    /// Gives `delivery` to `keep` instead of `outbox`, unless its sender can wait for room there.
+    fn divert(
+        delivery: FramedDelivery,
+        outbox: &Arc<Outbox>,
+        keep: impl FnOnce(FramedDelivery),
+    ) -> Self;
+
+    /// Whether the stanzas were accepted.
+    fn is_taken(&self) -> bool;
+}
+
+/// A delivery that has passed the record. The egress takes no other, so no path to an instance can
+/// skip [`Rejoin::deliver_after_joins`].
+pub(crate) struct Recorded(FramedDelivery);
+
+impl Recorded {
+    pub(crate) fn into_framed(self) -> FramedDelivery {
+        self.0
+    }
+}
+
+impl From<ReleasedDelivery> for Recorded {
+    fn from(released: ReleasedDelivery) -> Self {
+        Self(released.delivery.into())
+    }
+}
+
+impl Deref for Recorded {
+    type Target = FramedDelivery;
+
+    fn deref(&self) -> &FramedDelivery {
+        &self.0
+    }
+}
+
+impl DerefMut for Recorded {
+    fn deref_mut(&mut self) -> &mut FramedDelivery {
+        &mut self.0
+    }
+}
+
+impl Rejoin {
+    /// Queues `delivery` for `instance` with `push`, after replaying the joins that its senders
+    /// need.
+    #[inline]
+    pub(crate) fn deliver_after_joins<T: PushOutcome>(
+        &self,
+        router: &dyn RoomRouter,
+        instance: Option<&LocalInstance>,
+        delivery: FramedDelivery,
+        push: impl FnOnce(Recorded) -> T,
+    ) -> T {
+        match instance.filter(|it| it.rejoins()) {
+            Some(instance) => self.push_behind_joins(router, instance, delivery, push),
+            None => push(Recorded(delivery)),
+        }
+    }
+
+    fn push_behind_joins<T: PushOutcome>(
+        &self,
+        router: &dyn RoomRouter,
+        instance: &LocalInstance,
+        delivery: FramedDelivery,
+        push: impl FnOnce(Recorded) -> T,
+    ) -> T {
+        let topology = &self.cluster.topology;
+        let location = JoinLocation {
+            moves: 0,
+            stream: instance.stream().id(topology.own_node()),
+            connection: (topology.own_node(), instance.registration),
+            revision: topology.revision(),
+            hold: instance.hold,
+            crashes: CrashCount::default(),
+        };
+        // Messages and iqs matter only while a join is elsewhere or being replayed.
+        let domains = recipient_domains(&delivery);
+        let is_steady = |rooms: &Rooms| {
+            domains
+                .iter()
+                .all(|it| rooms.is_steady(it, location.stream))
+        };
+        let was_steady = is_steady(&self.state.lock().rooms);
+        let mut requests = requests_in(&delivery, instance, was_steady);
+        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
+        // The lock is held throughout, so that the instance's response finds the join in the
+        // record.
+        self.with_rooms(router, |joins| {
+            for (occupant, request) in &requests {
+                if matches!(request, UserRequest::Leave) {
+                    joins.rooms.leave(occupant, now);
+                }
+            }
+            if joins.checked != Some(self.cluster.generation()) {
+                self.reconcile(router, joins);
+            }
+            let rooms = &mut joins.rooms;
+            if was_steady && !is_steady(rooms) {
+                requests = requests_in(&delivery, instance, false);
+            }
+            for (occupant, request) in &requests {
+                rooms.resume_wait(occupant, &location);
+                if !matches!(request, UserRequest::Join(_))
+                    && rooms.is_on_other_stream(occupant, location.stream)
+                {
+                    router.view(&occupant.domain, &mut |view| {
+                        if let Some(member) =
+                            view.members.iter().find(|it| it.stream == location.stream)
+                        {
+                            rooms.catch_up(occupant, member, view, now);
+                        }
+                    });
+                }
+            }
+            self.send_to_instances(router, joins);
+            let rooms = &mut joins.rooms;
+            let (outbox, stream) = (&instance.outbox, location.stream);
+            let mut gates = requests
+                .iter()
+                .map(|(user, request)| rooms.gate_for(user, request, stream));
+            // Replayed joins can fill the outbox, which must not make other stanzas bounce.
+            let is_diverted =
+                gates.any(|gate| gate.is_some()) || outbox.is_at_hard_limit() && !is_steady(rooms);
+            let result = match domains.first().filter(|_| is_diverted) {
+                Some(domain) => T::divert(delivery, outbox, |kept| {
+                    hold(router, rooms, (domain, stream), kept)
+                }),
+                None => push(Recorded(delivery)),
+            };
+            if result.is_taken() {
+                for request in requests {
+                    rooms.delivered(location, request, (now, time));
+                }
+            }
+            result
+        })
+    }
+}
+
+/// The domains that `delivery` is for: usually one.
+fn recipient_domains(delivery: &FramedDelivery) -> Vec<Domain> {
+    let (mut domains, mut last): (_, &[u8]) = (Vec::new(), b"");
+    for stanza in delivery.stanzas() {
+        let spelling = jid::domain_of(stanza.recipient_in(&delivery.bytes));
+        if std::mem::replace(&mut last, spelling) != spelling {
+            domains.extend(jid::prepared_domain(spelling));
+        }
+    }
+    domains
+}
+
+/// The requests that the access rule of `instance` admits. With `only_changes`, those that can
+/// change a join.
+fn requests_in(
+    delivery: &FramedDelivery,
+    instance: &LocalInstance,
+    only_changes: bool,
+) -> Vec<(Arc<Occupant>, UserRequest)> {
+    let (bytes, access) = (&delivery.bytes, instance.outbox.access());
+    let is_wanted = |stanza: &&Stanza| {
+        (!only_changes || UserRequest::may_change_join(bytes, stanza))
+            && (access.as_ref())
+                .is_none_or(|it| it.decide(stanza.sender_in(bytes)) != Decision::Deny)
+    };
+    let stanzas = delivery.stanzas().iter().filter(is_wanted);
+    stanzas
+        .filter_map(|it| UserRequest::parse(bytes, it))
+        .collect()
+}
+
+/// Takes `delivery` over, and puts the stanzas that must wait behind their gates.
+fn hold(
+    router: &dyn RoomRouter,
+    rooms: &mut Rooms,
+    (domain, stream): (&Domain, InstanceStreamId),
+    mut delivery: FramedDelivery,
+) {
+    // A link cannot report on stanzas that are written out of order.
+    if let Some(receipt) = delivery.take_receipt() {
+        receipt.written();
+        router.adopt(delivery.unframed());
+    }
+    let bytes = delivery.bytes.clone();
+    let parts = split(delivery, |stanza| {
+        let (occupant, request) = UserRequest::parse(&bytes, stanza)?;
+        let join = rooms.gate_for(&occupant, &request, stream)?;
+        // Each waits for its own time.
+        Some((stanza.span.start, join.clone(), occupant))
+    });
+    for (gate, mut delivery) in parts {
+        match gate {
+            Some((_, join, occupant)) => {
+                // A slice would keep its whole read buffer.
+                delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
+                rooms.hold(&join, &occupant, delivery, Instant::now());
+            }
+            None => rooms.gates.pass(ReleasedDelivery {
+                domain: domain.clone(),
+                stream: Some(stream),
+                delivery,
+            }),
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The state that keeps a replay from doing harm. [`Rooms`](super::Rooms) owns it, and `replay/`
+//! acts on it. No I/O.
+//!
+//! | File | Keeps track of |
+//! |---|---|
+//! | `attempts.rs` | each replayed join, and what the instance has sent meanwhile |
+//! | `gates.rs` | the stanzas that wait for a join |
+//! | `logins.rs` | the users whose private messages must wait too |
+//! | `room_check.rs` | whether a room has kept its password or members-only setting |
+//! | `suspects.rs` | the joins that may be crashing the instance |
+
+pub(super) mod attempts;
+pub(super) mod gates;
+pub(super) mod logins;
+pub(super) mod room_check;
+pub(super) mod suspects;

@@ -1,0 +1,103 @@
+//! Finds the join that makes instances crash (contract J7).
+//!
+//! Each crash counts against all joins that the instance had just been given. After two, such a
+//! join is a *suspect*. Suspects are replayed one at a time, so that the third crash has few.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::rooms::join::{CrashCount, Exposure, Join, JoinId, JoinPhase};
+
+const MAX_CRASHES: u8 = 3;
+/// A crash this soon after a room's acceptance still counts against the join.
+pub(crate) const PROBATION: Duration = Duration::from_millis(1500);
+/// A later crash cannot be told from a restart, so a join gets more of those.
+const MAX_SHORT_RUNS: u8 = 10;
+const SHORT_RUN: Duration = Duration::from_secs(60);
+/// The longest time between two suspects.
+const MAX_SPACING: Duration = PROBATION.saturating_add(Duration::from_millis(250));
+/// The pauses after all responses add up to this at most, and the waits for them to the second.
+const TOTAL_PAUSE: Duration = Duration::from_secs(10);
+const TOTAL_WAIT: Duration = Duration::from_secs(120);
+
+impl CrashCount {
+    pub(crate) const fn is_suspect(self) -> bool {
+        self.immediate >= MAX_CRASHES - 1
+    }
+
+    /// The count of `join` after its instance has ended. By then it had been in its phase for `age`.
+    pub(crate) fn after_loss(join: &Join, age: Duration) -> Self {
+        let before = join.location.crashes;
+        let immediate = match (join.phase, join.exposure) {
+            (JoinPhase::Joined, _) if age >= SHORT_RUN => return Self::default(),
+            (JoinPhase::Joined, exposure) if age >= PROBATION || exposure != Exposure::Sent => 0,
+            // It has passed its probation.
+            (JoinPhase::Joined, _) if before.is_suspect() => 1,
+            (_, Exposure::Unsent) => return before,
+            _ => before.immediate.saturating_add(1),
+        };
+        let short_runs = before.short_runs.saturating_add(1);
+        Self {
+            immediate,
+            short_runs,
+        }
+    }
+
+    /// The number of crashes, if the join must end for them. With `has_excuse`, another suspect is
+    /// the more likely cause of the last.
+    pub(crate) fn fatal(self, has_excuse: bool) -> Option<u8> {
+        match self.immediate >= MAX_CRASHES + u8::from(has_excuse) {
+            true => Some(self.immediate),
+            false => (self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs),
+        }
+    }
+}
+
+/// The suspects that one stream has yet to get, oldest first.
+#[derive(Default)]
+pub(crate) struct SuspectQueue {
+    waiting: BTreeSet<JoinId>,
+    total: u32,
+    /// The last one that was sent, until the instance responds to it.
+    unanswered: Option<JoinId>,
+    /// When it was sent, or got that response.
+    since: Option<Instant>,
+}
+
+impl SuspectQueue {
+    pub(super) fn add(&mut self, id: JoinId) {
+        self.total += u32::from(self.waiting.insert(id));
+    }
+
+    pub(super) fn remove(&mut self, id: JoinId) {
+        self.waiting.remove(&id);
+        self.unanswered.take_if(|last| *last == id);
+    }
+
+    pub(crate) fn first(&self) -> Option<JoinId> {
+        self.waiting.first().copied()
+    }
+
+    pub(crate) const fn unanswered(&self) -> Option<JoinId> {
+        self.unanswered
+    }
+
+    pub(crate) fn sent(&mut self, id: JoinId, now: Instant) {
+        self.waiting.remove(&id);
+        (self.unanswered, self.since) = (Some(id), Some(now));
+    }
+
+    pub(crate) fn responded(&mut self, id: JoinId, now: Instant) {
+        if self.unanswered.take_if(|last| *last == id).is_some() {
+            self.since = Some(now);
+        }
+    }
+
+    /// The time before which the next suspect must not be sent.
+    pub(crate) fn next_at(&self) -> Option<Instant> {
+        let total = self.unanswered.map_or(TOTAL_PAUSE, |_| TOTAL_WAIT);
+        Some(self.since? + (total / self.total.max(1)).min(MAX_SPACING))
+    }
+}

@@ -1,0 +1,139 @@
+//! Joins that make the instance crash.
+
+use fastrand::Rng;
+use switchyard_listener::internal::COMMAND_NOT_RUNNING;
+
+use super::{Takeover, Tree, error, join, present};
+
+/// When a gateway crashes on a join.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Crash {
+    AtOnce,
+    /// Its responses to the whole read are lost too.
+    BeforeWriting,
+    /// So many steps after it has accepted the join.
+    After(u32),
+}
+
+/// Runs gateways that crash on the joins of users named `bad…`, and returns how many have.
+fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
+    let (mut crashes, mut dies_at) = (0, None);
+    for step in 0..1600 {
+        let mut responses = Vec::new();
+        for stanza in std::mem::take(&mut takeover.inbox) {
+            let tree = Tree::read(stanza.as_bytes()).unwrap();
+            let (user, _) = tree.attribute("from").unwrap().split_once('@').unwrap();
+            if dies_at == Some(step) || tree.attribute("type").is_some() {
+                continue;
+            }
+            responses.push(present(user, ""));
+            match crash {
+                _ if !user.starts_with("bad") => continue,
+                Crash::AtOnce => drop(responses.pop()),
+                Crash::BeforeWriting => responses.clear(),
+                Crash::After(steps) => drop(dies_at.get_or_insert(step + steps)),
+            }
+            dies_at.get_or_insert(step);
+        }
+        responses.iter().for_each(|xml| takeover.room_sends(xml));
+        let dies = dies_at.take_if(|at| *at == step).is_some();
+        crashes += u32::from(dies);
+        match (dies, changes_nodes) {
+            (false, _) => takeover.step(),
+            (true, false) => takeover.replace(),
+            (true, true) => takeover.move_to_another_node(),
+        }
+    }
+    crashes
+}
+
+#[test]
+fn contract_j7_a_join_ends_after_three_crashes_and_the_others_stay() {
+    for seed in 0..200 {
+        let mut random = Rng::with_seed(seed);
+        let kinds = [
+            Crash::AtOnce,
+            Crash::BeforeWriting,
+            Crash::After(random.u32(..5)),
+        ];
+        let (crash, is_new) = (kinds[seed as usize % 3], random.bool());
+        let count = random.usize(..if seed % 3 == 2 { 5 } else { 40 });
+        let others = Vec::from_iter((0..count).map(|number| format!("user{number}")));
+        let mut users = Vec::from_iter(others.iter().map(String::as_str));
+        if !is_new {
+            users.insert(random.usize(..=count), "bad");
+        }
+        let mut takeover = Takeover::of(&users, "");
+        takeover.stream = Some(1);
+        takeover.wait(random.u32(..3));
+        match is_new {
+            true => takeover.user_sends(&join("bad", "")),
+            false => takeover.replace(),
+        }
+        let crashes = run(&mut takeover, crash, random.bool());
+        assert!((2..=3).contains(&crashes), "seed {seed}: {crashes}");
+        assert_eq!(
+            takeover.presence("bad").last(),
+            Some(&"removed"),
+            "seed {seed}"
+        );
+        assert!(
+            takeover
+                .to_users
+                .concat()
+                .contains("<status>The service failed")
+        );
+        for user in &others {
+            let told = takeover.presence(user);
+            assert!(
+                told.contains(&"present") && !told.contains(&"removed"),
+                "seed {seed}: {user}"
+            );
+        }
+        assert_eq!(takeover.rooms.len(), count, "seed {seed}");
+    }
+}
+
+#[test]
+fn contract_j7_late_crashes_and_several_causes_are_bounded_too() {
+    let mut late = Takeover::of(&[], "").started();
+    late.user_sends(&join("bad", ""));
+    assert_eq!(run(&mut late, Crash::After(80), false), 10);
+    assert_eq!(late.presence("bad").last(), Some(&"removed"));
+
+    let mut several = Takeover::of(&["bad1", "amy", "bad2"], "").started();
+    assert_eq!(run(&mut several, Crash::AtOnce, true), 3);
+    assert!(several.rooms.len() == 1 && !several.presence("amy").contains(&"removed"));
+}
+
+#[test]
+fn contract_j7_restarts_that_the_join_has_not_caused_do_not_end_it() {
+    // Each instance ends so many seconds after Amy is back.
+    for (seconds, restarts) in [(0, 8), (61, 30)] {
+        let mut takeover = Takeover::of(&["amy"], "").started();
+        for round in 0..restarts {
+            takeover.room_sends(&present("amy", ""));
+            while takeover.presence("amy").len() == round {
+                takeover.step();
+            }
+            takeover.wait(seconds);
+            takeover.replace();
+        }
+        assert_eq!(takeover.presence("amy"), vec!["present"; restarts]);
+    }
+}
+
+#[test]
+fn contract_j7_a_command_that_never_got_the_join_does_not_count() {
+    let mut takeover = Takeover::of(&["amy"], "").started();
+    let text = format!("<text>{COMMAND_NOT_RUNNING}</text></error>");
+    for _ in 0..20 {
+        takeover
+            .room_sends(&error("amy", "/r", "remote-server-timeout").replace("</error>", &text));
+        takeover.move_to_another_node();
+    }
+    assert_eq!(
+        (takeover.presence("amy").len(), takeover.inbox.len()),
+        (0, 1)
+    );
+}

@@ -1,0 +1,95 @@
+//! Takeovers and records with many joins.
+
+use std::collections::HashSet;
+
+use super::{InstanceStreamId, Instant, NodeId, Rooms, Takeover, error, present};
+use crate::rooms::{JoinChange, JoinId};
+
+fn crowd(count: usize) -> (Takeover, Vec<String>) {
+    let users = Vec::from_iter((0..count).map(|number| format!("user{number}")));
+    let takeover = Takeover::of(&Vec::from_iter(users.iter().map(String::as_str)), "");
+    (takeover.started(), users)
+}
+
+#[test]
+fn contract_j3_joins_wait_for_an_instance_that_responds_after_the_whole_read() {
+    let (mut takeover, users) = crowd(100);
+    takeover.wait(90);
+    for user in &users {
+        takeover.room_sends(&present(user, ""));
+        assert_eq!(takeover.presence(user), ["present"]);
+    }
+    let (mut ignored, _) = crowd(100);
+    ignored.wait(110);
+    assert!(
+        users
+            .iter()
+            .all(|user| ignored.presence(user) == ["removed"])
+    );
+}
+
+#[test]
+fn contract_j5_removals_come_first_and_departures_wait_for_their_route() {
+    let (mut takeover, users) = crowd(400);
+    takeover.is_clear = false;
+    for (index, user) in users.iter().enumerate() {
+        match index % 4 {
+            0 => takeover.room_sends(&present(user, "")),
+            _ => takeover.room_sends(&error(user, "", "forbidden")),
+        }
+        if index % 50 == 0 {
+            takeover.step();
+        }
+    }
+    takeover.wait(5);
+    let unavailable = takeover
+        .to_users
+        .drain(..)
+        .filter(|xml| xml.contains("'unavailable'"));
+    assert_eq!(
+        Vec::from_iter(unavailable.map(|xml| xml.contains("'333'"))),
+        [true; 300]
+    );
+    takeover.is_clear = true;
+    let mut departures = HashSet::new();
+    for _ in 0..60 {
+        takeover.step();
+        assert!(takeover.to_users.len() <= 1024);
+        assert!(
+            takeover
+                .to_users
+                .drain(..)
+                .all(|xml| departures.insert(xml))
+        );
+    }
+    assert_eq!(departures.len(), 300 * 100);
+    assert_eq!(takeover.rooms.notices.departures.next_due(), None);
+}
+
+#[test]
+fn contract_j4_replication_settles_after_more_ends_than_a_node_remembers() {
+    let (mut nodes, now) = ([0, 1].map(|id| Rooms::new(NodeId(id))), Instant::now());
+    let end = |rooms: &mut Rooms, time| {
+        let id = JoinId {
+            time,
+            node: NodeId(0),
+        };
+        rooms.merge(JoinChange::End(id, InstanceStreamId(1, 0)), now);
+    };
+    (0..70_000).for_each(|time| end(&mut nodes[0], time));
+    // The second node has restarted, and more joins end while it gets the record.
+    let (mut copied, mut sent) = ([0; 2], 0);
+    for round in 0..300 {
+        let from = round as usize % 2;
+        let changes = Vec::from_iter(nodes[from].since(copied[from]).take(800));
+        sent = changes.len();
+        for (position, change) in changes {
+            nodes[1 - from].merge(change, now);
+            copied[from] = position;
+        }
+        if round < 10 {
+            (0..200).for_each(|time| end(&mut nodes[0], 70_000 + 200 * round + time));
+        }
+    }
+    assert_eq!(sent, 0);
+}
