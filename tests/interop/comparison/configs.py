@@ -29,7 +29,7 @@ def delegates(server):
     return {route.domain(role): route.namespaces(role) for route in server.routes[:2] for role in DELEGATES}
 
 
-def prosody(directory):
+def prosody(directory, more_domains):
     """The `before` and `after` arguments of `servers.prosody`."""
     before = f"""
 component_interfaces = {{ "{PROSODY.address}" }}
@@ -55,6 +55,7 @@ allow_unencrypted_plain_auth = true
     for route in PROSODY.routes[:2]:
         for role in ROLES:
             lines += [f'Component "{route.domain(role)}"', options.get(role, "")]
+    lines += [f'Component "{domain}"' for domain in more_domains]
     return before, "\n".join(lines)
 
 
@@ -82,7 +83,7 @@ access_rules: {json.dumps(rules)}
     return "".join(f"  - {json.dumps(service | listener)}\n" for listener in listeners), after
 
 
-def node(name):
+def node(name, declared):
     address = NODES[name]
     text = f"""
 node = {{name = "{name}", data_dir = "{name}"}}
@@ -109,4 +110,6 @@ tls = {{mode = "starttls_required", verify_mode = "peer", cacertfile = "ca.pem",
         for (port, option), domains in sections.items():
             text += f'[[uplink]]\nserver = "{server.address}:{port}"\npassword = "{SECRET}"\n'
             text += f"domains = {json.dumps(domains)}\n{option}\n"
+    for domain in declared:
+        text += f'[[component]]\ndomain = "{domain}"\npassword = "{SECRET}"\nserver = "{PROSODY.address}:5347"\n'
     return text

@@ -21,6 +21,8 @@ class Deployment:
         self.peers = {}
         # Per domain, the node that opened its uplink.
         self.holders = {}
+        # Further components of Prosody, and whether the nodes declare them.
+        self.more_domains = {}
 
     async def start_servers(self):
         home = self.directory
@@ -28,7 +30,8 @@ class Deployment:
         for domain in (PROSODY.domain, EJABBERD.domain, CLUSTER_DOMAIN):
             authority.issue(domain, domain, f"*.{domain}")
         self.programs.append(servers.dns(home, configs.dns()))
-        self.programs.append(servers.prosody(home, PROSODY.domain, PROSODY.address, False, *configs.prosody(home)))
+        prosody = configs.prosody(home, self.more_domains)
+        self.programs.append(servers.prosody(home, PROSODY.domain, PROSODY.address, False, *prosody))
         self.programs.append(servers.ejabberd(home, EJABBERD.domain, EJABBERD.address, *configs.ejabberd()))
         for server in SERVERS:
             self.peers[server] = await connected(f"peer.{server.domain}", (server.address, server.port("peer")))
@@ -36,7 +39,7 @@ class Deployment:
     async def start_cluster(self):
         for name, address in NODES.items():
             config = self.directory / f"{name}.toml"
-            config.write_text(configs.node(name))
+            config.write_text(configs.node(name, filter(self.more_domains.get, self.more_domains)))
             node = servers.Program(name, [self.binary, "serve", "--config", config], config.with_suffix(".log"))
             self.programs.append(node)
             servers.wait_for_port(address, NODE_PORT, node)
@@ -49,7 +52,7 @@ class Deployment:
         self.holders = {
             stream["own"]: stream["node"] for stream in json.loads(done.stdout)["streams"]
             if (stream["direction"], stream["state"]) == ("uplink", "open")}
-        expect(len(self.holders), len(ROLES) * len(SERVERS))
+        expect(len(self.holders), len(ROLES) * len(SERVERS) + sum(self.more_domains.values()))
 
     def address(self, route, role, port=NODE_PORT, offset=1):
         """Where a component connects. Offset 0 is the node with the server's stream; 1 and 2 are the other nodes."""

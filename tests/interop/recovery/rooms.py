@@ -6,7 +6,7 @@ import os
 import shutil
 import signal
 
-from comparison.endpoints import Client, condition
+from comparison.endpoints import Client, body, condition
 from comparison.rooms import codes, join, say
 from driver import page
 from driver.report import expect
@@ -70,7 +70,35 @@ async def takeover(trial: Trial, locks: bool) -> None:
         await trial.check("they talk", say(clients[0], ROOM, "still here", clients))
 
 
+async def protected(trial: Trial, fields: dict[str, str]) -> None:
+    """The owner protects the room after entering it. This jabber-muc sends no status 201."""
+    owner, outsider, *_ = await start(trial, locks=False)
+    assert await join(owner, ROOM, "owner")
+    values = "".join(f"<field var='muc#roomconfig_{name}'><value>{it}</value></field>" for name, it in fields.items())
+    request = owner.post("iq", ROOM, INSTANT_ROOM.replace("/>", f">{values}</x>"), type="set")
+    expect(condition(await owner.expect_id("the configuration", request)), None)
+    expect(await join(outsider, ROOM, "outsider"), None)
+    trial.note("jabber-muc is killed")
+    for pid in trial.deployment.machines["gateway1"].pids("mu-conference"):
+        os.kill(pid, signal.SIGKILL)
+
+    async def is_told() -> None:
+        notice = await owner.expect("a notice", lambda stanza: "110" in codes(stanza))
+        expect(codes(notice), ["110", "333"])
+        assert "password or members-only" in notice.findtext("{*}status")
+
+    async def keeps_secret() -> None:
+        assert await join(outsider, ROOM, "outsider")
+        secret = owner.post("message", ROOM, "<body>secret</body>", type="groupchat")
+        assert condition(await owner.expect_id("a bounce", secret)), "the room took the message"
+        assert "secret" not in map(body, outsider.received)
+    await trial.check("the owner is told why the room is gone", is_told())
+    await trial.check("an outsider reads nothing of the owner's", keeps_secret())
+
+
 SCENARIOS: dict[str, Scenario] = {
     "locked-room": functools.partial(takeover, locks=True),
     "open-room": functools.partial(takeover, locks=False),
+    "password-room": functools.partial(protected, fields={"passwordprotectedroom": "1", "roomsecret": "sesame"}),
+    "members-room": functools.partial(protected, fields={"membersonly": "1"}),
 }

@@ -3,13 +3,14 @@
 import asyncio
 import signal
 
-from comparison.endpoints import condition, eventually
-from driver import page
+from comparison.endpoints import body, condition, eventually
+from comparison.rooms import codes, join
+from driver import irc, page
 from driver.report import expect
 from replication.deployment import SECRET
 
 from .chat import Chat, wait_until_none
-from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, PROSODY, Deployment
+from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, IRC, PROSODY, Deployment
 from .trial import Scenario, Trial, within
 
 LISTENER_KEYS = """port = 8888
@@ -130,8 +131,49 @@ async def departure(trial: Trial) -> None:
     await trial.check_no_harm()
 
 
+async def private_messages(trial: Trial) -> None:
+    """The new biboumi takes private messages as soon as it has a join, although IRC has not admitted their sender."""
+    deployment, person = trial.deployment, irc.User("person")
+    await trial.start()
+    await person.join(deployment.ircd)
+    client, sent, heard = trial.chat.members[0].client, [], []
+
+    async def listen() -> None:
+        while True:
+            heard.append((await person.expect(" PRIVMSG person :(.*)"))[1])
+    listening = asyncio.create_task(listen())
+    trial.note("gateway1 loses power")
+    deployment.machines["gateway1"].power_off()
+    for text in (f"private{number}" for number in range(30)):
+        sent.append(client.post("message", f"person%{IRC}@{DOMAIN}", f"<body>{text}</body>", type="chat", id=text))
+        await asyncio.sleep(1)
+    await trial.check("each has arrived or bounced", wait_until_none(
+        lambda: [text for text in sent if text not in heard and not any(map(condition, client.by_id.get(text, [])))],
+        "have vanished", 210))
+    listening.cancel()
+
+
+async def channel_key(trial: Trial) -> None:
+    """Only a user of the gateway is in the channel, so it ends with biboumi."""
+    await trial.start()
+    client, room = trial.chat.members[0].client, f"#private%{IRC}@{DOMAIN}"
+    assert await join(client, room, trial.chat.members[0].nick)
+    client.post("message", room, "<body>/mode +k sesame</body>", type="groupchat")
+    await client.expect("the new mode", lambda stanza: "[+k" in (body(stanza) or ""))
+    trial.note("biboumi is killed")
+    trial.deployment.signal_biboumi(signal.SIGKILL)
+
+    async def is_told() -> None:
+        notice = await client.expect("a notice", lambda it: it.get("from", "").startswith(room) and codes(it))
+        expect(codes(notice), ["110", "333"])
+    await trial.check("its user is not put back", is_told())
+    await trial.check("the other channels carry on", trial.chat.talk())
+
+
 SCENARIOS: dict[str, Scenario] = {
     "power-loss": power_loss,
+    "private-messages": private_messages,
+    "channel-key": channel_key,
     "invite-only": invite_only,
     "departure": departure,
     "rotated-secret": rotated_secret,

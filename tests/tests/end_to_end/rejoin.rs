@@ -1,5 +1,6 @@
 //! Users stay in their rooms when the instance changes (contract J).
 
+mod congestion;
 mod restarts;
 
 use std::collections::BTreeSet;

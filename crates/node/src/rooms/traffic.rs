@@ -56,7 +56,10 @@ impl Rooms {
                 .get(self.replays.logins.gate_for(occupant, stream)?),
             (own, _) => own,
         };
-        join.filter(|join| join.location.stream == stream && self.gates.is_closed(join.id))
+        join.filter(|join| {
+            join.location.stream == stream
+                && self.gates.is_closed(join.id, *join.occupant != *occupant)
+        })
     }
 
     /// Keeps a stanza of `occupant` at the [gate](Self::gate_for) of `join`.

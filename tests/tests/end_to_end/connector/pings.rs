@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Component, Element, SERVED_HOST, TIMEOUT};
+use switchyard_tests::{Cluster, Component, Element, SERVED_HOST, TIMEOUT, eventually};
 
 use super::fixture::{Connector, recommended, replicas, start, wait_for};
 
@@ -302,5 +302,23 @@ fn contract_b6_a_users_iq_cannot_arm_the_timeout() -> Result<()> {
         users.send_message(GATEWAY, "kept")?;
         while gateway.receive()?.body() != "kept" {}
         Ok(())
+    })
+}
+
+#[test]
+fn contract_b6_a_reset_that_may_have_lost_input_is_logged() -> Result<()> {
+    start(1, &keys(""))?.run(|cluster| {
+        let mut gateway = Component::connect(cluster[0].config().spare, GATEWAY)?;
+        let mut users = cluster[0].connect("users.test")?;
+        users.send_message(GATEWAY, "unread")?;
+        eventually("the message to be written", TIMEOUT, || {
+            let listed = cluster[0].query(&["components", "--domain", GATEWAY])?;
+            ensure!(listed["connections"][0]["stanzas_out"] == 1, "{listed}");
+            Ok(())
+        })?;
+        gateway.send_message("users.test", "last")?;
+        users.receive_message("last")?;
+        drop(gateway);
+        cluster[0].wait_for_log("its last stanzas may be lost")
     })
 }

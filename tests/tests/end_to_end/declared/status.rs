@@ -7,7 +7,7 @@ use switchyard_tests::{
     eventually, http,
 };
 
-use super::{IRC, log_in, start, table};
+use super::{IRC, log_in, reload, start, table};
 
 /// Waits until the row of [`IRC`] has `state` and contains `words`, and checks that all views agree.
 fn expect(node: &Node, state: &str, words: &[&str]) -> Result<()> {
@@ -103,5 +103,45 @@ fn contract_a9_a_standby_domain_is_down_without_a_quorum() -> Result<()> {
         expect(&cluster[0], "ok", &[])?;
         cluster[1].kill();
         expect(&cluster[0], "down", &["no instance takes traffic"])
+    })
+}
+
+#[test]
+fn contract_a9_more_instances_than_a_written_copies_are_a_warning() -> Result<()> {
+    start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+        let (node, port) = (&cluster[0], cluster[0].config().spare);
+        let (forgotten, _new) = (log_in(port, IRC, "own")?, log_in(port, IRC, "own")?);
+        expect(node, "ok", &["127.0.0.1 127.0.0.1"])?;
+        reload(node, "", "copies = 1")?;
+        expect(
+            node,
+            "warning",
+            &["2 instances are connected, more than copies = 1"],
+        )?;
+        drop(forgotten);
+        expect(node, "ok", &[])
+    })
+}
+
+#[test]
+fn contract_b6_a9_stuck_copies_stay_until_the_operator_writes_a_timeout() -> Result<()> {
+    start(2, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+        let connect = |node: usize| log_in(cluster[node].config().spare, IRC, "own");
+        let mut copies = [connect(0)?, connect(1)?];
+        let pings = [copies[0].receive()?, copies[1].receive()?];
+        for (copy, ping) in copies.iter_mut().zip(pings) {
+            copy.send(&format!(
+                "<iq type='result' id='{}'/>",
+                ping.attribute("id")
+            ))?;
+        }
+        // Past the default timeout.
+        std::thread::sleep(std::time::Duration::from_secs(15));
+        let both = "127.0.0.1 does not respond to pings; 127.0.0.1 does not respond";
+        expect(&cluster[0], "warning", &[both])?;
+        cluster
+            .iter()
+            .try_for_each(|node| reload(node, "", "ping_timeout = 10000"))?;
+        expect(&cluster[0], "down", &["did not reply to pings"])
     })
 }

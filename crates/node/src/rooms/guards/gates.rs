@@ -36,6 +36,8 @@ pub(crate) struct Gates {
 struct Gate {
     stanzas: Vec<GatedStanza>,
     bytes: usize,
+    /// Only private messages wait.
+    passes_room: bool,
 }
 
 struct GatedStanza {
@@ -54,8 +56,11 @@ pub(crate) struct ReleasedDelivery {
 }
 
 impl Gates {
-    pub(crate) fn is_closed(&self, id: JoinId) -> bool {
-        self.closed.contains_key(&id)
+    /// Whether the gate holds private messages, or else the stanzas for its room.
+    pub(crate) fn is_closed(&self, id: JoinId, is_private: bool) -> bool {
+        self.closed
+            .get(&id)
+            .is_some_and(|gate| is_private || !gate.passes_room)
     }
 
     pub(crate) fn has_stanzas(&self, id: JoinId) -> bool {
@@ -63,7 +68,7 @@ impl Gates {
     }
 
     pub(crate) fn close(&mut self, id: JoinId) {
-        self.closed.entry(id).or_default();
+        self.closed.entry(id).or_default().passes_room = false;
     }
 
     /// Releases the stanzas of `join` to `stream`.
@@ -99,9 +104,8 @@ impl Gates {
         gate.stanzas.into_iter().map(|stanza| stanza.delivery)
     }
 
-    /// Keeps one stanza behind the gate of `join`.
+    /// Keeps one stanza behind the closed gate of `join`.
     pub(crate) fn hold(&mut self, join: &Join, delivery: Delivery, is_private: bool, now: Instant) {
-        let was_closed = self.is_closed(join.id);
         self.held.add(join.id, &join.occupant, size(&delivery));
         let gate = self.closed.entry(join.id).or_default();
         gate.bytes += size(&delivery);
@@ -111,9 +115,6 @@ impl Gates {
             bounces_at,
             is_private,
         });
-        if !was_closed {
-            self.open(join, Some(join.location.stream));
-        }
     }
 
     /// Bounces the stanzas of `join` that have waited too long.
@@ -123,6 +124,13 @@ impl Gates {
             over.into_iter()
                 .map(|delivery| (delivery, Undeliverable::Away)),
         );
+    }
+
+    /// Lets the stanzas for the room of `join` pass, until the next [`Self::close`].
+    pub(crate) fn open_for_room(&mut self, join: &Join) {
+        self.closed.entry(join.id).or_default().passes_room = true;
+        let stanzas = self.take(join, |stanza| !stanza.is_private);
+        self.release(join, Some(join.location.stream), stanzas);
     }
 
     /// Releases the private messages that wait with the stanzas of `join`.

@@ -21,9 +21,9 @@ impl Rooms {
         view: &DomainView<'_>,
         now: Instant,
     ) -> Option<CrashCount> {
+        // Only a share has moved. A command that has crashed can still be listed as draining.
         let previous = view.current_instance(&join.location);
-        if previous.is_some_and(|instance| instance.is_connected) && join.phase == JoinPhase::Joined
-        {
+        if previous.is_some_and(|instance| instance.is_connected && instance.is_active) {
             return Some(CrashCount::default());
         }
         let lost_at = self

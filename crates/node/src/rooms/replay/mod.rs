@@ -104,7 +104,9 @@ impl Rooms {
         // An instance with a backlog may not have read the join.
         let may_ignore_joins = is_silent && !may_leak && !is_waiting && batch_time < RESPONSE_WAIT;
         match may_ignore_joins && (SILENT_WAIT..PING_DELAY).contains(&(now - replay.started)) {
-            true => self.gates.open(join, Some(join.location.stream)),
+            true if replay.is_awaited => self.gates.open(join, Some(join.location.stream)),
+            // This service has accepted the join before, so it may be logging the user in.
+            true => self.gates.open_for_room(join),
             false => self.gates.close(join.id),
         }
         if let Some(addressed) = addressed.filter(|_| repeats) {

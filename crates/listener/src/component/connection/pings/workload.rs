@@ -102,8 +102,8 @@ impl Workload {
     pub(super) fn time_for_batch(&self, before_ping: u64, timeout: Duration) -> Duration {
         let stanzas = self.batch.max(self.deferred + before_ping);
         let excess = stanzas.saturating_sub(ROUTINE_PERIODS * self.routine());
-        let per_stanza = (timeout / STANZAS_PER_TIMEOUT).max(self.pace * MARGIN);
-        times(per_stanza, excess).saturating_add(timeout / 2)
+        let assumed = times(timeout / STANZAS_PER_TIMEOUT, excess).saturating_add(timeout / 2);
+        assumed.max(times(self.pace * MARGIN, excess))
     }
 
     /// The stanzas per period that the instance has kept up with.

@@ -577,7 +577,9 @@ fn contract_j2_any_accepted_join_releases_private_messages() {
     it.inbox.clear();
     it.user_sends(&message("waits"));
     it.user_sends(&private("amy", "one%irc"));
-    assert!(it.inbox.is_empty());
+    // The instance is silent, so only the room's stanzas stop waiting.
+    it.wait(4);
+    assert_eq!(std::mem::take(&mut it.inbox), [message("waits")]);
     it.room_sends(&second(present("amy", "")));
     it.step();
     it.user_sends(&private("amy", "two%irc"));

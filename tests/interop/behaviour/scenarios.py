@@ -1,0 +1,198 @@
+"""Components that are slow, paused, write-only, echoing or crashing. Each scenario counts what its user suffers, and
+no count may be higher through Switchyard than at Prosody's own port."""
+
+import asyncio
+import functools
+import signal
+import time
+
+from comparison.endpoints import eventually
+from comparison.rooms import codes, join
+from comparison.topology import NODES, PROSODY
+from driver import servers
+from driver.report import expect
+
+from .setups import COMMAND, COMMANDS, CONNECTOR, DECLARED, DIRECT, STANDBY, Service
+
+JOIN = "<x xmlns='http://jabber.org/protocol/muc'/>"
+# In these, nothing can replace the program.
+SOLE = (DIRECT, DECLARED, CONNECTOR)
+ALL = (*SOLE, STANDBY, COMMAND)
+
+
+async def greet(service):
+    expected = len(service.replies()) + 1
+    service.say("hello")
+    expect((await service.outcome(expected))["missing replies"], 0)
+
+
+async def burst(service, library):
+    await service.start(library)
+    await greet(service)
+    for _ in range(50):
+        service.say("sleep 0.3")
+    return await service.outcome(51)
+
+
+async def long_handler(service, library):
+    await service.start(library)
+    await greet(service)
+    service.say("sleep 15")
+
+    async def shows(problems):
+        await asyncio.sleep(1)
+        expect((await service.status())["problems"], problems)
+    if service.setup != DIRECT:
+        await asyncio.sleep(8)
+        await eventually(lambda: shows(["127.0.0.1 does not respond to pings"]))
+        await eventually(lambda: shows([]))
+    service.say("hello")
+    return await service.outcome(3)
+
+
+async def writing_handler(service):
+    await service.start("socket")
+    service.say("write 300")
+    return await service.outcome(300)
+
+
+async def paused(service):
+    await service.start("slixmpp")
+    await greet(service)
+    service.signal(signal.SIGSTOP)
+    for _ in range(15):
+        service.say("hello")
+        await asyncio.sleep(1)
+    service.signal(signal.SIGCONT)
+    return await service.outcome(16)
+
+
+async def script(service):
+    await service.start("script")
+    # A connector would run it again.
+    await service.wait(service.replies)
+    await service.wait(lambda: len(service.replies()) >= 20, seconds=3)
+    return {"missing messages": max(0, 20 - len(service.replies()))}
+
+
+async def one_request(service):
+    await service.start("socket")
+    service.say("last")
+    return await service.outcome(20)
+
+
+async def requests(service, library):
+    await service.start(library)
+    began, before = time.monotonic(), len(service.noted("iq"))
+    for _ in range(50):
+        await greet(service)
+        await asyncio.sleep(0.1)
+    # Longer than the timeout for pings.
+    await asyncio.sleep(12)
+    await greet(service)
+    pings, seconds = service.noted("iq")[before:].count(service.noted("connected")[0]), time.monotonic() - began
+    assert pings <= seconds + 3, f"{pings} pings in {seconds:.0f} s"
+    return await service.outcome(51) | {"takeovers": len(set(service.noted("message"))) - 1}
+
+
+async def crashing_join(service):
+    await service.start("slixmpp", restarts=True)
+    user, room = service.user, f"good@{service.domain}"
+    assert await join(user, room, "romeo")
+    seen = len(user.received)
+    user.post("presence", f"bad@{service.domain}/poison", JOIN)
+
+    def told(address):
+        return [codes(it) for it in user.received[seen:] if it.get("from") == address and codes(it)][-1:]
+
+    async def is_running():
+        assert set(service.noted("connected")) > set(service.noted("crashed")) > set(), "no copy runs"
+    if service.setup != DIRECT:
+        await service.wait(lambda: told(f"bad@{service.domain}/poison"), seconds=90)
+        expect(told(f"bad@{service.domain}/poison"), [["110", "333"]])
+    await eventually(is_running)
+    await greet(service)
+    if service.setup != DIRECT:
+        await service.wait(lambda: told(f"{room}/romeo"))
+        expect(told(f"{room}/romeo"), [["110"]])
+        assert len(service.noted("crashed")) <= 3, f"{len(service.noted('crashed'))} crashes"
+        events = await asyncio.to_thread(
+            servers.run, service.deployment.binary, "events", "--api", f"{NODES['sy3']}:7381")
+        assert f"{user.jid} joined bad@{service.domain}" in events, "no event names the join"
+    return await service.outcome(1)
+
+
+async def slow_joins(service):
+    await service.start("slixmpp")
+
+    def responses():
+        return [codes(it) for it in service.user.received if codes(it)]
+    for number in range(60):
+        service.user.post("presence", f"slow{number}@{service.domain}/romeo", JOIN)
+    await service.wait(lambda: len(responses()) >= 60)
+    service.signal(signal.SIGKILL)
+    await service.wait(lambda: len(responses()) >= 120)
+    expect(responses(), [["110"]] * 120)
+    await greet(service)
+    return {}
+
+
+async def frozen(service, has_worked):
+    if has_worked:
+        await service.start("socket")
+        await greet(service)
+    else:
+        await service.start_copy("socket", 0)
+    service.signal(signal.SIGSTOP)
+    if not has_worked:
+        await service.start_copy("socket", 1)
+    sent = before = len(service.replies())
+    while len(service.replies()) == before:
+        assert sent < 30, "no takeover"
+        service.say("hello")
+        sent += 1
+        await asyncio.sleep(1)
+    await service.wait(lambda: len(service.replies()) + len(service.bounces()) >= sent)
+    expect(len(service.replies()) + len(service.bounces()), sent)
+    return {}
+
+
+SCENARIOS = {
+    "slow-joins": (slow_joins, (STANDBY, COMMANDS)),
+    "crashing-join": (crashing_join, (*ALL, COMMANDS)),
+    **{f"burst-{it}": (functools.partial(burst, library=it), ALL) for it in ("slixmpp", "slixmpp-async", "twisted")},
+    **{f"long-handler-{it}": (functools.partial(long_handler, library=it), SOLE) for it in ("slixmpp", "socket")},
+    **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},
+    "writing-handler": (writing_handler, ALL),
+    "paused": (paused, SOLE),
+    "frozen": (functools.partial(frozen, has_worked=True), (STANDBY, COMMAND, COMMANDS)),
+    "frozen-at-login": (functools.partial(frozen, has_worked=False), (STANDBY,)),
+    "script": (script, (*SOLE, COMMAND)),
+    "one-request": (one_request, SOLE),
+}
+# Each domain, and whether the nodes declare it.
+DOMAINS = {setup.domain(name): setup != DIRECT for name, (_, setups) in SCENARIOS.items() for setup in setups}
+
+
+async def run(deployment, check):
+    # Interpreters that all start at once would starve the nodes.
+    starting = asyncio.Semaphore(2)
+
+    async def measure(name, setup):
+        service = Service(deployment, setup, name, starting)
+        try:
+            service.user = await PROSODY.client()
+            return await SCENARIOS[name][0](service)
+        finally:
+            service.stop()
+
+    async def compare(outcomes, setup):
+        outcome = await outcomes[setup]
+        direct = await outcomes[DIRECT] if DIRECT in outcomes else {}
+        assert not any(direct.values()), f"it does not work at Prosody: {direct}"
+        assert all(count <= direct[harm] for harm, count in outcome.items()), f"{outcome}, but at Prosody {direct}"
+
+    for name, (_, setups) in SCENARIOS.items():
+        outcomes = {setup: asyncio.create_task(measure(name, setup)) for setup in setups}
+        for setup in setups:
+            check(f"behaviour {setup.name}", name, compare(outcomes, setup))
