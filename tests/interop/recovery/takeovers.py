@@ -151,6 +151,8 @@ async def private_messages(trial: Trial) -> None:
         lambda: [text for text in sent if text not in heard and not any(map(condition, client.by_id.get(text, [])))],
         "have vanished", 210))
     listening.cancel()
+    deployment.machines["gateway1"].power_on()
+    deployment.start_connector("gateway1")
 
 
 async def channel_key(trial: Trial) -> None:

@@ -22,8 +22,8 @@ use crate::undeliverable::{Rejections, Undeliverable};
 
 /// Stanzas are sent in deliveries of at most this many.
 const MAX_BATCH: usize = 128;
-/// Of the joins that one crash ends, so many get an event.
-const MAX_EVENTS: usize = 10;
+/// Of the joins that one crash ends, the newest so many get an event.
+const MAX_EVENTS: usize = 50;
 
 /// What rooms need from the router.
 pub(crate) trait RoomRouter: Send + Sync {
@@ -182,13 +182,15 @@ impl Rejoin {
             let (bytes, count) = concat(stanzas.iter());
             router.send(Delivery::reply(bytes, count));
         }
-        for (occupant, crashes) in output.crashing.iter().take(MAX_EVENTS) {
+        for (occupant, crashes) in output.crashing.iter().rev().take(MAX_EVENTS) {
             let Occupant { domain, room, user } = &**occupant;
             let cause = format!("{crashes} instances in a row ended after {user} joined {room}");
             router.report_dropped_join(domain, &cause);
+        }
+        if let Some((occupant, crashes)) = output.crashing.last() {
             tracing::warn!(
                 event = "room_join_dropped",
-                %domain, crashes, joins = output.crashing.len(),
+                domain = %occupant.domain, crashes, joins = output.crashing.len(),
                 "A room join is no longer replayed, because instances crash after it"
             );
         }

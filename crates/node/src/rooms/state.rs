@@ -45,7 +45,7 @@ pub(crate) struct Rooms {
     waiting: JoinUsage,
     /// Counts the calls of [`Self::check_soon`].
     wakeups: u64,
-    to_instances: Vec<(Domain, InstanceStreamId, Bytes)>,
+    pub(super) to_instances: Vec<(Domain, InstanceStreamId, Bytes)>,
     pub(super) output: RoomOutput,
 }
 
@@ -82,6 +82,9 @@ pub(super) struct InjectedLeave {
     pub(super) at: Instant,
     /// The instance has yet to confirm that the user has left.
     pub(super) is_pending: bool,
+    /// The leave of a replay that the room had not accepted. A gateway that is still connecting may
+    /// ignore it, and then join.
+    pub(super) repetition: Option<Bytes>,
 }
 
 /// What only this node knows about a join.
@@ -293,13 +296,15 @@ impl Rooms {
         if !self.is_local(join) || join.phase == JoinPhase::Refused {
             return;
         }
-        self.send_to_current(join, join.presence.leave());
+        let leave = join.presence.leave();
+        self.send_to_current(join, leave.clone());
         self.expire_injected_leaves(now);
         let key = (join.location.stream, Arc::clone(&join.occupant));
         self.injected_order.push_back((now, key.clone()));
         let injected = InjectedLeave {
             at: now,
             is_pending: true,
+            repetition: (join.phase == JoinPhase::Replayed).then_some(leave),
         };
         self.injected_leaves.insert(key, injected);
     }

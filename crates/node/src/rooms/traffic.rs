@@ -186,7 +186,17 @@ impl Rooms {
             return true;
         }
         let is_current = join.as_ref().is_some_and(|it| it.location.stream == stream);
-        let injected = self.injected_leaves.get_mut(&(stream, occupant));
+        let key = (stream, occupant);
+        let mut injected = self.injected_leaves.get_mut(&key);
+        if let (None, Some(injected)) = (&join, &mut injected)
+            && is_self
+            && notice.kind == RoomNoticeKind::Present
+            && let Some(leave) = injected.repetition.take()
+        {
+            injected.is_pending = true;
+            self.to_instances
+                .push((key.1.domain.clone(), stream, leave));
+        }
         // The old instance's response to the injected leave would tell the client that it has left
         // the room.
         if let Some(injected) = injected.filter(|it| it.is_pending) {

@@ -223,3 +223,20 @@ fn contract_j6_a_protection_that_was_removed_or_never_granted_is_not_expected() 
         assert!(Room::new(old.discovery, Setting::Open, &[]).takes_over(&mut takeover, 0));
     }
 }
+
+#[test]
+fn contract_j6_a_join_that_the_gateway_completes_after_its_leave_is_left_again() {
+    let mut takeover = Takeover::of(&["amy", "bob"], PASSWORD).started();
+    takeover.room_sends(&present("amy", "<status code='201'/>"));
+    takeover.wait(5);
+    takeover.inbox.clear();
+    takeover.room_sends(&present("bob", ""));
+    takeover.step();
+    assert_eq!(takeover.presence("bob"), ["removed"]);
+    assert!(
+        takeover
+            .inbox
+            .concat()
+            .contains("type='unavailable' from='bob@")
+    );
+}
