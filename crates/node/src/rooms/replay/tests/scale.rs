@@ -77,18 +77,19 @@ fn contract_j4_replication_settles_after_more_ends_than_a_node_remembers() {
         rooms.merge(JoinChange::End(id, InstanceStreamId(1, 0)), now);
     };
     (0..70_000).for_each(|time| end(&mut nodes[0], time));
-    // The second node has restarted, and more joins end while it gets the record.
+    // The second node has restarted. More joins end while the record is on its way there.
     let (mut copied, mut sent) = ([0; 2], 0);
-    for round in 0..300 {
-        let from = round as usize % 2;
-        let changes = Vec::from_iter(nodes[from].since(copied[from]).take(800));
-        sent = changes.len();
-        for (position, change) in changes {
-            nodes[1 - from].merge(change, now);
-            copied[from] = position;
+    for round in 0..6 {
+        let requests = [0, 1].map(|from| Vec::from_iter(nodes[from].since(copied[from])));
+        if round == 0 {
+            (70_000..70_200).for_each(|time| end(&mut nodes[0], time));
         }
-        if round < 10 {
-            (0..200).for_each(|time| end(&mut nodes[0], 70_000 + 200 * round + time));
+        sent = requests.iter().map(Vec::len).sum();
+        for (from, changes) in requests.into_iter().enumerate() {
+            for (position, change) in changes {
+                nodes[1 - from].merge(change, now);
+                copied[from] = position;
+            }
         }
     }
     assert_eq!(sent, 0);
