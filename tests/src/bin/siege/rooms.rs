@@ -194,6 +194,8 @@ impl Rooms {
         match (kind, self.users[user].state) {
             (None, State::Joining) => self.set(user, State::In, now),
             (None, _) | (Some("unavailable"), State::Out) => {}
+            // Another occupant has gone (J5).
+            (Some("unavailable"), _) if !presence.contains("code='110'") => {}
             (Some("unavailable"), _) => self.set(user, State::Out, now),
             (Some(_), _) => self.users[user].is_excused = true,
         }
