@@ -1,9 +1,9 @@
 //! Bounces for a sender that has resumed since it sent the stanzas (contract B6, C5, U7).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use switchyard_tests::{Component, Host, HostFailure};
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Component, Host, HostFailure, TIMEOUT};
 
 use super::fixture::{replicas, start, wait_for};
 use crate::resumable::Resumable;
@@ -55,6 +55,7 @@ fn contract_b6_c5_a_stanza_for_a_hung_receiver_bounces_once_after_its_sender_has
         let id = hung.receive()?.attribute("id").to_owned();
         hung.send(&format!("<iq type='result' id='{id}'/>"))?;
 
+        let mut burst = 0;
         for (sender, domain, first, next) in &mut senders {
             sender.send(&messages(domain, "hung.test", 0..COUNT))?;
             sender.wait_for_acknowledgement()?;
@@ -64,9 +65,20 @@ fn contract_b6_c5_a_stanza_for_a_hung_receiver_bounces_once_after_its_sender_has
             for _ in 0..end {
                 while hung.receive()?.name != "message" {}
             }
+            burst += end;
             sender.resume(address(*next), &uncertain)?;
             expect_bounces(sender, COUNT..end)?;
         }
+        // Such a burst gives the receiver a tenth of the timeout for each stanza.
+        let deadline = Instant::now() + Duration::from_secs(burst as u64) + TIMEOUT;
+        let end = loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let element = hung.receive_within(left)?.context("the receiver stays")?;
+            if element.name != "iq" {
+                break element;
+            }
+        };
+        ensure!(end.child("connection-timeout").is_some(), "{end:?}");
         for (sender, ..) in &mut senders {
             expect_bounces(sender, 0..COUNT)?;
             expect_nothing(sender)?;
