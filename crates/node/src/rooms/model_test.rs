@@ -480,6 +480,20 @@ impl World {
         assert_eq!(lens.len(), 1, "the records differ");
     }
 
+    fn suspects(&self) -> Vec<Pair> {
+        let suspects = self.nodes[0]
+            .since(0)
+            .filter_map(|(_, change)| match change {
+                JoinChange::Put(join, _) if join.location.crashes.is_suspect() => {
+                    Some(join.occupant)
+                }
+                _ => None,
+            });
+        Vec::from_iter(
+            suspects.map(|occupant| (occupant.user.to_string(), occupant.room.to_string())),
+        )
+    }
+
     fn round(&mut self) {
         for _ in 0..6 {
             self.user_acts();
@@ -537,14 +551,17 @@ impl World {
             }
         }
         self.wait(delay + Duration::from_secs(4));
+        // These are replayed late, and one at a time (contract J7). They must still keep their rooms.
+        let suspects = self.suspects();
+        if !suspects.is_empty() {
+            self.wait(Duration::from_secs(2) * suspects.len() as u32);
+        }
         self.check();
         let is_in_order = delay.is_zero() && (!has_traffic || self.policy == Policy::Standby);
         for copy in self.copies.iter().filter(|_| is_in_order) {
             let position = |pair| self.expected.iter().position(|it| it.0 == pair);
-            assert!(
-                copy.joins.iter().cloned().map(position).is_sorted(),
-                "out of order"
-            );
+            let joins = copy.joins.iter().filter(|pair| !suspects.contains(pair));
+            assert!(joins.cloned().map(position).is_sorted(), "out of order");
         }
     }
 }
