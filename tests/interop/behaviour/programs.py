@@ -8,6 +8,7 @@ The body of a message says how to handle it: `sleep SECONDS`, `write COUNT`, `la
 import os
 import socket
 import sys
+import threading
 import time
 import xml.etree.ElementTree as ET
 
@@ -43,10 +44,16 @@ def handle_message(sender, text, send):
     send(message(sender, text))
 
 
+def crash():
+    note("crashed")
+    os._exit(1)
+
+
 def handle_join(user, occupant, send):
     if occupant.endswith("/poison"):
-        note("crashed")
-        os._exit(1)
+        crash()
+    if occupant.endswith("/slow-poison"):
+        threading.Timer(4, crash).start()
     if occupant.startswith("slow"):
         time.sleep(0.3)
     send(f"<presence from='{occupant}' to='{user}'><x xmlns='{MUC}#user'>"

@@ -95,12 +95,12 @@ async def requests(service, library):
     return await service.outcome(51) | {"takeovers": len(set(service.noted("message"))) - 1}
 
 
-async def crashing_join(service):
+async def crashing_join(service, nick):
     await service.start("slixmpp", restarts=True)
-    user, room = service.user, f"good@{service.domain}"
+    user, room, bad = service.user, f"good@{service.domain}", f"bad@{service.domain}/{nick}"
     assert await join(user, room, "romeo")
     seen = len(user.received)
-    user.post("presence", f"bad@{service.domain}/poison", JOIN)
+    user.post("presence", bad, JOIN)
 
     def told(address):
         return [codes(it) for it in user.received[seen:] if it.get("from") == address and codes(it)][-1:]
@@ -108,8 +108,8 @@ async def crashing_join(service):
     async def is_running():
         assert set(service.noted("connected")) > set(service.noted("crashed")) > set(), "no copy runs"
     if service.setup != DIRECT:
-        await service.wait(lambda: told(f"bad@{service.domain}/poison"), seconds=90)
-        expect(told(f"bad@{service.domain}/poison"), [["110", "333"]])
+        await service.wait(lambda: told(bad) == [["110", "333"]], seconds=90)
+        expect(told(bad), [["110", "333"]])
     await eventually(is_running)
     await greet(service)
     if service.setup != DIRECT:
@@ -159,7 +159,8 @@ async def frozen(service, has_worked):
 
 SCENARIOS = {
     "slow-joins": (slow_joins, (STANDBY, COMMANDS)),
-    "crashing-join": (crashing_join, (*ALL, COMMANDS)),
+    "crashing-join": (functools.partial(crashing_join, nick="poison"), (*ALL, COMMANDS)),
+    "late-crash": (functools.partial(crashing_join, nick="slow-poison"), (DIRECT, STANDBY, COMMAND)),
     **{f"burst-{it}": (functools.partial(burst, library=it), ALL) for it in ("slixmpp", "slixmpp-async", "twisted")},
     **{f"long-handler-{it}": (functools.partial(long_handler, library=it), SOLE) for it in ("slixmpp", "socket")},
     **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},

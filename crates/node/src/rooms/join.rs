@@ -1,5 +1,6 @@
 //! One user's join of one room, as nodes record and exchange it.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ pub(crate) struct CrashCount {
     pub(crate) immediate: u8,
     /// Within a minute of that.
     pub(crate) short_runs: u8,
+    /// The milliseconds from the acceptance to the end, if all of those took about the same time.
+    pub(crate) delay_ms: Option<NonZeroU16>,
 }
 
 /// The stream that has a join.

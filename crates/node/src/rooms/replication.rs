@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,6 +199,7 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         hold_ms: millis(it.location.hold),
         crashes: it.location.crashes.immediate.into(),
         short_runs: it.location.crashes.short_runs.into(),
+        crash_delay_ms: (it.location.crashes.delay_ms).map_or(0, |delay| delay.get().into()),
         exposure: i32::from(match it.exposure {
             Exposure::Sent => join::Exposure::Sent,
             Exposure::Unsent => join::Exposure::Unsent,
@@ -274,6 +276,7 @@ pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
             crashes: CrashCount {
                 immediate: it.crashes.try_into().unwrap_or(u8::MAX),
                 short_runs: it.short_runs.try_into().unwrap_or(u8::MAX),
+                delay_ms: it.crash_delay_ms.try_into().ok().and_then(NonZeroU16::new),
             },
         },
     };

@@ -7,7 +7,7 @@ use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
 use super::guards::attempts::TICK;
-use super::guards::suspects::PROBATION;
+use super::guards::suspects::SHORT_RUN;
 use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase};
 use super::presence::{
     Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
@@ -249,7 +249,7 @@ impl Rooms {
                     it.withheld.get_or_insert(withheld);
                 });
                 // An orderly restart is not the fault of the latest joins.
-                if join.phase == JoinPhase::Joined && self.age_of_phase(&join, now) < PROBATION {
+                if join.phase == JoinPhase::Joined && self.age_of_phase(&join, now) < SHORT_RUN {
                     self.set_exposure(&join, Exposure::Answered, now);
                 }
                 self.check_soon(&join, now);

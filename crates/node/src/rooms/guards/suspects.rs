@@ -2,8 +2,13 @@
 //!
 //! Each crash counts against all joins that the instance had just been given. After two, such a
 //! join is a *suspect*. Suspects are replayed one at a time, so that the third crash has few.
+//!
+//! A crash that comes later looks like a restart, unless it always follows the join after the same
+//! delay. Such a suspect is replayed late and its user gets the response late, so a restart that
+//! follows a timer or waits for the users has another delay the third time.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,18 +18,31 @@ use crate::rooms::join::{CrashCount, Exposure, Join, JoinId, JoinPhase};
 const MAX_CRASHES: u8 = 3;
 /// A crash this soon after a room's acceptance still counts against the join.
 pub(crate) const PROBATION: Duration = Duration::from_millis(1500);
-/// A later crash cannot be told from a restart, so a join gets more of those.
+/// Delays that differ by this much are the same.
+const TOLERANCE: Duration = Duration::from_millis(600);
+/// A crash this close to the end of the probation can fall on either side of it.
+const JITTER: Duration = Duration::from_millis(250);
+/// Crashes after varying delays cannot be told from restarts, so a join gets more of those.
 const MAX_SHORT_RUNS: u8 = 10;
-const SHORT_RUN: Duration = Duration::from_secs(60);
+pub(crate) const SHORT_RUN: Duration = Duration::from_secs(60);
 /// The longest time between two suspects.
-const MAX_SPACING: Duration = PROBATION.saturating_add(Duration::from_millis(250));
+const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
 /// The pauses after all responses add up to this at most, and the waits for them to the second.
 const TOTAL_PAUSE: Duration = Duration::from_secs(10);
 const TOTAL_WAIT: Duration = Duration::from_secs(120);
 
 impl CrashCount {
     pub(crate) const fn is_suspect(self) -> bool {
-        self.immediate >= MAX_CRASHES - 1
+        self.immediate >= MAX_CRASHES - 1 || self.has_same_delay(MAX_CRASHES - 1)
+    }
+
+    const fn has_same_delay(self, times: u8) -> bool {
+        self.delay_ms.is_some() && self.short_runs >= times
+    }
+
+    /// How long a new instance must run before it gets this suspect.
+    pub(crate) fn head_start(self) -> Duration {
+        self.delay_ms.map_or(Duration::ZERO, |_| MAX_SPACING)
     }
 
     /// The count of `join` after its instance has ended. By then it had been in its phase for `age`.
@@ -42,16 +60,37 @@ impl CrashCount {
         Self {
             immediate,
             short_runs,
+            delay_ms: before.common_delay(join, age),
         }
+    }
+
+    /// The delay that the latest end has in common with all earlier ones.
+    fn common_delay(self, join: &Join, age: Duration) -> Option<NonZeroU16> {
+        let (delay, tolerance) = match (join.phase, join.exposure) {
+            (JoinPhase::Joined, Exposure::Sent) if self.is_suspect() => {
+                (PROBATION + age, TOLERANCE)
+            }
+            (JoinPhase::Joined, Exposure::Sent) => (age, TOLERANCE),
+            (JoinPhase::Replayed, Exposure::Answered) => (PROBATION, JITTER),
+            _ => return None,
+        };
+        // Only the user's own join has a time of its own. Replays arrive together, so a rolling
+        // restart would make suspects of them all.
+        if join.location.moves == 0 && delay + JITTER >= PROBATION {
+            return NonZeroU16::new(delay.as_millis().try_into().ok()?);
+        }
+        self.delay_ms
+            .filter(|known| Duration::from_millis(known.get().into()).abs_diff(delay) <= tolerance)
     }
 
     /// The number of crashes, if the join must end for them. With `has_excuse`, another suspect is
     /// the more likely cause of the last.
     pub(crate) fn fatal(self, has_excuse: bool) -> Option<u8> {
-        match self.immediate >= MAX_CRASHES + u8::from(has_excuse) {
-            true => Some(self.immediate),
-            false => (self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs),
+        let limit = MAX_CRASHES + u8::from(has_excuse);
+        if self.immediate >= limit {
+            return Some(self.immediate);
         }
+        (self.has_same_delay(limit) || self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs)
     }
 }
 

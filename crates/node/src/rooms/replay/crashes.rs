@@ -81,7 +81,9 @@ impl Rooms {
         if last.is_some_and(|replay| replay.deadline.is_none()) {
             return now + TICK;
         }
-        if let Some(at) = queue.next_at().filter(|at| now < *at) {
+        let replay = self.replays.joins.get(&join.id);
+        let earliest = replay.map(|replay| replay.started + join.location.crashes.head_start());
+        if let Some(at) = queue.next_at().max(earliest).filter(|at| now < *at) {
             return at;
         }
         queue.sent(join.id, now);

@@ -13,6 +13,8 @@ enum Crash {
     BeforeWriting,
     /// So many steps after it has accepted the join.
     After(u32),
+    /// Each takes two seconds longer than the last.
+    EverLater,
 }
 
 /// Runs gateways that crash on the joins of users named `bad…`, and returns how many have.
@@ -32,6 +34,7 @@ fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
                 Crash::AtOnce => drop(responses.pop()),
                 Crash::BeforeWriting => responses.clear(),
                 Crash::After(steps) => drop(dies_at.get_or_insert(step + steps)),
+                Crash::EverLater => drop(dies_at.get_or_insert(step + 8 * (crashes + 1))),
             }
             dies_at.get_or_insert(step);
         }
@@ -95,10 +98,63 @@ fn contract_j7_a_join_ends_after_three_crashes_and_the_others_stay() {
 }
 
 #[test]
-fn contract_j7_late_crashes_and_several_causes_are_bounded_too() {
+fn contract_j7_a_join_ends_after_three_crashes_that_follow_it_with_the_same_delay() {
+    for steps in (4..20).chain([40, 80, 200]) {
+        // With 0, the others have joined in the same instant.
+        for seconds in [0, 2, 70] {
+            let mut takeover = Takeover::of(&[], "").started();
+            for user in ["amy", "bob"] {
+                takeover.user_sends(&join(user, ""));
+                takeover.room_sends(&present(user, ""));
+            }
+            takeover.wait(seconds);
+            takeover.user_sends(&join("bad", ""));
+            let case = format!("{steps} steps, {seconds} s");
+            assert_eq!(run(&mut takeover, Crash::After(steps), false), 3, "{case}");
+            assert_eq!(takeover.presence("bad").last(), Some(&"removed"), "{case}");
+            assert_eq!(takeover.rooms.len(), 2, "{case}");
+        }
+    }
+}
+
+#[test]
+fn contract_j7_restarts_on_a_timer_end_no_join() {
+    for period in 8..60 {
+        let mut takeover = Takeover::of(&[], "").started();
+        takeover.user_sends(&join("amy", ""));
+        for step in 1..=8 * period {
+            if std::mem::take(&mut takeover.inbox)
+                .concat()
+                .contains("<presence")
+            {
+                takeover.room_sends(&present("amy", ""));
+            }
+            match step % period {
+                0 => takeover.replace(),
+                _ => takeover.step(),
+            }
+        }
+        assert!(!takeover.presence("amy").contains(&"removed"), "{period}");
+    }
+}
+
+#[test]
+fn contract_j7_a_rolling_restart_delays_no_older_join() {
+    let mut takeover = Takeover::of(&["amy"], "").started();
+    for round in 1..=6 {
+        assert!(takeover.inbox.concat().contains("<presence"), "{round}");
+        takeover.room_sends(&present("amy", ""));
+        assert_eq!(takeover.presence("amy"), vec!["present"; round]);
+        takeover.wait(if round == 1 { 70 } else { 10 });
+        takeover.replace();
+    }
+}
+
+#[test]
+fn contract_j7_irregular_crashes_and_several_causes_are_bounded_too() {
     let mut late = Takeover::of(&[], "").started();
     late.user_sends(&join("bad", ""));
-    assert_eq!(run(&mut late, Crash::After(80), false), 10);
+    assert_eq!(run(&mut late, Crash::EverLater, false), 10);
     assert_eq!(late.presence("bad").last(), Some(&"removed"));
 
     let mut several = Takeover::of(&["bad1", "amy", "bad2"], "").started();
@@ -109,9 +165,13 @@ fn contract_j7_late_crashes_and_several_causes_are_bounded_too() {
 #[test]
 fn contract_j7_restarts_that_the_join_has_not_caused_do_not_end_it() {
     // Each instance ends so many seconds after Amy is back.
-    for (seconds, restarts) in [(0, 8), (61, 30)] {
-        let mut takeover = Takeover::of(&["amy"], "").started();
+    for (seconds, restarts) in [(0, 8), (1, 8), (2, 8), (5, 8), (61, 30)] {
+        let mut takeover = Takeover::of(&[], "").started();
+        takeover.user_sends(&join("amy", ""));
         for round in 0..restarts {
+            while takeover.inbox.is_empty() && takeover.rooms.len() > 0 {
+                takeover.step();
+            }
             takeover.room_sends(&present("amy", ""));
             while takeover.presence("amy").len() == round {
                 takeover.step();
