@@ -6,7 +6,7 @@ import functools
 import signal
 import time
 
-from comparison.endpoints import eventually
+from comparison.endpoints import body, eventually
 from comparison.rooms import codes, join
 from comparison.topology import NODES, PROSODY
 from driver import servers
@@ -146,14 +146,19 @@ async def frozen(service, has_worked):
     service.signal(signal.SIGSTOP)
     if not has_worked:
         await service.start_copy("socket", 1)
-    sent = before = len(service.replies())
+    # The text of each message since then, by id. The greeting may bounce too, if no ping has confirmed it.
+    sent, before = {}, len(service.replies())
     while len(service.replies()) == before:
-        assert sent < 30, "no takeover"
-        service.say("hello")
-        sent += 1
+        assert len(sent) < 30, "no takeover"
+        text = f"hello {len(sent)}"
+        sent[service.say(text)] = text
         await asyncio.sleep(1)
-    await service.wait(lambda: len(service.replies()) + len(service.bounces()) >= sent)
-    expect(len(service.replies()) + len(service.bounces()), sent)
+
+    def outcomes():
+        bounced = [sent[it.get("id")] for it in service.bounces() if it.get("id") in sent]
+        return bounced + [body(it) for it in service.replies()[before:]]
+    await service.wait(lambda: len(outcomes()) >= len(sent))
+    expect(sorted(outcomes()), sorted(sent.values()))
     return {}
 
 

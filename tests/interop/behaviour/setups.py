@@ -92,7 +92,7 @@ class Service:
         os.kill(self.noted("connected")[0], number)
 
     def say(self, text):
-        self.user.post("message", self.domain, f"<body>{text}</body>", type="chat")
+        return self.user.post("message", self.domain, f"<body>{text}</body>", type="chat")
 
     def replies(self):
         return [it for it in self.user.received if body(it) and not condition(it)]
