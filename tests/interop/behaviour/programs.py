@@ -2,7 +2,8 @@
 
     programs.py LIBRARY DOMAIN HOST PORT NOTES USER
 
-The body of a message says how to handle it: `sleep SECONDS`, `write COUNT`, `last`, or anything else for a reply.
+The body of a message says how to handle it: `sleep SECONDS`, `write COUNT`, `last SECONDS`, or anything else for a
+reply.
 """
 
 import os
@@ -36,8 +37,8 @@ def handle_message(sender, text, send):
             for number in range(int(count) - 1):
                 send(message(sender, number))
                 time.sleep(0.05)
-        case ["last"]:
-            time.sleep(3)
+        case ["last", seconds]:
+            time.sleep(float(seconds))
             for number in range(20):
                 send(message(sender, number))
             sys.exit()
@@ -118,7 +119,7 @@ def run_socket():
     assert next(incoming).tag.endswith("handshake")
     note("connected")
     if LIBRARY == "script":
-        handle_message(USER, "last", send)
+        handle_message(USER, "last 3", send)
     for stanza in incoming:
         name, sender, to = stanza.tag.rpartition("}")[2], stanza.get("from"), stanza.get("to")
         note(name)

@@ -75,9 +75,9 @@ async def script(service):
     return {"missing messages": max(0, 20 - len(service.replies()))}
 
 
-async def one_request(service):
+async def one_request(service, seconds):
     await service.start("socket")
-    service.say("last")
+    service.say(f"last {seconds}")
     return await service.outcome(20)
 
 
@@ -174,7 +174,7 @@ SCENARIOS = {
     "frozen": (functools.partial(frozen, has_worked=True), (STANDBY, COMMAND, COMMANDS)),
     "frozen-at-login": (functools.partial(frozen, has_worked=False), (STANDBY,)),
     "script": (script, (*SOLE, COMMAND)),
-    "one-request": (one_request, SOLE),
+    **{f"one-request-{it}": (functools.partial(one_request, seconds=it), SOLE) for it in (3, 15)},
 }
 # Each domain, and whether the nodes declare it.
 DOMAINS = {setup.domain(name): setup != DIRECT for name, (_, setups) in SCENARIOS.items() for setup in setups}

@@ -150,6 +150,7 @@ impl PingPolicy {
             _ if self.is_long(gap) => Some(now),
             // This also measures the pace at the start of a burst.
             _ if self.surroundings.can_end() => self.dense_at.or(Some(now)),
+            _ if self.has_replied() => None,
             _ => Some(last + TRAFFIC_INTERVAL),
         })
         .is_some_and(|at| at <= now)
@@ -161,16 +162,26 @@ impl PingPolicy {
         let (interval, sent) = (self.idle_interval(), self.scheduler.sent());
         let is_silent = self.scheduler.silence >= self.timeout;
         self.schedule(position, now, |last, gap| match gap.stanzas {
+            _ if !self.surroundings.can_end() => self.status_ping_at(last, gap),
             0 if is_silent && self.has_replied() => Some(last + self.timeout.min(RARE_INTERVAL)),
-            // Such pings serve only `status`, so they must not be a script's only unread input.
-            _ if !self.surroundings.can_end() => {
-                (gap.stanzas > 0 && self.has_replied()).then(|| self.fed_at + self.script_time())
-            }
             0 if self.has_replied() => Some(last + interval),
             0 => (sent < IDLE_TRIES).then(|| last + interval * (1 << sent)),
             _ if self.is_long(gap) => Some(now),
             _ => self.dense_at.or(Some(now)),
         })
+    }
+
+    /// [`Self::due_at`] for pings that serve only `status`. They must not be a script's only unread
+    /// input, so they share a write with its stanzas, and leave it alone while one is open.
+    fn status_ping_at(&self, last: Instant, gap: Position) -> Option<Instant> {
+        // An asynchronous library replies before its handler runs.
+        let follow_up = self.fed_at + self.script_time();
+        match gap.stanzas {
+            _ if !self.has_replied() => None,
+            1.. if self.dense_at <= Some(self.fed_at) => Some(self.fed_at),
+            _ if !self.scheduler.pending.is_empty() => Some(last + RARE_INTERVAL),
+            _ => (last < follow_up).then_some(follow_up),
+        }
     }
 
     /// `rule` takes the time of the last ping, and what was sent since.

@@ -344,8 +344,22 @@ fn contract_b6_requests_cause_about_one_ping_a_second() {
     }
     assert_eq!(
         SOLE.run(0, |tick| u32::from(tick == 0)).1.scheduler.sent(),
-        2
+        3
     );
+}
+
+#[test]
+fn contract_b6_a_sole_instance_is_sent_nothing_while_it_handles_a_request() {
+    let pace = (25 * SECOND, 25 * SECOND);
+    let sent = |ticks| {
+        let model = Model {
+            pace,
+            ticks,
+            ..SOLE
+        };
+        model.run(0, |tick| u32::from(tick == 0)).1.scheduler.sent()
+    };
+    assert_eq!(sent(2), sent(24 * SECOND));
 }
 
 #[test]
