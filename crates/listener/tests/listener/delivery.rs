@@ -85,9 +85,9 @@ async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(setu
             other.element().await,
             message("b.example", "b.example", number)
         );
-        // One delivery, at most the size of a read, may exceed the soft limit.
+        // One delivery may exceed the soft limit: a read, and the start of its first stanza.
         assert!(
-            outbox.queued_bytes() <= (1024 + 64) * 1024,
+            outbox.queued_bytes() <= (1024 + 64) * 1024 + long(COUNT).len(),
             "{}",
             outbox.queued_bytes()
         );
