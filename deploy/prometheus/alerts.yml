@@ -185,8 +185,10 @@ groups:
           summary: "{{ $labels.instance }} is running out of open files"
           description: "Components may use only part of the limit, so new connections may soon wait. Raise the limit (LimitNOFILE)."
 
+      # The remaining rules combine the nodes of a cluster. Each "without" must list every target label that differs
+      # between them.
       - alert: SwitchyardComponentAbsent
-        expr: max without (instance) (switchyard_domain_instances) == 0
+        expr: max without (instance, pod, node) (switchyard_domain_instances) == 0
         for: 2m
         labels:
           severity: critical
@@ -195,7 +197,7 @@ groups:
           description: "Start the component. If it runs, the node's log says why it is refused."
 
       - alert: SwitchyardTooFewCopies
-        expr: 0 < max without (instance) (switchyard_domain_instances) < max without (instance) (switchyard_domain_copies)
+        expr: 0 < max without (instance, pod, node) (switchyard_domain_instances) < max without (instance, pod, node) (switchyard_domain_copies)
         for: 2m
         labels:
           severity: warning
@@ -204,7 +206,7 @@ groups:
           description: "switchyard status shows the machines that remain. The missing one's connector logs why it is not connected."
 
       - alert: SwitchyardStandbyUnfit
-        expr: max without (instance) (switchyard_connectors_unfit) > 0
+        expr: max without (instance, pod, node) (switchyard_connectors_unfit) > 0
         for: 2m
         labels:
           severity: warning
@@ -213,7 +215,7 @@ groups:
           description: "switchyard status shows the machine and the reason."
 
       - alert: SwitchyardComponentReconnects
-        expr: max without (instance) (increase(switchyard_domain_reconnects_total[10m])) > 10
+        expr: max without (instance, pod, node) (increase(switchyard_domain_reconnects_total[10m])) > 10
         labels:
           severity: warning
         annotations:
@@ -221,7 +223,7 @@ groups:
           description: "switchyard components --domain {{ $labels.domain }} shows why its last connection ended."
 
       - alert: SwitchyardUplinkDown
-        expr: max without (instance) (switchyard_domain_uplink_open) == 0
+        expr: max without (instance, pod, node) (switchyard_domain_uplink_open) == 0
         for: 1m
         labels:
           severity: critical
@@ -230,7 +232,7 @@ groups:
           description: "switchyard s2s status shows the reason."
 
       - alert: SwitchyardUplinkLosesStanzas
-        expr: max without (instance) (switchyard_domain_uplink_lossy) == 1
+        expr: max without (instance, pod, node) (switchyard_domain_uplink_lossy) == 1
         labels:
           severity: critical
         annotations:
@@ -238,7 +240,7 @@ groups:
           description: "Stop the process of the frozen node, or close its connection on the server."
 
       - alert: SwitchyardUplinkProbesIgnored
-        expr: max without (instance) (switchyard_domain_uplink_probes_ignored) == 1
+        expr: max without (instance, pod, node) (switchyard_domain_uplink_probes_ignored) == 1
         for: 5m
         labels:
           severity: warning
@@ -247,7 +249,7 @@ groups:
           description: "Let the domain send messages to itself in the server's access rule."
 
       - alert: SwitchyardUplinkReconnects
-        expr: max without (instance) (increase(switchyard_domain_uplink_reconnects_total[10m])) > 10
+        expr: max without (instance, pod, node) (increase(switchyard_domain_uplink_reconnects_total[10m])) > 10
         labels:
           severity: warning
         annotations:
@@ -256,7 +258,7 @@ groups:
 
       - alert: SwitchyardRoomRecordFull
         expr: >-
-          max without (instance) (
+          max without (instance, pod, node) (
             switchyard_room_record_full == 1 or increase(switchyard_room_joins_unrecorded_total[10m]) > 0
           )
         labels:

@@ -545,3 +545,69 @@ tests:
             exp_annotations:
               summary: "The record of room joins is full"
               description: "A takeover may drop users from their rooms. Raise node.max_join_bytes on all nodes, and reload."
+
+  # The Prometheus Operator adds labels that differ between nodes. Each fault still raises one alert, and what only one
+  # node misses raises none.
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_instances{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="good"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="good"}
+        values: "2x20"
+      - series: switchyard_domain_instances{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="absent"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="absent"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_instances{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_copies{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "2x20"
+      - series: switchyard_domain_copies{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "2x20"
+      - series: switchyard_connectors_unfit{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "1x20"
+      - series: switchyard_connectors_unfit{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_reconnects_total{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_reconnects_total{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="good"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="good"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_lossy{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_lossy{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_probes_ignored{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_probes_ignored{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_reconnects_total{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_uplink_reconnects_total{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_room_record_full{job="switchyard", namespace="chat", instance="a", pod="switchyard-0", node="worker-0"}
+        values: "1x20"
+      - series: switchyard_room_record_full{job="switchyard", namespace="chat", instance="b", pod="switchyard-1", node="worker-1"}
+        values: "1x20"
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", namespace="chat"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SwitchyardComponentAbsent"}', value: 1}
+          - {labels: '{alertname="SwitchyardTooFewCopies"}', value: 1}
+          - {labels: '{alertname="SwitchyardStandbyUnfit"}', value: 1}
+          - {labels: '{alertname="SwitchyardComponentReconnects"}', value: 1}
+          - {labels: '{alertname="SwitchyardUplinkDown"}', value: 1}
+          - {labels: '{alertname="SwitchyardUplinkLosesStanzas"}', value: 1}
+          - {labels: '{alertname="SwitchyardUplinkProbesIgnored"}', value: 1}
+          - {labels: '{alertname="SwitchyardUplinkReconnects"}', value: 1}
+          - {labels: '{alertname="SwitchyardRoomRecordFull"}', value: 1}
