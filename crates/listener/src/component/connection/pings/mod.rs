@@ -41,6 +41,8 @@ const CLIENT_WINDOW: u64 = 1024 * 1024;
 /// How long a stopping node waits for a last reply. The recommended `ping_timeout` of 10 s ends the
 /// wait sooner.
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(12);
+/// It stops waiting when it has not read for this long. A shorter pause is ordinary routing.
+const LAST_REPLY_BLOCKED: Duration = Duration::from_secs(2);
 
 /// The pings of one connection.
 pub(super) struct Pings {
@@ -64,8 +66,8 @@ struct State {
     written: u64,
     /// `ping_timeout` is off, or the stream is closing.
     is_off: bool,
-    /// Replies may be waiting where the node does not read them.
-    is_blocked: bool,
+    /// For how long replies may have been waiting where the node does not read them.
+    blocked_for: Duration,
     /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
     passed_last_check: bool,
     is_hung: bool,
@@ -106,7 +108,7 @@ impl Pings {
                 written: 0,
                 position: Position::default(),
                 is_off: false,
-                is_blocked: false,
+                blocked_for: Duration::ZERO,
                 passed_last_check: false,
                 is_hung: false,
                 writer: None,
@@ -216,7 +218,7 @@ impl PingSource for Pings {
         }
         let (policy, needs_writer) = (&mut state.policy, outbox.meter().is_blocked_by_replies());
         let may_continue = policy.has_replied()
-            && (state.is_blocked || needs_writer)
+            && (!state.blocked_for.is_zero() || needs_writer)
             && outbox.account().may_overdraw();
         let can_wait = !needs_writer && policy.expects_reply(now);
         self.unconfirmed.set_lossy(!may_continue && !can_wait);
@@ -323,7 +325,10 @@ impl Pings {
                 // A reload does not cancel the first ping, so that a hang is detected once pings
                 // are on again.
                 state.is_off = options.ping_timeout.is_none() && policy.scheduler.sent() > 0;
-                state.is_blocked = is_blocked;
+                state.blocked_for = match is_blocked {
+                    true => state.blocked_for + tick,
+                    false => Duration::ZERO,
+                };
                 let Some(timeout) = options.ping_timeout else {
                     self.unconfirmed.set_enabled(false);
                     return (PingStanding::Unknown, None);
@@ -379,7 +384,7 @@ impl Pings {
                 .scheduler
                 .replied_at
                 .is_some_and(|at| at < began);
-            awaits_reply && !state.is_off && !state.is_blocked
+            awaits_reply && !state.is_off && state.blocked_for < LAST_REPLY_BLOCKED
         };
         let replied = async {
             while is_waiting() {
@@ -425,6 +430,25 @@ impl UnacknowledgedInput {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::OutboxLimits;
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_b6_a_reader_that_is_busy_for_a_moment_does_not_skip_the_last_check() {
+        let component = Component {
+            domain: "gw.test".parse().unwrap(),
+            is_subdomain: false,
+            hidden: false,
+        };
+        let (key, outbox) = (PingKey::random(), Outbox::new(OutboxLimits::default()));
+        for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
+            let pings = Pings::new(&component, &[], key, Duration::MAX, false, &outbox);
+            pings.note_responsive();
+            sleep(TICK.1).await;
+            pings.lock().blocked_for = blocked_for;
+            pings.check_once_more().await;
+            assert_eq!(pings.lock().passed_last_check, passes, "{blocked_for:?}");
+        }
+    }
 
     #[test]
     fn unacknowledged_input_is_counted_across_the_wrap() {
