@@ -179,7 +179,7 @@ impl PingPolicy {
         match gap.stanzas {
             _ if !self.has_replied() => None,
             1.. if self.dense_at <= Some(self.fed_at) => Some(self.fed_at),
-            _ if !self.scheduler.pending.is_empty() => Some(last + RARE_INTERVAL),
+            _ if !self.scheduler.pending.is_empty() => None,
             _ => (last < follow_up).then_some(follow_up),
         }
     }

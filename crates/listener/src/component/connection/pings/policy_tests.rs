@@ -14,11 +14,15 @@ const TICK: Duration = Duration::from_millis(10);
 /// In ticks.
 const SECOND: u32 = 100;
 const NEVER: u32 = u32::MAX;
-const LIBRARIES: [Library; 3] = [Library::Streaming, Library::Batching, Library::Asynchronous];
+const STYLES: [ReplyStyle; 3] = [
+    ReplyStyle::Streaming,
+    ReplyStyle::Batching,
+    ReplyStyle::Asynchronous,
+];
 
 /// When a library writes its replies.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Library {
+enum ReplyStyle {
     Streaming,
     /// After it has handled a whole read.
     Batching,
@@ -35,7 +39,7 @@ struct Model {
     runs_command: bool,
     /// The standing of its sibling at each tick.
     sibling: fn(u32) -> Option<PingStanding>,
-    library: Library,
+    style: ReplyStyle,
     /// It writes a stanza for each that it handles.
     responds: bool,
     /// It reads nothing in this time.
@@ -51,7 +55,7 @@ const PAIR: Model = Model {
     timeout: None,
     runs_command: false,
     sibling: |_| Some(Replying),
-    library: Library::Streaming,
+    style: ReplyStyle::Streaming,
     responds: true,
     stops: (NEVER, NEVER),
     chatters: false,
@@ -98,10 +102,10 @@ impl Model {
             let is_stopped = (self.stops.0..self.stops.1).contains(&tick);
             policy.note_written((is_stopped && self.chatters).into());
             while busy_until <= tick && !is_stopped {
-                let flushes = read.is_empty() || self.library == Library::Streaming;
+                let flushes = read.is_empty() || self.style == ReplyStyle::Streaming;
                 if read.is_empty() {
                     read = std::mem::take(&mut socket);
-                    if self.library == Library::Asynchronous {
+                    if self.style == ReplyStyle::Asynchronous {
                         output.extend(read.iter().filter(|item| item.is_some()));
                         read.retain(Option::is_none);
                     }
@@ -110,11 +114,11 @@ impl Model {
                     if item.is_none() {
                         handled += 1;
                         policy.note_written(self.responds.into());
-                    } else if self.library != Library::Deaf {
+                    } else if self.style != ReplyStyle::Deaf {
                         (0..random.u8(1..=2)).for_each(|_| policy.receive(item, now));
                         let is_exact = policy.scheduler.confirmed.stanzas == handled;
                         assert!(
-                            is_exact || self.library == Library::Asynchronous,
+                            is_exact || self.style == ReplyStyle::Asynchronous,
                             "seed {seed}"
                         );
                     }
@@ -164,10 +168,10 @@ fn contract_b6_a_frozen_instance_is_replaced_after_the_timeout_at_any_steady_rat
     for seed in 0..30 {
         for model in [PAIR, written, command, untested_sibling] {
             for interval in [NEVER, SECOND, SECOND / 3, SECOND / 10, 1] {
-                let (at, library) = (8 * SECOND + 37 * seed, LIBRARIES[seed as usize % 3]);
+                let (at, style) = (8 * SECOND + 37 * seed, STYLES[seed as usize % 3]);
                 let model = Model {
                     stops: (at, NEVER),
-                    library,
+                    style,
                     responds: seed % 2 == 0,
                     ..model
                 };
@@ -210,7 +214,7 @@ fn contract_b6_an_instance_that_works_through_a_burst_stays() {
             random.u32(1..8),
         );
         let model = Model {
-            library: LIBRARIES[seed as usize % 3],
+            style: STYLES[seed as usize % 3],
             responds: random.bool(),
             pace: (random.u32(..90), 90),
             // Something else keeps it busy when the burst comes.
@@ -282,17 +286,17 @@ fn contract_b6_a_stuck_instance_stays_until_something_can_replace_it() {
 
 #[test]
 fn contract_b6_a_sole_instance_that_is_stuck_on_its_first_stanza_is_reported() {
-    for library in LIBRARIES {
+    for style in STYLES {
         for (seconds, standing) in [(10, Overdue), (16, Replying)] {
             let pace = (15 * SECOND, 15 * SECOND);
             let model = Model {
-                library,
+                style,
                 pace,
                 ticks: seconds * SECOND,
                 ..SOLE
             };
             let (ended, policy) = model.run(0, |tick| u32::from(tick == 0));
-            assert_eq!((ended, policy.standing()), (None, standing), "{library:?}");
+            assert_eq!((ended, policy.standing()), (None, standing), "{style:?}");
         }
     }
 }
@@ -312,7 +316,7 @@ fn contract_b6_only_a_sibling_that_replies_ends_an_instance_that_never_has() {
         assert_eq!(both.run(0, steady(interval)).0, None);
     }
     let deaf = Model {
-        library: Library::Deaf,
+        style: ReplyStyle::Deaf,
         ..PAIR
     };
     assert_eq!(deaf.run(0, |tick| u32::from(tick == SECOND)).0, None);
@@ -350,7 +354,7 @@ fn contract_b6_requests_cause_about_one_ping_a_second() {
 
 #[test]
 fn contract_b6_a_sole_instance_is_sent_nothing_while_it_handles_a_request() {
-    let pace = (25 * SECOND, 25 * SECOND);
+    let pace = (300 * SECOND, 300 * SECOND);
     let sent = |ticks| {
         let model = Model {
             pace,
@@ -359,7 +363,7 @@ fn contract_b6_a_sole_instance_is_sent_nothing_while_it_handles_a_request() {
         };
         model.run(0, |tick| u32::from(tick == 0)).1.scheduler.sent()
     };
-    assert_eq!(sent(2), sent(24 * SECOND));
+    assert_eq!(sent(2), sent(299 * SECOND));
 }
 
 #[test]
