@@ -30,30 +30,35 @@ def rooms(first_node):
     return re.sub(r"node\d", lambda name: swapped.get(name[0], name[0]), line)
 
 
-def introduction():
+def first_sample():
     return CONNECT.read_text().partition("```sh\n")[2].partition("```")[0]
 
 
+def introduction():
+    """Without `--ca`, as the guide says for a listener without TLS."""
+    return page.changed(first_sample(), {" --ca ca.pem": ""})
+
+
 def command():
-    return page.sample("Run the component", "sh", CONNECT)
+    return encrypted(page.sample("Run the component", "sh", CONNECT))
 
 
 def tls():
-    return encrypted(page.sample("TLS", "sh", CONNECT))
+    return encrypted(first_sample())
 
 
 def systemd():
     [command] = re.findall("(?m)^ExecStart=(.*)", (DEPLOY / "switchyard-connect.service").read_text())
     [assignment] = shlex.split(page.sample("systemd", "ini", CONNECT))
     name, _, value = assignment.partition("=")
-    return page.changed(command, {f"${name}": value, "/etc/switchyard/": ""})
+    return encrypted(page.changed(command, {f"${name}": value, "/etc/switchyard/": ""}))
 
 
 def sidecar():
     manifest = yaml.safe_load((DEPLOY / "kubernetes/sidecar.yaml").read_text())
     [container] = manifest["spec"]["template"]["spec"]["initContainers"]
     line = shlex.join(["switchyard", *container["args"]])
-    return page.changed(line, {"/etc/switchyard/password": "components.secret"})
+    return page.changed(line, {"/etc/switchyard/password": "components.secret", "0.0.0.0": "127.0.0.1"})
 
 
 def address(deployment, line):
