@@ -45,6 +45,17 @@ fn every_warning_and_every_error_in_the_log_is_explained() -> Result<()> {
 }
 
 #[test]
+fn configuration_reference_has_no_empty_cells() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let page = fs::read_to_string(root.join("docs/reference/configuration.md"))?;
+    let mut rows: Vec<&str> = page.lines().filter(|it| it.starts_with("| `")).collect();
+    ensure!(rows.len() > 100, "only {} rows were found", rows.len());
+    rows.retain(|row| row.replace(' ', "").contains("||"));
+    ensure!(rows.is_empty(), "a cell is empty in {rows:#?}");
+    Ok(())
+}
+
+#[test]
 fn tests_that_a_page_names_exist() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = fs::read_to_string(root.join("docs/internals/testing.md"))?;
