@@ -103,6 +103,34 @@ fn lists(cluster: &Cluster, nodes: &[usize], expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_damaged_snapshot_or_identity_is_kept_and_reported_with_the_remedy() -> Result<()> {
+    let mut cluster = Cluster::prepare_linked(1, SHORT_LEASE)?;
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let node = &mut cluster[0];
+        let data_dir = node.config().data_dir.clone();
+        let damaged = ["is damaged", "remove the whole data directory"];
+        let newer = ["another version", "empty the data directory"];
+        for (name, contents, words) in [
+            ("snapshot", &[0; 64][..], damaged),
+            ("snapshot", b"SWYSNAP1 and a wrong checksum", damaged),
+            ("snapshot", b"SWYSNAP2", newer),
+            ("identity", b"\xff", ["it is not text", damaged[1]]),
+        ] {
+            node.kill();
+            fs::write(data_dir.join(name), contents)?;
+            node.start()?;
+            expect_end(node, &words)?;
+            ensure!(fs::read(data_dir.join(name))? == contents);
+            fs::remove_dir_all(&data_dir)?;
+            node.start()?;
+            node.wait_ready()?;
+        }
+        Ok(())
+    })
+}
+
 /// Damage to the files of a stopped node.
 #[derive(Debug, Clone, Copy)]
 enum Damage {

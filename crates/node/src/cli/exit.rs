@@ -6,7 +6,7 @@ use switchyard_listener::escape_bidi;
 
 use crate::config::LoadError;
 use crate::logging::log_fatal;
-use crate::serve::NodeRemoved;
+use crate::serve::{FormerSingleNode, NodeRemoved};
 
 /// The exit code for an unusable configuration, from sysexits.h. A service manager should not
 /// restart the process after it.
@@ -17,9 +17,11 @@ const EX_USAGE: u8 = 64;
 pub(crate) enum CommandError {
     /// The configuration is invalid: 64.
     Configuration(LoadError),
+    /// A required option is missing: 2.
+    Usage(String),
     /// An option names a file or an address that cannot be used: 64.
     Option(anyhow::Error),
-    /// Anything else: 1, but 64 for a node that was removed, which cannot use its `data_dir` again.
+    /// Anything else: 1, but 64 for a removed or formerly single node, which cannot use its `data_dir`.
     Other(anyhow::Error),
 }
 
@@ -31,13 +33,17 @@ impl CommandError {
                 log_fatal(&error.to_string());
                 ExitCode::from(EX_USAGE)
             }
+            Self::Usage(message) => {
+                log_fatal(&format!("switchyard: {message}"));
+                ExitCode::from(2)
+            }
             Self::Option(error) => {
                 log_fatal(&format!("switchyard: {}", one_line(&error)));
                 ExitCode::from(EX_USAGE)
             }
             Self::Other(error) => {
                 log_fatal(&format!("switchyard: {}", escape_bidi(&one_line(&error))));
-                match error.is::<NodeRemoved>() {
+                match error.is::<NodeRemoved>() || error.is::<FormerSingleNode>() {
                     true => ExitCode::from(EX_USAGE),
                     false => ExitCode::FAILURE,
                 }

@@ -5,6 +5,7 @@
 //! `RunningNode` in `node.rs`.
 
 mod api_server;
+mod data_dir;
 mod descriptors;
 mod node;
 mod node_metrics;
@@ -22,6 +23,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use switchyard_registry::{NodeSecret, Registry};
 
+pub(crate) use self::data_dir::FormerSingleNode;
 pub(crate) use self::descriptors::raise as raise_file_limit;
 pub(crate) use self::node::NodeRemoved;
 use self::node::RunningNode;
@@ -61,7 +63,9 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
     let security = PortSecurity::new(&config);
     let secret = fresh_secret()?;
     let settings = settings::registry(&config, security.dialer(), secret);
-    let (registry, peer_services) = Registry::open(settings).await?;
+    let (registry, peer_services) = Registry::open(settings)
+        .await
+        .map_err(data_dir::with_remedy)?;
     ports.log();
     let (mut node, mut reloader) = RunningNode::start(
         config,

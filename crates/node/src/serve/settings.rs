@@ -18,7 +18,7 @@ use crate::telemetry::meters::Meters;
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The name of a cluster of one.
-const STANDALONE_NAME: &str = "standalone";
+pub(super) const STANDALONE_NAME: &str = "standalone";
 
 pub(super) fn registry(
     config: &NodeConfig,

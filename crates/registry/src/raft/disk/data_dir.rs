@@ -72,8 +72,9 @@ pub enum OpenError {
     },
     /// A file is damaged or missing.
     #[error(
-        "{path} is damaged: {detail}; if a majority of the cluster is running, remove the whole data directory \
-         and restart this node as a new member"
+        "{path} is damaged: {detail}; on a single node, or if a majority of the cluster is running, remove the \
+         whole data directory and restart this node as a new member; if the majority is lost for good, first run \
+         \"switchyard cluster recover\" on an intact node"
     )]
     Corrupted {
         /// The file.
@@ -117,6 +118,9 @@ impl DataDir {
                     return Err(corrupted(&identity, "it is missing"));
                 }
                 make_identity(&identity, cluster, node, environment)?
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                return Err(corrupted(&identity, "it is not text"));
             }
             Err(error) => return Err(io_error(&identity, error)),
         };
@@ -261,6 +265,7 @@ pub(crate) fn snapshot_error(path: &Path, error: SnapshotError) -> OpenError {
             path,
             detail: error.to_string(),
         },
+        SnapshotError::Damaged => corrupted(&path, "its header, length or checksum is wrong"),
         error => corrupted(&path, error.to_string()),
     }
 }

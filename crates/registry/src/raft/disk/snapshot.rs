@@ -68,7 +68,10 @@ impl SnapshotContent {
             .split_first_chunk::<8>()
             .ok_or(SnapshotError::Damaged)?;
         if magic != MAGIC {
-            return Err(SnapshotError::Format);
+            return Err(match magic {
+                [name @ .., b'2'..=b'9'] if MAGIC.starts_with(name) => SnapshotError::Format,
+                _ => SnapshotError::Damaged,
+            });
         }
         let (crc, rest) = rest
             .split_first_chunk::<4>()
