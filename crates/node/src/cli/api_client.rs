@@ -441,6 +441,17 @@ impl ChangeSteps {
 }
 
 impl ApiTarget {
+    /// Whether any of its nodes responds, ready or not.
+    pub(super) async fn responds(&self) -> anyhow::Result<bool> {
+        let bearer = Bearer::new(self.token.as_ref())?;
+        for node in &self.nodes {
+            if ApiClient::probe(node.clone(), bearer.clone()).await.is_ok() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// One node, in plain text and without a token.
     pub(crate) fn plain(host: HostPort) -> Self {
         let address = ApiAddress {

@@ -1,5 +1,6 @@
 //! Resolves the API options of a command into addresses, TLS settings and a token.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -9,28 +10,60 @@ use switchyard_listener::Secret;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
 use switchyard_registry::{Dialer, TcpDialer};
 
-use super::api_client::{ApiAddress, ApiNode, ApiTarget};
+use super::api_client::{ApiAddress, ApiNode, ApiTarget, block_on};
 use super::args::ApiArgs;
 use super::exit::CommandError;
 use crate::api_access::ApiRole;
-use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort};
+use crate::config::packaged::{self, UnitVariables};
+use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort, LoadError};
 use crate::tls::{ApiDialer, ServerTrust};
 
 /// The environment variable for the token, which keeps it out of the process list.
 const TOKEN: &str = "SWITCHYARD_TOKEN";
 
 /// Takes each address and credential from the arguments, else from the `--config` file, else from
-/// the defaults.
+/// the defaults or the packaged file.
 ///
 /// # Errors
 ///
 /// Fails if the configuration, a certificate or the token is unusable.
 pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, CommandError> {
-    let local = match &args.config {
-        Some(file) => Some(config::load(file)?.config.api),
-        None => None,
+    Ok(match &args.config {
+        Some(file) => target(args, Some(&config::load(file)?.config.api)),
+        None if args.api.is_empty() => default_or_packaged(args),
+        None => target(args, None),
+    }?)
+}
+
+/// The packaged node, unless the default address works without its file. The file may be invalid,
+/// hold changes that wait for a restart, or describe another node of this machine.
+fn default_or_packaged(args: &ApiArgs) -> anyhow::Result<ApiTarget> {
+    let responds = |target: &ApiTarget| block_on(target.responds()).unwrap_or(false);
+    let default = target(args, None);
+    let api = match packaged::load(UnitVariables::read()) {
+        Ok(loaded) => loaded.config.api,
+        Err(LoadError::Unreadable { error, .. }) if error.kind() == ErrorKind::NotFound => {
+            return default;
+        }
+        Err(error) => {
+            if !default.as_ref().is_ok_and(responds) {
+                eprintln!("warning: using the default API address: {error}");
+            }
+            return default;
+        }
     };
-    let addresses = match (&args.api[..], &local) {
+    let packaged = target(args, Some(&api));
+    // On one port, try TLS first: the node would log a probe in plain text as a failed handshake.
+    let is_confirmed = connect_address(api.listen) == DEFAULT_API_LISTEN
+        && (api.tls.is_none() || packaged.as_ref().is_ok_and(responds));
+    match !is_confirmed && default.as_ref().is_ok_and(responds) {
+        true => default,
+        false => packaged,
+    }
+}
+
+fn target(args: &ApiArgs, local: Option<&Api>) -> anyhow::Result<ApiTarget> {
+    let addresses = match (&args.api[..], local) {
         ([], Some(api)) => vec![local_address(api)],
         ([], None) => vec![ApiAddress {
             host: HostPort::from(DEFAULT_API_LISTEN),
@@ -40,11 +73,11 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, CommandError> {
     };
     let token = match token(args)? {
         Some(token) => Some(token),
-        None => local.as_ref().and_then(configured_token),
+        None => local.and_then(configured_token),
     };
     let mut nodes = Vec::new();
     for address in addresses {
-        let dialer = dialer(args, &address, local.as_ref())?;
+        let dialer = dialer(args, &address, local)?;
         nodes.push(ApiNode { address, dialer });
     }
     Ok(ApiTarget { nodes, token })

@@ -83,9 +83,9 @@ pub(crate) enum CliCommand {
 /// Arguments of `check-config`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckConfigArgs {
-    /// The configuration file
+    /// The configuration file [default: /etc/switchyard/switchyard.toml, with the variables of /etc/default/switchyard]
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
+    pub(crate) config: Option<PathBuf>,
 }
 
 /// One command of `cluster`.
@@ -209,6 +209,8 @@ pub(crate) struct ApiArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Read omitted options from this configuration file of a local node
+    /// [default: /etc/switchyard/switchyard.toml, if it is readable, --api is not given and the default
+    /// address alone does not work]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Print JSON
@@ -377,6 +379,9 @@ pub(crate) struct HealthArgs {
     /// Check this domain instead of the node: it needs an instance that takes traffic, and its uplink must be open
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) domain: Option<Domain>,
+    /// Check the node or connector that runs in this container. --config and --http apply only if there is none
+    #[arg(long)]
+    pub(crate) container: bool,
 }
 
 fn parse_api(text: &str) -> Result<ApiAddress, String> {

@@ -12,7 +12,9 @@ use switchyard_listener::{InstanceOptions, ListenerConfig, Secrets};
 use super::args::CheckConfigArgs;
 use super::exit::CommandError;
 use super::output::{paragraph, print};
+use super::service_user;
 use crate::config;
+use crate::config::packaged::{self, UnitVariables};
 use crate::config::{
     Bootstrap, COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, KeyTable, LoadError, NodeConfig,
     SERVER_KEYS, ServerListener, UnusedKeys,
@@ -20,8 +22,18 @@ use crate::config::{
 
 /// Checks a configuration file and shows what would be served.
 pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), CommandError> {
-    let file = &args.config;
-    let loaded = config::load(file).inspect_err(|error| {
+    let (file, loaded) = match &args.config {
+        Some(file) => (file.as_path(), config::load(file)),
+        None => match packaged::load(UnitVariables::read()) {
+            Err(error @ LoadError::Unreadable { .. }) => {
+                return Err(CommandError::Usage(format!(
+                    "{error}; name a file with --config <FILE>"
+                )));
+            }
+            loaded => (Path::new(packaged::FILE), loaded),
+        },
+    };
+    let loaded = loaded.inspect_err(|error| {
         if let LoadError::Invalid(error) = error
             && !error.warnings.is_empty()
         {
@@ -37,6 +49,10 @@ pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), CommandError> {
     // Only a warning: the node may run as another user, or on another machine.
     if let Some(why) = why_not_writable(&config.node.data_dir) {
         eprintln!("{}: \"node.data_dir\": {why}", file.display());
+    }
+    if let Some(error) = service_user::load_error(file) {
+        let user = packaged::USER;
+        eprintln!("warning: the service runs as user {user}, and would fail:\n{error}");
     }
     Ok(print(&ConfigSummary { file, config }.to_string())?)
 }

@@ -1,7 +1,8 @@
 //! The examples at the end of `--help`.
 
-pub(super) const CHECK_CONFIG: &str = "Example:
-  $ switchyard check-config --config /etc/switchyard/switchyard.toml";
+pub(super) const CHECK_CONFIG: &str = "Examples:
+  $ switchyard check-config
+  $ switchyard check-config --config node1.toml";
 
 pub(super) const CLUSTER: &str = "Examples:
   $ switchyard cluster status

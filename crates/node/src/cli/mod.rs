@@ -21,6 +21,7 @@ mod manual;
 mod output;
 mod s2s;
 mod serve;
+mod service_user;
 mod status;
 mod top;
 mod trace;

@@ -1,5 +1,6 @@
 //! The entry points that load or reload a file, and the order in which its sections are read.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -52,7 +53,7 @@ pub(crate) enum LoadError {
 ///
 /// Fails if the file cannot be read, or with all errors found in it.
 pub(crate) fn load(file: &Path) -> Result<Loaded, LoadError> {
-    load_for(file, None)
+    load_with_defaults(file, None, BTreeMap::new())
 }
 
 /// As [`load`], for a running node. Settings that need a restart keep their `running` values. Also
@@ -61,7 +62,7 @@ pub(crate) fn reload(
     file: &Path,
     running: &NodeConfig,
 ) -> Result<(Loaded, ConfigChanges), LoadError> {
-    let mut loaded = load_for(file, Some(running))?;
+    let mut loaded = load_with_defaults(file, Some(running), BTreeMap::new())?;
     let changes = ConfigChanges::between(running, &loaded.config);
     loaded.config.keep_restart_only_settings(running);
     Ok((loaded, changes))
@@ -83,15 +84,20 @@ pub(crate) fn renew(
 }
 
 /// If `running` is given, its served hosts are used for access rules and its node name for the
-/// certificate, even if the file has changed them.
-fn load_for(file: &Path, running: Option<&NodeConfig>) -> Result<Loaded, LoadError> {
+/// certificate, even if the file has changed them. `defaults` stand in for unset variables.
+pub(super) fn load_with_defaults(
+    file: &Path,
+    running: Option<&NodeConfig>,
+    defaults: BTreeMap<String, String>,
+) -> Result<Loaded, LoadError> {
     let unreadable = |error| LoadError::Unreadable {
         file: file.to_owned(),
         error,
     };
     let text = std::fs::read(file).and_then(decode).map_err(unreadable)?;
-    Ok(parse_with(file, &text, running, &|name| {
-        std::env::var_os(name)
+    let snapshot = ConfigSnapshot::new(&text).with_defaults(defaults);
+    Ok(parse_snapshot(file, snapshot.clone(), running, &|name| {
+        snapshot.variable(name)
     })?)
 }
 

@@ -21,6 +21,7 @@ mod load;
 mod log;
 mod mongooseim;
 mod node;
+pub(crate) mod packaged;
 mod parser;
 pub(crate) mod profile;
 mod s2s;
@@ -44,7 +45,7 @@ pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{DEFAULT_JOIN_BYTES, NodeSection, WaitingLimits, is_name};
 pub(crate) use parser::{
     ConfigError, ConfigSnapshot, FileChange, FromFiles, HostPort, KeyTable, UnusedKeys, list,
-    read_secret_file, set,
+    read_secret_file, set, user_name,
 };
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};
 pub(crate) use tls::ComponentTls;

@@ -64,17 +64,11 @@ fn check_user(data_dir: &Path, config: &Path) -> anyhow::Result<()> {
         Ok(identity) if identity.uid() != rustix::process::geteuid().as_raw() => identity.uid(),
         _ => return Ok(()),
     };
-    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let name = users.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(owner)).then(|| name.to_owned())
-    });
     bail!(
         "{} belongs to another user, who could not read the recovered files; run: sudo -E -u {} switchyard \
          cluster recover --config {}",
         data_dir.display(),
-        name.unwrap_or_else(|| format!("'#{owner}'")),
+        config::user_name(owner).unwrap_or_else(|| format!("'#{owner}'")),
         config.display()
     )
 }

@@ -92,6 +92,19 @@ impl Cluster {
                 Some(Bootstrap::Members(members))
             }
             (None, Some(seeds)) => Some(Bootstrap::Seeds(seeds)),
+            (Some(_), Some(seeds)) if !seeds.is_empty() => {
+                let extra = if is_initial_member {
+                    "seeds"
+                } else {
+                    "members"
+                };
+                let message = format!(
+                    "members and seeds are both set, but node.name is fixed: remove cluster.{extra} from \
+                     this node's file, or share one file between nodes with name = \"${{HOSTNAME}}\""
+                );
+                section.error_at_key("seeds", &message);
+                None
+            }
             (Some(_), _) => {
                 let message = "members and seeds are both set: keep cluster.members if this node forms the \
                                cluster, cluster.seeds if it joins a running one";

@@ -149,7 +149,7 @@ fn secrets(section: &Section<'_>, key: &str, value: ConfigValue<'_>) -> Parsed<V
     let read = |value: ConfigValue<'_>| {
         let secret = match key {
             FILE => secret_file(key, section, value),
-            _ => secret_env(value),
+            _ => secret_env(section, value),
         };
         ClusterSecret::new(&secret?).or_else(|error| value.reject(error))
     };

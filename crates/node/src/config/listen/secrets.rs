@@ -180,11 +180,22 @@ impl SecretOrigin {
         value: ConfigValue<'_>,
     ) -> Parsed<Secret> {
         let secret = match self {
-            Self::Environment => secret_env(value),
+            Self::Environment => secret_env(section, value),
             Self::File => secret_file(key, section, value),
             Self::Literal => text(value).map(|secret| Secret::new(&secret)),
         }?;
         check_secret(key, section, value, secret.expose());
+        if self == Self::Literal && section.directory().join(secret.expose()).is_file() {
+            let fix = match key {
+                "password" => "use password_file",
+                TABLE => "write { file = \"PATH\" }",
+                _ => return Ok(secret),
+            };
+            let message = format!(
+                "the value names a file, but is itself used as the secret: to read the file, {fix}"
+            );
+            section.warn(value.at(), key, &message);
+        }
         Ok(secret)
     }
 }

@@ -1,6 +1,6 @@
 //! Files that the configuration refers to: certificates, keys and secrets.
 
-use std::env::VarError;
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,6 +17,7 @@ use switchyard_listener::tls::rustls::pki_types::UnixTime;
 use super::section::Section;
 use super::snapshot::FileContents;
 use super::syntax::invisible;
+use super::users::user_name;
 use super::value::{ConfigValue, Parsed, string, text};
 use crate::tls::expiry::{CertificateFile, warning_period};
 
@@ -240,8 +241,8 @@ impl ReferencedFile {
 /// The maximum size of a secret file, in bytes.
 const MAX_SECRET_LEN: usize = 4096;
 
-/// Why a secret file is unusable. Quotes neither the contents nor the path, which could be a secret
-/// entered by mistake.
+/// Why a secret file is unusable. Never quotes the contents, or a path that does not exist, which
+/// could be a secret entered by mistake.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretFileError {
     #[error("{0}")]
@@ -252,6 +253,25 @@ pub(crate) enum SecretFileError {
     TooLong,
     #[error("the file cannot be read: {0}")]
     Unreadable(#[from] io::Error),
+    #[error(
+        "the file cannot be read: Permission denied for user {user} on {path}: give that user's group access with chgrp and chmod g+rX"
+    )]
+    Denied { user: String, path: PathBuf },
+}
+
+impl SecretFileError {
+    /// For a denied access, names the file, or the directory that hides it.
+    fn opening(file: &Path, error: io::Error) -> Self {
+        let visible = file.ancestors().find(|it| it.symlink_metadata().is_ok());
+        let (io::ErrorKind::PermissionDenied, Some(path)) = (error.kind(), visible) else {
+            return error.into();
+        };
+        let uid = rustix::process::geteuid().as_raw();
+        Self::Denied {
+            user: user_name(uid).unwrap_or_else(|| uid.to_string()),
+            path: path.to_owned(),
+        }
+    }
 }
 
 /// Reads the secret from the file that `value`, the value of `key`, names. Warns if the file is
@@ -279,12 +299,14 @@ pub(crate) fn secret_file(
 }
 
 /// The secret in the environment variable that `value` names.
-pub(crate) fn secret_env(value: ConfigValue<'_>) -> Parsed<Secret> {
-    let fault = match std::env::var(string(value)?) {
-        Ok(secret) if !secret.is_empty() => return Ok(Secret::new(&secret)),
-        Ok(_) => "empty",
-        Err(VarError::NotPresent) => "not set",
-        Err(VarError::NotUnicode(_)) => "not UTF-8",
+pub(crate) fn secret_env(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
+    let name = string(value)?;
+    let variable = section.diagnostics().snapshot().variable(name);
+    let fault = match variable.map(OsString::into_string) {
+        Some(Ok(secret)) if !secret.is_empty() => return Ok(Secret::new(&secret)),
+        Some(Ok(_)) => "empty",
+        None => "not set",
+        Some(Err(_)) => "not UTF-8",
     };
     value.reject(format_args!(
         "the environment variable that it names is {fault}"
@@ -293,14 +315,18 @@ pub(crate) fn secret_env(value: ConfigValue<'_>) -> Parsed<Secret> {
 
 /// Returns the secret in the file at `path`, without its line ending, and the file's mode.
 pub(crate) fn read_secret_file(path: &Path) -> Result<(Secret, u32), SecretFileError> {
+    let opening = |error| SecretFileError::opening(path, error);
     // Checked first: opening a pipe would block.
-    let metadata = std::fs::metadata(path)?;
+    let metadata = std::fs::metadata(path).map_err(opening)?;
     if !metadata.is_file() {
         return Err(SecretFileError::NotAFile);
     }
     let mut text = Vec::new();
     let at_most = u64::try_from(MAX_SECRET_LEN + 1).unwrap_or(u64::MAX);
-    File::open(path)?.take(at_most).read_to_end(&mut text)?;
+    File::open(path)
+        .map_err(opening)?
+        .take(at_most)
+        .read_to_end(&mut text)?;
     if text.len() > MAX_SECRET_LEN {
         return Err(SecretFileError::TooLong);
     }

@@ -8,6 +8,7 @@ mod key;
 mod section;
 mod snapshot;
 mod syntax;
+mod users;
 mod value;
 mod variables;
 
@@ -23,6 +24,7 @@ pub(crate) use key::{ConfigKey, KeyTable, list, set};
 pub(crate) use section::{Section, reject_plaintext};
 pub(crate) use snapshot::{ConfigSnapshot, FileChange};
 pub(super) use syntax::{check_syntax, decode};
+pub(crate) use users::user_name;
 pub(super) use value::{
     ConfigValue, Parsed, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,
     socket_address, string, text, unsigned_or_infinity,

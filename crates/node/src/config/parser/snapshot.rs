@@ -2,6 +2,7 @@
 //! read in groups that are renewed together.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,8 @@ pub(crate) struct ConfigSnapshot {
     patterns: BTreeMap<String, bool>,
     /// Secrets from files, by the byte offset of the file's name.
     secrets: BTreeMap<usize, Secret>,
+    /// Values for variables that the environment does not set.
+    defaults: BTreeMap<String, String>,
 }
 
 /// A group of TLS files that differs on disk from a [`ConfigSnapshot`].
@@ -44,6 +47,15 @@ impl ConfigSnapshot {
             text: text.into(),
             ..Self::default()
         }
+    }
+
+    pub(crate) fn with_defaults(self, defaults: BTreeMap<String, String>) -> Self {
+        Self { defaults, ..self }
+    }
+
+    /// The environment variable `name`, or else its default.
+    pub(crate) fn variable(&self, name: &str) -> Option<OsString> {
+        std::env::var_os(name).or_else(|| self.defaults.get(name).map(OsString::from))
     }
 
     pub(crate) fn text(&self) -> Arc<str> {

@@ -138,6 +138,12 @@ fn contract_l1_errors_have_line_numbers() {
         ),
         (
             "members =",
+            "seeds = ['127.0.0.1:1']\nmembers =",
+            "13: \"cluster.seeds\": members and seeds are both set, but node.name is fixed: remove cluster.seeds \
+             from this node's file, or share one file between nodes with name = \"${HOSTNAME}\"",
+        ),
+        (
+            "members =",
             "voters = 4\nmembers =",
             "13: \"cluster.voters\": must be odd, such as 3: an even number adds no fault tolerance",
         ),

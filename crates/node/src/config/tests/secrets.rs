@@ -43,6 +43,22 @@ fn file(directory: &Path, name: &str, text: &str) -> String {
 }
 
 #[test]
+fn a_literal_secret_that_names_a_file_is_kept_with_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = file(directory.path(), "irc.secret", "other");
+    for (key, fix) in [("password", "password_file"), ("passwords.a", "{ file =")] {
+        let warnings = read(&format!("{key} = '{path}'")).1.concat();
+        assert!(
+            warnings.contains(fix) && !warnings.contains(&path),
+            "{warnings}"
+        );
+        assert!(!read(&format!("{key} = '{path}2'")).1.concat().contains(fix));
+    }
+    let expected = Secrets::new(Some(one(&path)), table([]));
+    assert_eq!(read(&format!("password = '{path}'")).0, expected);
+}
+
+#[test]
 fn every_source_gives_one_secret_or_two() {
     let directory = tempfile::tempdir().unwrap();
     let new = file(directory.path(), "new", "new\n");
