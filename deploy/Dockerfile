@@ -14,10 +14,11 @@ VOLUME /var/lib/switchyard
 # Components, peers, API, health and metrics, as in deploy/compose/.
 EXPOSE 8888 7371 7381 7391
 
-# Healthy means that /readyz says yes: the node has joined its cluster and its lease runs, it is not
-# stopping and not drained.
-HEALTHCHECK --interval=2s --timeout=2s --start-period=10s --retries=5 \
-    CMD ["switchyard", "health", "--config", "/etc/switchyard/switchyard.toml"]
+# A node is healthy while it is in its cluster, and neither stopping nor drained. A connector is healthy
+# while a node accepts it; the timeout lets it wait for nodes that do not respond.
+HEALTHCHECK --interval=2s --timeout=20s --start-period=10s --retries=5 \
+    CMD ["switchyard", "health", "--container", "--config", "/etc/switchyard/switchyard.toml"]
 
+STOPSIGNAL SIGTERM
 ENTRYPOINT ["switchyard"]
 CMD ["serve", "--config", "/etc/switchyard/switchyard.toml"]

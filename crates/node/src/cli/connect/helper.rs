@@ -86,7 +86,7 @@ fn restore_huge_pages() {
 
 /// The path of this executable. On Linux it stays valid after a package upgrade has replaced the
 /// file.
-fn executable() -> io::Result<PathBuf> {
+pub(super) fn executable() -> io::Result<PathBuf> {
     match cfg!(target_os = "linux") {
         true => Ok("/proc/self/exe".into()),
         false => std::env::current_exe(),

@@ -1,5 +1,6 @@
 //! `switchyard connect`: keeps components connected while nodes restart or fail.
 
+mod copy;
 mod executable;
 mod helper;
 mod members;
@@ -59,7 +60,7 @@ pub(crate) struct ConnectArgs {
     timeout: u64,
     /// Serve /healthz, /readyz and /metrics on this IP address and port, such as 127.0.0.1:7392
     #[arg(long, value_name = "ADDR", value_parser = parse_http)]
-    http: Option<SocketAddr>,
+    pub(super) http: Option<SocketAddr>,
     /// Format of the connector's own log lines; json and logfmt include the event names
     #[arg(
         long,
@@ -69,6 +70,9 @@ pub(crate) struct ConnectArgs {
         ignore_case = true
     )]
     log_format: LogFormat,
+    /// Copy this binary to DIR/switchyard and exit, so that a gateway's container can run it from a shared volume
+    #[arg(long, value_name = "DIR", exclusive = true)]
+    copy_to: Option<PathBuf>,
     /// Domain that COMMAND serves
     #[arg(long, value_name = "DOMAIN", requires = "command")]
     domain: Option<Domain>,
@@ -100,6 +104,11 @@ fn parse_node(text: &str) -> Result<HostPort, String> {
 
 /// Serves components until SIGTERM or SIGINT.
 pub(crate) fn run(args: &ConnectArgs) -> Result<(), CommandError> {
+    if let Some(dir) = &args.copy_to {
+        return copy::executable_to(dir)
+            .with_context(|| format!("--copy-to needs a writable directory: {}", dir.display()))
+            .map_err(CommandError::Option);
+    }
     logging::init_default(args.log_format).context("cannot start logging")?;
     match Helper::of_this_process().zip(args.domain.as_ref()) {
         Some((Helper::Exec, domain)) => {
@@ -123,6 +132,21 @@ pub(crate) fn run(args: &ConnectArgs) -> Result<(), CommandError> {
     }
     allocator::start_purging().context("cannot start the thread that releases memory")?;
     block_on(serve(config, args))
+}
+
+/// Tries the nodes, CA and secrets in `args` once, and fails with what `/readyz` would report of
+/// them. Registers nothing.
+pub(super) fn check_nodes(args: &ConnectArgs) -> Result<(), CommandError> {
+    let mut config = configure(args)?;
+    // The running connector has the port.
+    config.listen.set_port(0);
+    block_on(async {
+        let connector = Connector::bind(config).context("cannot open a socket")?;
+        tokio::select! {
+            never = connector.checks(args.domain.clone()) => match never {},
+            outcome = monitoring::first_check(connector.status()) => outcome,
+        }
+    })
 }
 
 fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> Result<(), CommandError> {

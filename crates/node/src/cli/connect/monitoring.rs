@@ -1,11 +1,14 @@
 //! The connector's `/readyz` and `/metrics`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchyard_listener::internal::{CommandStage, ConnectorState, ConnectorStatus};
 
 use crate::admin::http::{HttpState, Readiness, ReadinessCheck};
 use crate::telemetry::metrics::{MetricsRegistry, Scrape};
+
+const POLL: Duration = Duration::from_millis(20);
 
 pub(super) fn http_state(status: ConnectorStatus) -> HttpState {
     let mut metrics = MetricsRegistry::new();
@@ -14,6 +17,17 @@ pub(super) fn http_state(status: ConnectorStatus) -> HttpState {
         readiness: Arc::new(move || readiness(&status.snapshot())),
         metrics: Arc::new(metrics),
     }
+}
+
+/// Waits for the first check of the nodes, and fails unless the connector is then ready.
+pub(super) async fn first_check(status: ConnectorStatus) -> anyhow::Result<()> {
+    while status.snapshot().checks.nodes.is_empty() {
+        tokio::time::sleep(POLL).await;
+    }
+    let conditions = status.snapshot().conditions().into_iter();
+    let reasons: Vec<_> = conditions.filter_map(|(_, reason)| reason).collect();
+    anyhow::ensure!(reasons.is_empty(), "not ready: {}", reasons.join("; "));
+    Ok(())
 }
 
 fn readiness(state: &ConnectorState) -> Readiness {

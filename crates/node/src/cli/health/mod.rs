@@ -2,12 +2,15 @@
 //!
 //! A minimal HTTP/1.1 client for a node's health endpoints.
 
+mod container;
+
 use std::io;
 use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use switchyard_listener::Domain;
 use switchyard_listener::tls::{TrustAnchors, provider, server_name};
 use switchyard_registry::registry_api::ListRequest;
@@ -20,7 +23,8 @@ use tokio_rustls::rustls::ClientConfig;
 use super::api_client::{ApiAddress, ApiClient, block_on};
 use super::api_target;
 use super::api_target::connect_address;
-use super::args::HealthArgs;
+use super::args::{CliCommand, HealthArgs};
+use super::connect::{self, ConnectArgs};
 use super::exit::CommandError;
 use super::output::print;
 use crate::admin::status;
@@ -29,12 +33,31 @@ use crate::config;
 use crate::config::{HostPort, NodeConfig};
 use crate::uplink::LOSSY_MESSAGE;
 
-/// Checks whether a node is ready, or whether a domain is reachable.
+/// Checks whether a node or a connector is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
     let domain = args.domain.as_ref();
-    let Some(file) = &args.config else {
-        return Ok(block_on(check_any(&args.http, domain))?);
-    };
+    let running = args.container.then(container::main_command).flatten();
+    match (running, &args.config) {
+        (Some(CliCommand::Connect(connector)), _) => check_connector(&connector, domain),
+        (Some(CliCommand::Serve(node)), _) => check_node(&node.config, domain),
+        (_, Some(file)) => check_node(file, domain),
+        (_, None) => Ok(block_on(check_any(&args.http, domain))?),
+    }
+}
+
+fn check_connector(args: &ConnectArgs, domain: Option<&Domain>) -> Result<(), CommandError> {
+    if domain.is_some() {
+        let error = anyhow!("--domain needs a node, and this container runs a connector");
+        return Err(CommandError::Option(error));
+    }
+    if let Some(http) = args.http.filter(|it| it.port() != 0) {
+        return Ok(block_on(check_http(&connect_address(http).into(), None))?);
+    }
+    connect::check_nodes(args)?;
+    Ok(print("ready\n")?)
+}
+
+fn check_node(file: &Path, domain: Option<&Domain>) -> Result<(), CommandError> {
     let config = config::load(file)?.config;
     Ok(match &config.http {
         Some(http) => block_on(check_http(&connect_address(http.listen).into(), domain)),
