@@ -28,7 +28,8 @@ cluster:
   founders: 0
   # How nodes authenticate each other:
   #   secret        one cluster secret, from which each node issues its own certificate; recommended
-  #   certificates  a certificate for each node; every pod mounts the keys of all nodes
+  #   certificates  a certificate for each node; every pod mounts the keys of all nodes; the default, because
+  #                 existing releases depend on it
   #   both          the step between the two for a running cluster
   auth: certificates
   # For "secret": a Secret with the key "secret", of at least 32 characters, or [new, old] during a rotation.
@@ -117,6 +118,6 @@ networkPolicy:
   # More ingress rules, for ports that extraConfig opens, such as the API's.
   extraIngress: []
 
-# "helm upgrade" refuses to restart pods while one is down, or with credentials that the running pods do not have.
-# This turns both checks off. --reuse-values keeps it, so set it back afterwards.
+# "helm upgrade" refuses to restart pods while one is down, while a Secret is missing, or with credentials that the
+# running pods do not have. This turns those checks off. --reuse-values keeps it, so set it back afterwards.
 skipUpgradeChecks: false

@@ -8,6 +8,10 @@ template. It reads the live objects, so "helm template" and "helm rollback" chec
 {{- $live := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name -}}
 {{- if and $live (ne .checksum (dig "metadata" "annotations" "switchyard/pod-template" "" $live)) -}}
 
+{{- with include "switchyard.missingSecrets" $root -}}
+  {{- fail (printf "missing Secrets: %s. A restarted pod could not start. Create them first, or set skipUpgradeChecks=true" .) -}}
+{{- end -}}
+
 {{- /*
 Kubernetes replaces pods from the highest number down, and waits for each. It does not look at the lower ones. So a pod
 that is down does harm only below one that is ready, and an upgrade can still repair a stalled rollout.
@@ -34,4 +38,33 @@ that is down does harm only below one that is ready, and an upgrade can still re
 {{- end -}}
 
 {{- end -}}
+{{- end -}}
+
+{{/* The Secrets that the values name and the namespace lacks, each with the missing key if it lacks only that. */}}
+{{- define "switchyard.missingSecrets" -}}
+{{- $wanted := list (list .Values.components.existingSecret "password") -}}
+{{- range include "switchyard.componentSecrets" . | splitList " " -}}
+  {{- $wanted = append $wanted (list . "password") -}}
+{{- end -}}
+{{- range .Values.cluster.secretNames -}}
+  {{- $wanted = append $wanted (list . "secret") -}}
+{{- end -}}
+{{- if include "switchyard.certificates" . -}}
+  {{- $wanted = append $wanted (list .Values.cluster.existingSecret "ca.pem") -}}
+{{- end -}}
+{{- if (.Values.s2s).enabled -}}
+  {{- $wanted = append $wanted (list .Values.s2s.existingSecret "tls.key") -}}
+{{- end -}}
+{{- $missing := list -}}
+{{- range $wanted -}}
+  {{- if first . -}}
+    {{- $live := lookup "v1" "Secret" $.Release.Namespace (first .) -}}
+    {{- if not $live -}}
+      {{- $missing = append $missing (first .) -}}
+    {{- else if not (dig "data" (last .) "" $live) -}}
+      {{- $missing = append $missing (printf "%s (key %s)" (first .) (last .)) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- $missing | uniq | join ", " -}}
 {{- end -}}
