@@ -1,19 +1,19 @@
-# A component with `switchyard connect` as a native sidecar (Kubernetes 1.29 or later). See docs/guides/connect.md.
-# It expects the chart's release "switchyard" in the same namespace. Replace both images and the component's settings.
+# Two copies of a bot, each with `switchyard connect` as a native sidecar (Kubernetes 1.29 or later). Both copies run,
+# so use gateway.yaml for a gateway that logs in to another network. See docs/guides/containers.md.
+#
+# It expects the chart's release "switchyard" in the same namespace, with {domain: bot.chat.example, existingSecret: bot}
+# in components.declared. Replace both images and the bot's variables.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: gateway
+  name: bot
 spec:
-  # With the chart's defaults, a second copy would be active too, or refused. For more, first set
-  # conflict_behaviour = "share" and a balance policy on the listener: see docs/guides/replicas.md.
-  replicas: 1
-  strategy: {type: Recreate}
+  replicas: 2
   selector:
-    matchLabels: {app.kubernetes.io/name: gateway}
+    matchLabels: {app.kubernetes.io/name: bot}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: gateway}
+      labels: {app.kubernetes.io/name: bot}
     spec:
       initContainers:
         - name: connector
@@ -23,9 +23,21 @@ spec:
           args:
             - connect
             - --listen=127.0.0.1:5347
+            - --http=0.0.0.0:7392
             - --password-file=/etc/switchyard/password
             # The headless Service has one address per node.
             - --node=switchyard-peers:8888
+          # The bot starts only when this has passed.
+          startupProbe:
+            httpGet: {path: /healthz, port: 7392}
+            periodSeconds: 1
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /healthz, port: 7392}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: 7392}
+            periodSeconds: 2
           securityContext:
             runAsNonRoot: true
             runAsUser: 65532
@@ -38,15 +50,15 @@ spec:
           volumeMounts:
             - {name: secret, mountPath: /etc/switchyard, readOnly: true}
       containers:
-        - name: gateway
-          image: registry.example/biboumi:9.0
+        - name: bot
+          image: registry.example/bot:1.0
           env:
-            - {name: BIBOUMI_HOSTNAME, value: irc.chat.example}
-            - {name: BIBOUMI_XMPP_SERVER_IP, value: 127.0.0.1}
-            - {name: BIBOUMI_PORT, value: "5347"}
-            - name: BIBOUMI_PASSWORD
+            - {name: XMPP_DOMAIN, value: bot.chat.example}
+            - {name: XMPP_HOST, value: 127.0.0.1}
+            - {name: XMPP_PORT, value: "5347"}
+            - name: XMPP_SECRET
               valueFrom:
-                secretKeyRef: {name: switchyard-components, key: password}
+                secretKeyRef: {name: bot, key: password}
       volumes:
         - name: secret
-          secret: {secretName: switchyard-components}
+          secret: {secretName: bot}

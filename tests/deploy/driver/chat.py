@@ -1,0 +1,123 @@
+"""Prosody and ngircd for the gateway examples, and a user of each who chat through biboumi."""
+
+import collections
+import platform
+import re
+import select
+import socket
+import tempfile
+import time
+
+from . import manual, tools
+from .checks import PATIENCE, Skip, command, eventually, succeeds
+
+SECRET = "secret-of-the-gateway"
+IMAGE = "switchyard-test-chat:1"
+PROSODY = """run_as_root = true
+log = { info = "*console" }
+modules_enabled = { "saslauth", "disco", "ping" }
+modules_disabled = { "s2s" }
+c2s_require_encryption = false
+component_interfaces = { "*" }
+VirtualHost "chat.example"
+    authentication = "anonymous"
+"""
+NGIRCD = """[Global]
+Name = irc.test.example
+Info = -
+[Limits]
+MaxPenaltyTime = 0
+PingTimeout = 3600
+[Options]
+DNS = no
+Ident = no
+PAM = no
+"""
+
+
+def image():
+    """Debian with biboumi and both servers, but without Switchyard. It is kept for the next run."""
+    if not succeeds("docker", "image", "inspect", IMAGE):
+        system = platform.freedesktop_os_release()
+        if system["ID"] != "debian":
+            raise Skip("this machine does not run Debian")
+        tools.from_debian("mmdebstrap")
+        with tempfile.TemporaryDirectory() as scratch:
+            command("mmdebstrap", "--quiet", "--variant=essential", "--include=biboumi,ngircd,prosody",
+                    '--customize-hook=chroot "$1" install -d -o _biboumi /var/lib/biboumi',
+                    system["VERSION_CODENAME"], f"{scratch}/root.tar")
+            command("docker", "import", "--change=USER _biboumi", "--change=ENV PATH=/usr/sbin:/usr/bin",
+                    f"{scratch}/root.tar", IMAGE)
+    return IMAGE
+
+
+def servers():
+    """The command that runs both servers in the image, as root."""
+    component = manual.changed(manual.sample("Prepare Prosody", "lua", manual.GATEWAY), {"SECRET": SECRET})
+    script = 'echo "$1" >/etc/prosody/prosody.cfg.lua; echo "$2" >/etc/ngircd/ngircd.conf; ngircd; exec prosody -F'
+    return ["sh", "-ec", script, "-", PROSODY + component[component.index('Component "'):], NGIRCD]
+
+
+def prepare_gateway(directory):
+    (directory / "irc.secret").write_text(f"{SECRET}\n")
+    config = manual.sample("Prepare the gateway", "ini", manual.CONTAINERS)
+    (directory / "biboumi.cfg").write_text(manual.changed(config, {"SECRET": SECRET}))
+
+
+class Stream:
+    """A connection that keeps all that it has received."""
+
+    def __init__(self, host, port):
+        self.socket, self.received = socket.create_connection((host, port), PATIENCE), ""
+
+    def send(self, text):
+        self.socket.sendall(text.encode())
+
+    def find(self, pattern):
+        while select.select([self.socket], [], [], 0)[0]:
+            chunk = self.socket.recv(65536)
+            assert chunk, f"the connection ended after {self.received[-1000:]}"
+            self.received += chunk.decode(errors="replace")
+        return re.findall(pattern, self.received)
+
+    def ask(self, text, pattern):
+        self.send(text)
+        eventually(pattern, lambda: self.find(pattern))
+
+
+class Chat:
+    """The XMPP user joins the channel only once."""
+
+    def __init__(self, host):
+        self.irc, self.user, self.room = Stream(host, 6667), Stream(host, 5222), f"#tea%{host}@irc.chat.example"
+        self.sent = 0
+        self.irc.ask("NICK witness\r\nUSER witness 0 * :-\r\nJOIN #tea\r\n", " 366 ")
+        header = ("<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' "
+                  "to='chat.example' version='1.0'>")
+        self.user.ask(header, "ANONYMOUS")
+        self.user.ask("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'/>", "<success")
+        self.user.ask(header, "xmpp-bind")
+        self.user.ask("<iq type='set' id='bind'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>", "<jid>")
+        self.user.ask(f"<presence to='{self.room}/user'><x xmlns='http://jabber.org/protocol/muc'/></presence>",
+                      "code='110'")
+
+    def bounced(self):
+        return {re.search(r"id='(\d+)'", it)[1] for it in self.user.find("<message[^>]*type='error'[^>]*>")}
+
+    def talk(self):
+        """Both write once a second until each has read the other. Each of the user's messages arrives or bounces."""
+        began, numbers = time.monotonic(), set()
+        while not (numbers & set(self.irc.find(r"xmpp-(\d+)\.")) and numbers & set(self.user.find(r"irc-(\d+)\."))):
+            assert time.monotonic() < began + PATIENCE, f"the chat has stopped: {self.user.received[-1500:]}"
+            self.sent += 1
+            numbers.add(str(self.sent))
+            self.user.send(f"<message to='{self.room}' type='groupchat' id='{self.sent}'>"
+                           f"<body>xmpp-{self.sent}.</body></message>")
+            self.irc.send(f"PRIVMSG #tea :irc-{self.sent}.\r\n")
+            time.sleep(1)
+        pause = time.monotonic() - began
+        eventually("each message or its bounce", lambda: numbers <= {*self.irc.find(r"xmpp-(\d+)\."), *self.bounced()})
+        arrived = collections.Counter(self.irc.find(r"xmpp-(\d+)\."))
+        assert max(arrived.values()) == 1, arrived
+        assert not self.user.find("type='unavailable'"), f"the user saw a departure: {self.user.received[-1500:]}"
+        return f"after {pause:.0f} s, with {len(numbers & self.bounced())} of {len(numbers)} messages bounced"
