@@ -123,6 +123,10 @@ fn the_component_in_each_packaged_sample_is_valid_when_uncommented() -> Result<(
         let rest = rest.replace("${NODE}", "node1");
         let rest = rest.replace("${COMPONENT_PASSWORD}", "shared");
         let dir = tempfile::tempdir()?;
+        let rest = rest.replace("/certificates/", "");
+        let dir_option = format!("--dir={}", dir.path().display());
+        let issued = cli::run(["cluster", "certs", "--node=node1", &dir_option])?;
+        ensure!(issued.code == 0, "{issued:?}");
         let file = dir.path().join("switchyard.toml");
         fs::write(&file, rest + "[[component]]" + &table.replace("\n#", "\n"))?;
         for secret in ["components.secret", "irc.secret"] {
