@@ -2,13 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
+use rcgen::KeyPair;
+
 use crate::config::load::parse_with;
+use crate::tls::ca::{CertificateAuthority, Subject, days_from_now};
 
 #[test]
 fn every_sample_and_every_documented_file_is_valid() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let scratch = tempfile::tempdir().unwrap();
     make_files(scratch.path());
+    make_compose_volume(&scratch.path().join("certificates"));
     let environment = |name: &str| match name {
         "NODE" => Some("node1".into()),
         "COMPONENT_PASSWORD" => Some("secret".into()),
@@ -18,7 +22,8 @@ fn every_sample_and_every_documented_file_is_valid() {
     let mut check = |name: &Path, text: &str| {
         // Relative paths resolve against the directory of the file.
         let file = scratch.path().join(name.file_name().unwrap());
-        parse_with(&file, text, None, &environment)
+        let text = text.replace("\"/certificates/", "\"certificates/");
+        parse_with(&file, &text, None, &environment)
             .unwrap_or_else(|error| panic!("{}: {error}", name.display()));
         checked += 1;
     };
@@ -69,6 +74,18 @@ fn make_files(directory: &Path) {
     std::fs::create_dir(directory.join("certs")).unwrap();
     let both = certificate + &pem("gateway-pkcs8.key");
     std::fs::write(directory.join("certs/gateway.pem"), both).unwrap();
+}
+
+/// Creates the certificates that the Compose sample mounts.
+fn make_compose_volume(directory: &Path) {
+    std::fs::create_dir(directory).unwrap();
+    let write = |name, pem: String| std::fs::write(directory.join(name), pem).unwrap();
+    let (ca, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    write("ca.pem", CertificateAuthority::certificate(&ca).unwrap());
+    let subject = Subject::Node("node1", &[]);
+    let issued = CertificateAuthority::new(ca).issue(&subject, &key, days_from_now(365));
+    write("node1.pem", issued.unwrap());
+    write("node1.key", key.serialize_pem());
 }
 
 fn toml_files(directory: &Path) -> Vec<PathBuf> {
