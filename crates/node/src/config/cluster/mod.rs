@@ -92,6 +92,8 @@ impl Cluster {
                 Some(Bootstrap::Members(members))
             }
             (None, Some(seeds)) => Some(Bootstrap::Seeds(seeds)),
+            // Which of the two applies depends on the name, whose error has been reported.
+            (Some(_), Some(_)) if node_name.is_none() => None,
             (Some(_), Some(seeds)) if !seeds.is_empty() => {
                 let extra = if is_initial_member {
                     "seeds"
