@@ -40,7 +40,7 @@ use tokio::sync::Notify;
 use self::fence::Fence;
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, Declaration, InstanceOptions, LiveConfig, OutboxLimits};
-use crate::xmpp::Domain;
+use crate::xmpp::{Component, Domain};
 use crate::xmpp::{StreamCondition, StreamError};
 
 pub(crate) use account::{LARGE_BYTES, Loan};
@@ -72,6 +72,9 @@ pub struct Outbox {
     listener: Option<Arc<LiveConfig>>,
     /// The name under which the component is declared, if it is.
     declared: Option<Domain>,
+    component: Option<Box<Component>>,
+    /// The last `rejoin` that [`Self::instance_options`] returned.
+    rejoined: AtomicBool,
     state: Mutex<OutboxState>,
     /// Written under the `state` lock, and read without it.
     congested: AtomicBool,
@@ -175,6 +178,8 @@ impl Outbox {
             limits,
             listener: None,
             declared: None,
+            component: None,
+            rejoined: AtomicBool::new(false),
             state: Mutex::new(OutboxState {
                 queue: VecDeque::new(),
                 bytes: 0,
@@ -222,9 +227,16 @@ impl Outbox {
     }
 
     /// Makes the settings of the declaration `name` override those of the listener.
-    pub(crate) fn declared_as(mut self, name: Option<Domain>) -> Self {
+    pub(crate) fn declared_as(mut self, component: &Component, name: Option<Domain>) -> Self {
+        self.component = Some(Box::new(component.clone()));
         self.declared = name;
         self
+    }
+
+    /// Whether a reload has added or removed its declaration, which resets the connection.
+    fn is_redeclared(&self) -> bool {
+        let both = self.listener.as_ref().zip(self.component.as_ref());
+        both.is_some_and(|(live, component)| live.settings_for(component).declared != self.declared)
     }
 
     fn declaration<T>(&self, read: impl FnOnce(&Declaration) -> T) -> Option<T> {
@@ -275,9 +287,16 @@ impl Outbox {
     /// The current options of its component's declaration or listener.
     #[must_use]
     pub fn instance_options(&self) -> InstanceOptions {
-        self.declaration(|it| it.instances)
+        let mut options = self
+            .declaration(|it| it.instances)
             .or_else(|| Some(self.listener.as_ref()?.instance_options()))
-            .unwrap_or_default()
+            .unwrap_or_default();
+        if options.rejoin != self.rejoined.load(Ordering::Relaxed) {
+            // Losing `rejoin` just before a reset would discard the joins that a successor needs.
+            options.rejoin = options.rejoin || self.is_redeclared();
+            self.rejoined.store(options.rejoin, Ordering::Relaxed);
+        }
+        options
     }
 
     /// Records the node's ids for the connection and its stream. Later calls do not change them.

@@ -83,8 +83,9 @@ impl NodeConfig {
         for handle in handles {
             let mut listeners = self.listeners.iter();
             if let Some(found) = listeners.find(|it| it.config.address == handle.address()) {
-                handle.set_instance_options(found.instances);
+                // First, so that a newly declared instance does not lose the listener's `rejoin`.
                 handle.set_declarations(Arc::clone(&declarations));
+                handle.set_instance_options(found.instances);
             }
         }
     }

@@ -401,7 +401,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         (self.config, self.declared) = (settings.config, settings.declared);
         self.stream.configure(Arc::clone(&self.config));
         let outbox = Outbox::of_listener(live, Arc::clone(&shared.port.outboxes));
-        let outbox = Arc::new(outbox.declared_as(self.declared.clone()));
+        let outbox = Arc::new(outbox.declared_as(component, self.declared.clone()));
         outbox
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
