@@ -229,6 +229,13 @@ impl Verdict {
 
 fn summary(checks: &[NodeCheck]) -> CheckResults {
     let (mut results, mut refused) = (CheckResults::default(), BTreeSet::new());
+    let votes = checks.iter().map(|check| match check.verdict {
+        Verdict::Usable(_) => 1,
+        Verdict::Misconfigured(_) | Verdict::WrongSecret(_) => -1,
+        Verdict::Older | Verdict::NotSwitchyard | Verdict::Unavailable(_) => 0,
+    });
+    // If as many nodes accept the connector as refuse it, the fault is theirs (contract C8).
+    let is_accepted = votes.sum::<i32>() >= 0;
     for NodeCheck { node, verdict, .. } in checks {
         let problem = match verdict {
             Verdict::Usable(files) => {
@@ -237,6 +244,9 @@ fn summary(checks: &[NodeCheck]) -> CheckResults {
             }
             Verdict::Older => None,
             Verdict::Unavailable(_) => Some(&mut results.unavailable),
+            Verdict::Misconfigured(_) | Verdict::WrongSecret(_) if is_accepted => {
+                Some(&mut results.unavailable)
+            }
             Verdict::NotSwitchyard | Verdict::Misconfigured(_) => Some(&mut results.listener),
             Verdict::WrongSecret(_) => Some(&mut results.secret),
         };
@@ -251,7 +261,7 @@ fn summary(checks: &[NodeCheck]) -> CheckResults {
     results
 }
 
-/// Asks the first node that responds whether it accepts `secret` for `domain`.
+/// Whether any node accepts `secret` for `domain`.
 pub(super) async fn is_accepted(context: &DialContext, domain: &Domain, secret: &Secret) -> bool {
     let (nodes, header) = (
         Arc::clone(&context.nodes),
@@ -259,16 +269,20 @@ pub(super) async fn is_accepted(context: &DialContext, domain: &Domain, secret: 
     );
     let mut search = NodeSearch::new(nodes, header, Avoid::Nothing, Instant::now());
     loop {
-        let outcome = match search.next().await {
-            Ok(opened) if opened.capabilities.has_checks => {
-                dial::check(opened, secret, ("", None)).await
-            }
-            // An older node verifies the secret before it looks for the instance of this token.
-            Ok(opened) => dial::release(opened, secret, &"0".repeat(64)).await,
-            Err(error) => Err(error),
+        let opened = match search.next().await {
+            Ok(opened) => opened,
+            Err(AttemptError::Refused(_)) => return false,
+            Err(_) => continue,
         };
-        if let Ok(()) | Err(AttemptError::Refused(_)) = outcome {
-            return outcome.is_ok();
+        let (node, address) = (Arc::clone(&opened.node), opened.address);
+        let outcome = match opened.capabilities.has_checks {
+            true => dial::check(opened, secret, ("", None)).await,
+            // An older node verifies the secret before it looks for the instance of this token.
+            false => dial::release(opened, secret, &"0".repeat(64)).await,
+        };
+        match outcome {
+            Ok(()) => return true,
+            Err(error) => drop(search.failed(&node, address, error)),
         }
     }
 }

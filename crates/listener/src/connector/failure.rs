@@ -31,6 +31,14 @@ impl StreamFailure {
         Self::new("remote-connection-failed", text)
     }
 
+    /// A node has accepted a command's stream, but cannot make it resumable.
+    pub(super) fn no_token() -> Self {
+        Self::new(
+            "unsupported-feature",
+            "A command needs cluster version 4 and a quorum",
+        )
+    }
+
     /// Reads a `<stream:error/>`.
     pub(super) fn read(error: &Tree) -> Self {
         let mut names = error.children.iter().map(Tree::name);
@@ -67,6 +75,22 @@ impl StreamFailure {
 
     pub(super) fn is_conflict(&self) -> bool {
         self.condition == "conflict"
+    }
+
+    /// Whether the node has the name connected already, and takes no second copy. Released nodes
+    /// tell conflicts apart only by their text.
+    pub(super) fn is_duplicate(&self) -> bool {
+        self.is_conflict() && self.text.contains("is already connected to this node")
+    }
+
+    /// Whether the node's cluster has no instance to resume.
+    pub(super) fn has_ended(&self) -> bool {
+        self.is_conflict() && self.text.contains("cannot be resumed")
+    }
+
+    /// Whether a newer connection has kicked this one.
+    pub(super) fn is_kick(&self) -> bool {
+        self.is_conflict() && self.text == "Replaced by new connection"
     }
 
     /// Whether the instance was drained, or disconnected by an operator.

@@ -91,6 +91,8 @@ pub(super) struct NodeCapabilities {
     pub(super) takes_causes: bool,
     /// The node understands `<check/>` and `<unfit/>`.
     pub(super) has_checks: bool,
+    /// The listener accepts a name that is connected to its node already.
+    pub(super) takes_duplicates: bool,
     /// It is another XMPP server.
     pub(super) is_foreign: bool,
     pub(super) max_stanza_size: Option<u32>,
@@ -109,6 +111,7 @@ impl NodeCapabilities {
             is_revised: number("revision") >= Some(1),
             takes_causes: number("causes") == Some(1),
             has_checks: number("checks") == Some(1),
+            takes_duplicates: number("duplicates") == Some(1),
             is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),
             write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),

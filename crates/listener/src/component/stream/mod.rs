@@ -18,7 +18,7 @@ use super::resumption::{Admission, Arrival, RS, ResumeToken, Resumption};
 use crate::guard::Secret;
 use crate::outbox::CloseReason;
 use crate::port::ProxyFault;
-use crate::settings::{ListenerConfig, Secrets};
+use crate::settings::{ConflictBehaviour, ListenerConfig, Secrets};
 use crate::tls::TlsMode;
 use crate::wire::SM;
 use crate::xmpp::xml::{
@@ -396,6 +396,9 @@ impl ComponentStream {
                 timeout.as_millis()
             );
             out.put_slice(terms.as_bytes());
+            if self.config.share || self.config.conflict == ConflictBehaviour::KickOld {
+                out.put_slice(b"' duplicates='1");
+            }
         }
         out.put_slice(b"' id='");
         out.put_slice(self.id.as_str().as_bytes());

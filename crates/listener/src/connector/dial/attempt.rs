@@ -72,7 +72,7 @@ pub(in crate::connector) enum AttemptError {
     /// Like [`Self::Failed`], but this node cannot be used until an operator changes something.
     Misconfigured(String),
     TimedOut,
-    /// The session must end.
+    /// A stream error that a later attempt on this node would get again. From a search, it is final.
     Refused(StreamFailure),
 }
 

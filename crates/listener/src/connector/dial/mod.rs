@@ -1,8 +1,9 @@
 //! Finds a node whenever a session needs one. [`NodeDialer`] runs a `search` over the configured
-//! nodes, and one handshake at a time.
+//! nodes, and one handshake at a time. `refusals` decides when to give up.
 
 mod attempt;
 mod node;
+mod refusals;
 mod search;
 
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::attempt::{AcceptedConnection, OpenedStream, handshake};
+use super::failure::StreamFailure;
 use super::header::ComponentHeader;
 use super::secrets::PasswordFiles;
 use super::session::{ConnectorSession, DialReason};
@@ -47,8 +49,8 @@ pub(super) struct NodeDialer {
     password_files: Option<Arc<PasswordFiles>>,
     /// The secret before `secret`, which some nodes may still have.
     former_secret: Option<Secret>,
-    /// The secrets that nodes have refused since the last connection.
-    refusals: Vec<(SocketAddr, Secret)>,
+    /// How often each node has refused each secret since the last connection.
+    wrong_secrets: Vec<((SocketAddr, Secret), usize)>,
     state: State,
     /// Why the current search began.
     need: DialReason,
@@ -94,7 +96,7 @@ impl NodeDialer {
             secret,
             password_files,
             former_secret: None,
-            refusals: Vec::new(),
+            wrong_secrets: Vec::new(),
             state: State::Idle,
             need: DialReason::Disconnected,
             last_node: None,
@@ -118,7 +120,9 @@ impl NodeDialer {
         self.state = match (&mut self.state, session.need()) {
             (State::Idle, Some(need)) => {
                 self.need = need;
-                searching(self.start_search(need, session.cause(), now))
+                let mut search = self.start_search(need, session.cause(), now);
+                search.refusals.limit_grace(self.dial_context.timeout / 2);
+                searching(search)
             }
             // That search skips the isolated node, which may be the first to return.
             (State::Searching(_), Some(need))
@@ -134,17 +138,43 @@ impl NodeDialer {
                     let error = search.reject(opened);
                     failed(search, error, session, now)
                 }
+                // This node has the same rule, which a second copy must not evade by coming here.
+                (mut search, Ok(opened))
+                    if !opened.capabilities.takes_duplicates
+                        && let Some(failure) =
+                            search.refusals.duplicate_elsewhere(opened.address).cloned() =>
+                {
+                    search.refusals.refused(opened.address, failure, now);
+                    searching(search)
+                }
                 (search, Ok(opened)) => self.join(search, opened, session.begin_handshake()),
                 (search, Err(error)) => failed(search, error, session, now),
             },
             (State::Joining(task), _) if session.is_active() => {
                 match ready!(task.as_mut().poll(cx)) {
+                    // A node with `accept_local` does this while it alone has no quorum.
+                    (
+                        HandshakeAttempt {
+                            mut search,
+                            node,
+                            address,
+                            ..
+                        },
+                        Ok(joined),
+                    ) if session.has_command()
+                        && joined.accepted.token.is_none()
+                        && !search.refusals.has_sole_node() =>
+                    {
+                        reset(joined.transport);
+                        let error = search.refused(&node, address, StreamFailure::no_token());
+                        failed(search, error, session, now)
+                    }
                     (attempt, Ok(joined)) => {
                         self.joined(attempt, &joined, session.has_command(), now);
                         return Poll::Ready(Some(joined));
                     }
-                    (attempt, Err(error)) => {
-                        let error = self.classify_error(&attempt, error);
+                    (mut attempt, Err(error)) => {
+                        let error = self.classify_error(&mut attempt, error);
                         failed(attempt.search, error, session, now)
                     }
                 }
@@ -179,29 +209,26 @@ impl NodeDialer {
         NodeSearch::new(nodes, header, avoid, start_at)
     }
 
-    /// The secret that the node at `address` has refused least often. `None` if it has refused each
-    /// once or, in a resumption, twice, because its own may have changed meanwhile.
-    fn next_secret(&self, address: SocketAddr) -> Option<Secret> {
+    /// The secret that the node at `address` has refused least often, and how often. `None` without
+    /// a command.
+    fn next_secret(&self, address: SocketAddr) -> Option<(Secret, usize)> {
         let mut known = self.password_files.as_ref()?.secrets();
         // The other files are for other components, unless the command's secret has moved there.
         let earlier = [self.secret.clone()].into_iter();
         known.splice(1..1, earlier.chain(self.former_secret.clone()));
-        let count = |secret: &Secret| {
-            let refusals = self.refusals.iter();
-            refusals
-                .filter(|it| (it.0, &it.1) == (address, secret))
-                .count()
-        };
-        let attempts = 1 + usize::from(self.last_node.is_some());
-        let next = known.into_iter().min_by_key(count);
-        next.filter(|it| count(it) < attempts)
+        let counted = known.into_iter().map(|secret| {
+            let key = (address, secret);
+            let found = self.wrong_secrets.iter().find(|(other, _)| *other == key);
+            (key.1, found.map_or(0, |(_, count)| *count))
+        });
+        counted.min_by_key(|(_, count)| *count)
     }
 
     fn join(&self, search: NodeSearch, opened: OpenedStream, token: Option<String>) -> State {
         let secret = self.next_secret(opened.address);
         let attempt = HandshakeAttempt {
             search,
-            secret: secret.unwrap_or_else(|| self.secret.clone()),
+            secret: secret.map_or_else(|| self.secret.clone(), |(secret, _)| secret),
             node: Arc::clone(&opened.node),
             address: opened.address,
             had_predecessor: self.dial_context.is_closing(&self.domain),
@@ -216,18 +243,34 @@ impl NodeDialer {
     }
 
     /// Decides whether a failed handshake ends the session, and logs it if not.
-    fn classify_error(&mut self, attempt: &HandshakeAttempt, error: AttemptError) -> AttemptError {
+    fn classify_error(
+        &mut self,
+        attempt: &mut HandshakeAttempt,
+        error: AttemptError,
+    ) -> AttemptError {
         match error {
             AttemptError::Refused(failure)
                 if failure.is_conflict() && self.last_node.is_none() && attempt.had_predecessor =>
             {
                 return AttemptError::Failed(failure.to_string());
             }
+            // Another attempt would kick the successor.
+            AttemptError::Refused(ref failure) if failure.is_kick() => return error,
             // A rotation reaches the file and each node at different times.
             AttemptError::Refused(ref failure) if failure.is_wrong_secret() => {
-                self.refusals
-                    .push((attempt.address, attempt.secret.clone()));
-                if self.next_secret(attempt.address).is_some() {
+                let key = (attempt.address, attempt.secret.clone());
+                match self
+                    .wrong_secrets
+                    .iter_mut()
+                    .find(|(other, _)| *other == key)
+                {
+                    Some((_, count)) => *count += 1,
+                    None => self.wrong_secrets.push((key, 1)),
+                }
+                // A resumption tries each twice, because the node's own may have changed meanwhile.
+                let attempts = 1 + usize::from(self.last_node.is_some());
+                let next = self.next_secret(attempt.address);
+                if next.is_some_and(|(_, count)| count < attempts) {
                     return AttemptError::Failed(failure.to_string());
                 }
             }
@@ -236,7 +279,7 @@ impl NodeDialer {
             }
             _ => {}
         }
-        error.reported(&attempt.node, Some(attempt.address))
+        attempt.search.failed(&attempt.node, attempt.address, error)
     }
 
     fn joined(
@@ -282,7 +325,7 @@ impl NodeDialer {
         if attempt.secret != self.secret {
             self.former_secret = Some(std::mem::replace(&mut self.secret, attempt.secret));
         }
-        self.refusals.clear();
+        self.wrong_secrets.clear();
         self.handshake_timeout = HANDSHAKE_TIMEOUT;
         self.state = State::Idle;
     }

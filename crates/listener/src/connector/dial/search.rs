@@ -1,5 +1,5 @@
 //! Opens streams to the nodes in order, in rounds. A node that is slow to respond does not delay
-//! the next for long.
+//! the next for long, and one that refuses does not end the search.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::attempt::{AttemptError, OpenedStream, open};
 use super::node::ConfiguredNode;
+use super::refusals::Refusals;
+use crate::connector::failure::StreamFailure;
 use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD};
 
 /// The delay before the next node is tried in parallel: for a new component, and for a resumption.
@@ -45,6 +47,7 @@ pub(in crate::connector) struct NodeSearch {
     avoid: Avoid,
     /// Addresses of other servers, and until when they are skipped.
     rejected: Vec<(SocketAddr, Instant)>,
+    pub(super) refusals: Refusals,
     /// The rest of this round.
     queue: VecDeque<SearchStep>,
     /// The steps in `tasks`, oldest first.
@@ -61,7 +64,12 @@ impl NodeSearch {
         avoid: Avoid,
         start_at: Instant,
     ) -> Self {
+        let previous = match avoid {
+            Avoid::Nothing => None,
+            Avoid::TryLast(address) | Avoid::Skip(address) => Some(address),
+        };
         Self {
+            refusals: Refusals::new(nodes.len(), previous),
             nodes,
             header,
             avoid,
@@ -84,17 +92,25 @@ impl NodeSearch {
         self.queue.extend(index.map(|it| (it, Some(address))));
     }
 
-    /// The next stream that is open, or the next failure, which has been logged.
+    /// The next stream that is open, or the next failure, which has been logged. A refusal that
+    /// this returns is final.
     pub(in crate::connector) async fn next(&mut self) -> Result<OpenedStream, AttemptError> {
         loop {
+            let may_end = self.queue.is_empty() && !self.refusals.is_empty();
             // A timer would round a step that is due up to the next millisecond.
-            if self.next_step_at <= Instant::now() {
+            if self.next_step_at <= Instant::now() && !may_end {
                 self.start_step();
             }
             let (step, outcome) = tokio::select! {
                 biased;
                 Some(Ok(finished)) = self.tasks.join_next() => finished,
-                () = sleep_until(self.next_step_at) => continue,
+                () = sleep_until(self.next_step_at) => {
+                    if may_end && let Some(failure) = self.refusals.take_final(Instant::now()) {
+                        return Err(AttemptError::Refused(failure));
+                    }
+                    self.start_step();
+                    continue;
+                }
             };
             let is_latest = self.running.last() == Some(&step);
             self.running.retain(|it| *it != step);
@@ -107,9 +123,39 @@ impl NodeSearch {
             match outcome {
                 Ok(SearchProgress::Resolved(_)) => {}
                 Ok(SearchProgress::Opened(opened)) => return Ok(*opened),
+                Err(AttemptError::Refused(failure)) if let Some(address) = step.1 => {
+                    let node = Arc::clone(&self.nodes[step.0]);
+                    return Err(self.refused(&node, address, failure));
+                }
                 Err(error) => return Err(error.reported(&self.nodes[step.0], step.1)),
             }
         }
+    }
+
+    /// Records and logs how a request on an opened stream has failed. Never returns a refusal.
+    pub(in crate::connector) fn failed(
+        &mut self,
+        node: &ConfiguredNode,
+        address: SocketAddr,
+        error: AttemptError,
+    ) -> AttemptError {
+        match error {
+            AttemptError::Refused(failure) => return self.refused(node, address, failure),
+            AttemptError::Failed(_) => self.refusals.deferred(address, Instant::now()),
+            AttemptError::Misconfigured(_) | AttemptError::TimedOut => {}
+        }
+        error.reported(node, Some(address))
+    }
+
+    pub(super) fn refused(
+        &mut self,
+        node: &ConfiguredNode,
+        address: SocketAddr,
+        failure: StreamFailure,
+    ) -> AttemptError {
+        let cause = node.report(Some(address), &failure.to_string());
+        self.refusals.refused(address, failure, Instant::now());
+        AttemptError::Failed(cause)
     }
 
     /// Drops a stream to a server that is not a node, and skips its address for a while. Returns
@@ -176,12 +222,14 @@ impl NodeSearch {
 
     fn enqueue(&mut self, index: usize, addresses: &[SocketAddr]) {
         let is_only = self.nodes.len() == 1 && addresses.len() == 1;
+        self.refusals.resolved(index, addresses);
         self.rejected.retain(|it| Instant::now() < it.1);
         for &address in addresses.iter().rev() {
             let step = (index, Some(address));
             match self.avoid {
                 _ if self.queue.contains(&step) => {}
                 _ if self.rejected.iter().any(|it| it.0 == address) => {}
+                _ if self.refusals.should_skip(address, Instant::now()) => {}
                 Avoid::Skip(avoided) if avoided == address && !is_only => {}
                 Avoid::TryLast(avoided) if avoided == address => self.queue.push_back(step),
                 _ => self.queue.push_front(step),

@@ -90,13 +90,12 @@ impl ConnectorSession {
         self.component_input(&[], now);
         self.node_input(&accepted.input, now);
         if self.has_command() && self.token.is_none() && self.is_active() {
-            let text = "A command needs cluster version 4 and a quorum";
-            self.fail_with(StreamFailure::new("unsupported-feature", text));
+            self.fail_with(StreamFailure::no_token());
             self.finish(now);
         }
     }
 
-    /// A node has refused the handshake permanently.
+    /// The nodes have refused the handshake permanently.
     pub(in crate::connector) fn refused(&mut self, failure: StreamFailure, now: Instant) {
         // A session that is closing resumes only to end its instance.
         if self.input_mode == InputMode::Forward || self.phase == Phase::Starting {

@@ -1,5 +1,6 @@
 //! Gives up or keeps the role of an instance that has no session, by its token.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,8 +18,10 @@ const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::connector) struct RoleClient {
     search: NodeSearch,
-    /// The first is tried. One that a node refuses goes to the end.
+    /// At least one. Each node gets them in turn.
     secrets: Vec<Secret>,
+    /// How many secrets each node has refused.
+    wrong_secrets: BTreeMap<SocketAddr, usize>,
     token: String,
 }
 
@@ -38,33 +41,39 @@ impl RoleClient {
         Self {
             search,
             secrets,
+            wrong_secrets: BTreeMap::new(),
             token,
         }
     }
 
     /// Tells the cluster that the command is gone. Returns when a node has released the instance,
-    /// or has refused to; after a refusal, the lease has to expire.
+    /// or the nodes have refused to; after a refusal, the lease has to expire.
     pub(in crate::connector) async fn release(mut self) {
-        let mut untried = 1..self.secrets.len();
         loop {
-            let outcome = match self.search.next().await {
-                Ok(opened) => {
-                    let (node, address) = (Arc::clone(&opened.node), opened.address);
-                    let released = dial::release(opened, &self.secrets[0], &self.token).await;
-                    released.map_err(|error| error.reported(&node, Some(address)))
-                }
-                Err(error) => Err(error),
+            let opened = match self.search.next().await {
+                Ok(opened) => opened,
+                Err(AttemptError::Refused(_)) => return,
+                Err(_) => continue,
             };
-            match outcome {
+            let (node, address) = (Arc::clone(&opened.node), opened.address);
+            match dial::release(opened, self.secret_for(address), &self.token).await {
+                Ok(()) => return,
                 Err(AttemptError::Refused(failure))
-                    if failure.is_wrong_secret() && untried.next().is_some() =>
-                {
-                    self.secrets.rotate_left(1);
-                }
-                Ok(()) | Err(AttemptError::Refused(_)) => return,
-                Err(_) => {}
+                    if failure.is_wrong_secret() && self.advance_secret(address) => {}
+                Err(error) => drop(self.search.failed(&node, address, error)),
             }
         }
+    }
+
+    fn secret_for(&self, address: SocketAddr) -> &Secret {
+        &self.secrets[self.wrong_secrets.get(&address).unwrap_or(&0) % self.secrets.len()]
+    }
+
+    /// Turns to the next secret for `address`. False if that node has refused them all.
+    fn advance_secret(&mut self, address: SocketAddr) -> bool {
+        let count = self.wrong_secrets.entry(address).or_default();
+        *count += 1;
+        *count < self.secrets.len()
     }
 
     /// Keeps the lease from running out. It asks all nodes in turn, because an older one refuses
@@ -75,10 +84,10 @@ impl RoleClient {
                 continue;
             };
             let (node, address) = (Arc::clone(&opened.node), opened.address);
-            let Err(error) = dial::keep_lease(opened, &self.secrets[0], &self.token).await;
+            let Err(error) = dial::keep_lease(opened, self.secret_for(address), &self.token).await;
             if let AttemptError::Refused(failure) = error.reported(&node, Some(address)) {
                 if failure.is_wrong_secret() {
-                    self.secrets.rotate_left(1);
+                    self.advance_secret(address);
                 }
                 if !failure.is_conflict() {
                     AttemptError::Failed(failure.to_string()).reported(&node, Some(address));
