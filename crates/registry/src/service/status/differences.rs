@@ -1,5 +1,6 @@
 //! Compares the configurations of nodes. No I/O.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Findings;
@@ -15,7 +16,15 @@ type ValueGroups<'a> = Vec<(&'a Value, Vec<&'a str>)>;
 /// A list of more bytes than this is shown without the items that all nodes share.
 const MAX_FULL_LIST_LEN: usize = 60;
 /// Values are truncated to this many characters.
-const MAX_VALUE_LEN: usize = 200;
+const MAX_VALUE_LEN: usize = 80;
+/// Further nodes, names or values are only counted.
+const MAX_ITEMS: usize = 3;
+/// The keys that list tables, each with the start of a key that every such table has. Those keys
+/// give the names, because a long list arrives only as a digest.
+const TABLE_LISTS: [(&str, &str); 2] = [
+    ("component", "component.balance ("),
+    ("uplink", "uplink.tls ("),
+];
 
 /// Reports a problem for each key that differs. A listener that some nodes lack may be intended,
 /// and is only a warning.
@@ -52,7 +61,14 @@ pub(super) fn compare(reports: &Reports<'_>) -> Findings {
     });
     Findings {
         problems: differing
-            .map(|(key, values)| describe(&key, values))
+            .map(|(key, values)| {
+                let parts =
+                    missing_tables(&key, &values, reports).unwrap_or_else(|| describe(values));
+                format!(
+                    "configuration differs in {key}: {}. Make it the same on all nodes",
+                    abridge(&parts, "; ")
+                )
+            })
             .collect(),
         warnings: missing.collect(),
     }
@@ -96,8 +112,47 @@ fn add<'a>(values: &mut ValueGroups<'a>, value: &'a Value, node: &'a str) {
     }
 }
 
+/// Says which tables each group of nodes lacks, if `key` is one of [`TABLE_LISTS`].
+fn missing_tables(
+    key: &str,
+    values: &ValueGroups<'_>,
+    reports: &Reports<'_>,
+) -> Option<Vec<String>> {
+    let (_, start) = TABLE_LISTS.iter().find(|(list, _)| *list == key)?;
+    let names_on = |nodes: &[&str]| -> BTreeSet<&str> {
+        let report = reports.iter().find(|(node, _)| nodes.contains(node));
+        let settings = report.into_iter().flat_map(|(_, report)| &report.settings);
+        settings
+            .filter_map(|setting| setting.key.strip_prefix(start)?.strip_suffix(')'))
+            .collect()
+    };
+    let all: BTreeSet<_> = values
+        .iter()
+        .flat_map(|(_, nodes)| names_on(nodes))
+        .collect();
+    let parts = values.iter().filter_map(|(_, nodes)| {
+        let missing = Vec::from_iter(&all - &names_on(nodes));
+        let verb = if nodes.len() == 1 { "lacks" } else { "lack" };
+        (!missing.is_empty()).then(|| {
+            format!(
+                "{} {verb} {}",
+                abridge(nodes, ", "),
+                abridge(&missing, ", ")
+            )
+        })
+    });
+    Some(Vec::from_iter(parts)).filter(|parts| !parts.is_empty())
+}
+
+fn abridge(items: &[impl Borrow<str>], separator: &str) -> String {
+    match items.split_at(items.len().min(MAX_ITEMS)) {
+        (all, []) => all.join(separator),
+        (first, rest) => format!("{} and {} more", first.join(separator), rest.len()),
+    }
+}
+
 /// Lists the rarest value first, because it is the likeliest mistake.
-fn describe(key: &str, mut values: ValueGroups<'_>) -> String {
+fn describe(mut values: ValueGroups<'_>) -> Vec<String> {
     values.sort_by_key(|(_, nodes)| nodes.len());
     let texts = values.iter().map(|(value, _)| match value {
         Value::Text(text) => Some(&**text),
@@ -111,10 +166,9 @@ fn describe(key: &str, mut values: ValueGroups<'_>) -> String {
             None => "another".to_owned(),
         };
         let verb = if nodes.len() == 1 { "has" } else { "have" };
-        format!("{} {verb} {value}", nodes.join(", "))
+        format!("{} {verb} {value}", abridge(nodes, ", "))
     });
-    let parts = parts.collect::<Vec<_>>().join("; ");
-    format!("configuration differs in {key}: {parts}. Make it the same on all nodes")
+    parts.collect()
 }
 
 /// Shortens `text` to what distinguishes it from the rest of `all`.
@@ -127,7 +181,7 @@ fn shorten(text: &str, all: &[&str]) -> String {
         && every().any(|item| is_common(item))
         && !every().all(|item| is_common(item));
     let own = text.split(", ").filter(|item| !is_common(item));
-    let text = match own.collect::<Vec<_>>().join(", ") {
+    let text = match abridge(&Vec::from_iter(own), ", ") {
         _ if !should_shorten => text.to_owned(),
         own if own.is_empty() => "fewer".to_owned(),
         own => format!("{own} as well"),
@@ -172,6 +226,34 @@ mod tests {
                         Make it the same on all nodes";
         assert_eq!(found.problems, [expected]);
         assert_eq!(found.warnings, ["l (port 1) is missing on n2"]);
+    }
+
+    #[test]
+    fn contract_a6_missing_components_are_named_however_many_there_are() {
+        let declaring = |count: u32| {
+            let names = Vec::from_iter((0..count).map(|number| format!("c{number}.test")));
+            let balance = |name| Setting::shown(&format!("component.balance ({name})"), "standby");
+            let list = Setting::shown("component", names.join(", "));
+            let settings = names.iter().map(balance).chain([list]);
+            pb::ReportResponse {
+                settings: settings
+                    .filter_map(|setting| setting.to_message(&NodeSecret::new(b"k")))
+                    .collect(),
+                ..pb::ReportResponse::default()
+            }
+        };
+        for (usual, odd, expected) in [
+            (1, 0, "n2 lacks c0.test"),
+            (1000, 1001, "n1, n3 lack c1000.test"),
+            (1000, 0, "n2 lacks c0.test, c1.test, c10.test and 997 more"),
+        ] {
+            let (usual, odd) = (declaring(usual), declaring(odd));
+            let found = compare(&[("n1", &usual), ("n2", &odd), ("n3", &usual)]);
+            let expected = format!(
+                "configuration differs in component: {expected}. Make it the same on all nodes"
+            );
+            assert_eq!(found.problems, [expected]);
+        }
     }
 
     #[test]
