@@ -1,9 +1,10 @@
 //! Export new items here if only the `node` crate needs them. They may change in any release, and
 //! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.
 
+pub use crate::cluster::{Fitness, NodeFault};
 pub use crate::event_log::{TableFeed, TableUpdate};
 pub use crate::raft::disk::replace_private_file;
-pub use crate::registrations::DomainClaims;
+pub use crate::registrations::{DeclaredNames, DomainClaims, NameVote, Ruling, Rulings};
 pub use crate::registry::ClusterMember;
 pub use crate::stepped::{LogEntry, SteppedLeader, SteppedReplica};
 pub use crate::table::{Delta, FullRow, IncarnationEnd, TableChange};

@@ -91,6 +91,12 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
+    /// Ready when the listeners know what the other nodes declare (contract L6).
+    #[doc(hidden)]
+    fn update_declarations(&self) -> impl Future<Output = Result<(), RegisterError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Takes what a connector has said in a check.
     #[doc(hidden)]
     fn note_report(&self, _report: ConnectorReport) {}

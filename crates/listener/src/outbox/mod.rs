@@ -248,8 +248,7 @@ impl Outbox {
     pub(crate) fn is_reserved_for_another(&self, raw: &[u8]) -> bool {
         self.listener.as_ref().is_some_and(|listener| {
             let (declarations, config) = (listener.declarations(), listener.load());
-            let owner = declarations.owner_of(raw, &config.hosts);
-            owner.is_some() && owner != self.declared.as_ref()
+            declarations.is_reserved_for_another(raw, self.component.as_deref(), &config.hosts)
         })
     }
 

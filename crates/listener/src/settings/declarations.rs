@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::access::AccessRule;
 use super::listener_config::{Balance, ConflictScope, InstanceOptions, ListenerConfig};
 use super::secrets::{SecretSet, Secrets};
+use crate::guard::Secret;
 use crate::xmpp::{Component, Domain, jid};
 
 /// The settings of one declared component (contract L5).
@@ -26,7 +27,12 @@ pub struct Declaration {
 
 /// All declared components of a node, by name.
 #[derive(Debug, Default)]
-pub struct Declarations(BTreeMap<Domain, Declaration>);
+pub struct Declarations {
+    own: BTreeMap<Domain, Declaration>,
+    /// The names that most nodes declare differently, each with those of this node's secrets that
+    /// remain valid for it (contract L6).
+    overruled: BTreeMap<Domain, Vec<Secret>>,
+}
 
 /// The settings for one component on one listener.
 #[derive(Debug, Clone)]
@@ -38,17 +44,57 @@ pub(crate) struct ComponentSettings {
 
 impl FromIterator<(Domain, Declaration)> for Declarations {
     fn from_iter<T: IntoIterator<Item = (Domain, Declaration)>>(entries: T) -> Self {
-        Self(entries.into_iter().collect())
+        Self {
+            own: entries.into_iter().collect(),
+            overruled: BTreeMap::new(),
+        }
     }
 }
 
 impl Declarations {
+    /// Reserves `name`, whether or not this node declares it, and revokes all secrets but `valid`.
+    pub fn overrule(&mut self, name: Domain, valid: Vec<Secret>) {
+        self.overruled.insert(name, valid);
+    }
+
+    /// Whether the other nodes deny `secret` one of the names of `component`.
+    pub(crate) fn revokes(&self, component: &Component, secret: &Secret, hosts: &[Domain]) -> bool {
+        let mut names = self.overruled_names(component, hosts);
+        names.any(|(_, valid)| !valid.contains(secret))
+    }
+
+    /// Whether most nodes declare one of the names of `component`, and this one does not.
+    pub(crate) fn lacks(&self, component: &Component, hosts: &[Domain]) -> bool {
+        let mut names = self.overruled_names(component, hosts);
+        names.any(|(name, _)| !self.own.contains_key(name))
+    }
+
+    fn overruled_names<'a>(
+        &'a self,
+        component: &'a Component,
+        hosts: &'a [Domain],
+    ) -> impl Iterator<Item = (&'a Domain, &'a Vec<Secret>)> {
+        let (name, is_prefix) = (&component.domain, component.is_subdomain);
+        let covered = hosts.iter().filter(move |_| is_prefix);
+        let owners = covered.filter_map(|host| self.reserved_name(&name.under(host)?, hosts));
+        let owners = owners.chain(self.reserved_name(name, if is_prefix { &[] } else { hosts }));
+        owners.filter_map(|owner| self.overruled.get_key_value(owner))
+    }
+
+    /// The declared or overruled name that owns `domain`.
+    fn reserved_name(&self, domain: &Domain, hosts: &[Domain]) -> Option<&Domain> {
+        names_of(domain, hosts).find_map(|name| match self.own.get_key_value(name) {
+            Some((name, _)) => Some(name),
+            None => Some(self.overruled.get_key_value(name)?.0),
+        })
+    }
+
     pub(crate) fn get(&self, name: &Domain) -> Option<&Declaration> {
-        self.0.get(name)
+        self.own.get(name)
     }
 
     pub(super) fn secrets(&self) -> impl Iterator<Item = &SecretSet> {
-        self.0.values().map(|it| &it.secrets)
+        self.own.values().map(|it| &it.secrets)
     }
 
     /// The settings for `component` on `listener`. A prefix that covers another component's name
@@ -60,7 +106,7 @@ impl Declarations {
     ) -> ComponentSettings {
         let (name, hosts) = (&component.domain, &*listener.hosts);
         let found = match component.is_subdomain {
-            true => self.0.get_key_value(name),
+            true => self.own.get_key_value(name),
             false => self.owner(name, hosts),
         };
         let covers_another = component.is_subdomain
@@ -79,30 +125,50 @@ impl Declarations {
         ComponentSettings { config, declared }
     }
 
-    /// The declared name that owns the domain of the JID `raw`.
-    pub(crate) fn owner_of(&self, raw: &[u8], hosts: &[Domain]) -> Option<&Domain> {
-        if self.0.is_empty() {
-            return None;
+    /// Whether the JID `raw` is at a reserved name other than that of `sender`.
+    pub(crate) fn is_reserved_for_another(
+        &self,
+        raw: &[u8],
+        sender: Option<&Component>,
+        hosts: &[Domain],
+    ) -> bool {
+        if self.own.is_empty() && self.overruled.is_empty() {
+            return false;
         }
-        Some(self.owner(&jid::prepared_domain(raw).ok()?, hosts)?.0)
+        let domain = jid::prepared_domain(raw).ok();
+        let owner = domain.and_then(|domain| self.reserved_name(&domain, hosts));
+        let name_of = |sender: &Component| {
+            self.reserved_name(
+                &sender.domain,
+                if sender.is_subdomain { &[] } else { hosts },
+            )
+        };
+        owner.is_some() && owner != sender.and_then(name_of)
     }
 
     /// The declaration of `domain`, or of its prefix under a served host.
     fn owner(&self, domain: &Domain, hosts: &[Domain]) -> Option<(&Domain, &Declaration)> {
-        let of_prefix = |host: &Domain| {
-            let prefix = domain.as_str().strip_suffix(host.as_str())?;
-            self.0.get_key_value(prefix.strip_suffix('.')?)
-        };
-        (self.0.get_key_value(domain)).or_else(|| hosts.iter().find_map(of_prefix))
+        names_of(domain, hosts).find_map(|name| self.own.get_key_value(name))
     }
 
     /// The declared name that is most like the undeclared `name`.
     pub(crate) fn nearest(&self, name: &Domain) -> Option<&Domain> {
         // The client is not authenticated, so its name must not decide how long this takes.
         let start: String = name.as_str().chars().take(64).collect();
-        let names = self.0.keys().filter(|_| !self.0.contains_key(name));
+        let names = self.own.keys().filter(|_| !self.own.contains_key(name));
         names.min_by_key(|it| strsim::levenshtein(&start, it.as_str()))
     }
+}
+
+/// `domain`, followed by its prefixes under the served hosts.
+fn names_of<'a>(domain: &'a Domain, hosts: &'a [Domain]) -> impl Iterator<Item = &'a str> {
+    let prefix = |host: &Domain| {
+        domain
+            .as_str()
+            .strip_suffix(host.as_str())?
+            .strip_suffix('.')
+    };
+    std::iter::once(domain.as_str()).chain(hosts.iter().filter_map(prefix))
 }
 
 impl Declaration {
@@ -123,7 +189,6 @@ impl Declaration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guard::Secret;
 
     /// The secret for `name`, which is a prefix if it ends with `.*`. Each declared name is its own
     /// secret.

@@ -22,7 +22,7 @@ use super::uplink::{UplinkChecks, UplinkSection, domain_with_spelling};
 use super::{ComponentListener, HostPort};
 
 /// Long enough for a connector's lease to run out (contract C7).
-const DEFAULT_HOLD: Duration = Duration::from_secs(15);
+pub(super) const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COPIES: u64 = 10_000;
 

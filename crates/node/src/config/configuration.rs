@@ -76,10 +76,12 @@ impl NodeConfig {
 
     /// Gives each component listener among `handles` its instance options and the declared
     /// components.
-    pub(crate) fn configure_listeners(&self, handles: impl IntoIterator<Item = ListenerHandle>) {
-        let declare = |it: &DeclaredComponent| (it.domain.clone(), it.declaration.clone());
-        let declarations: Arc<Declarations> =
-            Arc::new(self.components.iter().map(declare).collect());
+    pub(crate) fn configure_listeners(
+        &self,
+        handles: &[ListenerHandle],
+        declarations: Declarations,
+    ) {
+        let declarations = Arc::new(declarations);
         for handle in handles {
             let mut listeners = self.listeners.iter();
             if let Some(found) = listeners.find(|it| it.config.address == handle.address()) {

@@ -21,6 +21,7 @@ mod load;
 mod log;
 mod mongooseim;
 mod node;
+mod overruled;
 pub(crate) mod packaged;
 mod parser;
 pub(crate) mod profile;
@@ -43,6 +44,7 @@ pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, SERVER
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{DEFAULT_JOIN_BYTES, NodeSection, WaitingLimits, is_name};
+pub(crate) use overruled::policy_of;
 pub(crate) use parser::{
     ConfigError, ConfigSnapshot, FileChange, FromFiles, HostPort, KeyTable, UnusedKeys, list,
     read_secret_file, set, user_name,

@@ -291,6 +291,17 @@ impl Registrar for Instances {
         self.0.registry.view(|it| it.is_isolated(Instant::now()))
     }
 
+    async fn update_declarations(&self) -> Result<(), RegisterError> {
+        let registry = &self.0.registry;
+        let declared = registry.claims().declared();
+        if !registry.has_valid_lease() {
+            let current = declared.until_current(registry.incarnation()).await;
+            current.map_err(|error| RegisterError::Unavailable(error.to_string()))?;
+        }
+        declared.update();
+        Ok(())
+    }
+
     fn note_report(&self, report: ConnectorReport) {
         self.0.meters.note_report(report);
     }

@@ -1,6 +1,5 @@
 //! Builds a node from its subsystems, runs its tasks, and shuts it down in order.
 
-use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -8,23 +7,25 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use futures::FutureExt;
-use switchyard_listener::{Domain, OutboxAccount};
+use switchyard_listener::{Domain, Listener, OutboxAccount};
 use switchyard_registry::{
     DomainKey, Incarnation, MAX_REQUEST_BYTES, NodeEvent, PeerServices, Registry,
 };
 use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
 
 use super::descriptors::DescriptorBudget;
+use super::draining::{Drainer, stop_connections};
 use super::ports::{BoundPorts, ComponentPorts};
 use super::readiness::ServiceState;
 use super::reload::{ReloadCounters, Reloader};
 use super::renewal::CertificateWatcher;
 use super::security::PortSecurity;
+use super::self_check::SelfCheck;
 use super::{api_server, node_metrics, peer_server, settings};
 use crate::admin::domains::DomainMonitor;
 use crate::admin::events::EventService;
@@ -56,8 +57,8 @@ const WAITING_DRAIN: Duration = Duration::from_secs(6);
 const FINAL_WAITING_DRAIN: Duration = Duration::from_millis(500);
 /// How long the links of a stopping node may take to flush.
 const LINK_DRAIN: Duration = Duration::from_secs(3);
-/// How long a stopping node keeps its components while its uplinks move. Part of `COMPONENT_DRAIN`.
-const UPLINK_HEAD_START: Duration = Duration::from_secs(3);
+/// How long a stopping node waits for a disk that may have stalled.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The subsystems and tasks of a started node.
 pub(super) struct RunningNode {
@@ -74,6 +75,7 @@ pub(super) struct RunningNode {
     domains: Arc<DomainMonitor>,
     tasks: ServerTasks,
     state: ServiceState,
+    must_withdraw: watch::Sender<bool>,
 }
 
 /// The node stopped because it was removed from its cluster. A restart would fail the same way.
@@ -123,7 +125,11 @@ impl RunningNode {
         );
         let switch = Switch::new(switch_config, registry.clone(), entity);
         (switch.dispatcher.rejoin).set_limit(config.node.join_limit());
-        switch.expect(config.expected_components());
+        settings::declare(
+            &config,
+            &switch,
+            ports.components.iter().map(Listener::handle),
+        );
         let routing = Arc::new(switch.clone());
         let instances = Instances::new(
             registry.clone(),
@@ -193,6 +199,7 @@ impl RunningNode {
             uplinks,
             domains,
             tasks: ServerTasks::default(),
+            must_withdraw: watch::Sender::default(),
         };
         node.serve(
             ports,
@@ -282,6 +289,13 @@ impl RunningNode {
             stop.clone(),
         );
         servers.spawn(run_on_own_thread("API", || api).boxed());
+        let check = SelfCheck {
+            registry: self.registry.clone(),
+            peers: Arc::clone(&self.peers),
+            certificates: security.certificates().clone(),
+            must_withdraw: self.must_withdraw.clone(),
+        };
+        servers.spawn(async { match check.run().await {} }.boxed());
         let reminding = security.certificates().clone().log_reminders();
         servers.spawn(async { match reminding.await {} }.boxed());
         let recording = self.record.clone().run();
@@ -386,12 +400,13 @@ impl RunningNode {
 
     /// Joins the cluster, then serves until a fatal error.
     pub(super) async fn run(&mut self) -> anyhow::Result<()> {
-        let drained = follow_drain(
-            self.registry.clone(),
-            self.switch.clone(),
-            Arc::clone(&self.components),
-            Arc::clone(&self.uplinks),
-        );
+        let drainer = Drainer {
+            registry: self.registry.clone(),
+            switch: self.switch.clone(),
+            components: Arc::clone(&self.components),
+            uplinks: Arc::clone(&self.uplinks),
+        };
+        let drained = drainer.run(self.must_withdraw.subscribe());
         let registry = self.registry.clone();
         let refused = async {
             match registry.join().await {
@@ -454,7 +469,10 @@ impl RunningNode {
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         // Without a quorum, the table does not learn that the node has stopped gracefully.
         (self.switch.meters().events()).record_node(EventKind::NodeLeft, "it was stopped");
-        tokio::join!(self.record.save(), self.event_file.save());
+        let _ = tokio::join!(
+            self.record.save(),
+            timeout(SAVE_TIMEOUT, self.event_file.save())
+        );
         if self.registry.has_joined_majority() {
             // It may have been elected meanwhile.
             self.registry.transfer_leadership().await;
@@ -466,50 +484,6 @@ impl RunningNode {
         self.tasks.servers.shutdown().await;
         tracing::info!(event = "stopped", "Stopped");
     }
-}
-
-/// Closes the listeners when an operator drains the node, and reopens them on undrain. The node
-/// stays a member. Never returns.
-async fn follow_drain(
-    registry: Registry,
-    switch: Switch,
-    components: Arc<ComponentPorts>,
-    uplinks: Arc<UplinkManager>,
-) {
-    let open = || {
-        components.resume().map_err(|error| {
-            let cause = &error.source;
-            format!("{error}: {cause}; free the port, and repeat the command")
-        })?;
-        switch.resume();
-        uplinks.resume();
-        (switch.meters().events()).record_node(EventKind::NodeUndrained, "");
-        Ok(())
-    };
-    loop {
-        registry.drain().until_drained().await;
-        (switch.meters().events()).record_node(EventKind::NodeDrained, "");
-        for instance in switch.locals().all() {
-            instance.outbox.explain("its node was drained");
-        }
-        registry.transfer_leadership().await;
-        switch.stop();
-        stop_connections(&switch, &components, &uplinks).await;
-        registry.drain().serve_undrain(open).await;
-    }
-}
-
-/// Closes components and uplinks. Uplinks move first, so that only one node queues the server's
-/// stanzas while a component reconnects. The last node closes components first, so that its uplinks
-/// carry their final stanzas and the bounces of its queues.
-async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks: &UplinkManager) {
-    if switch.is_last_node() {
-        components.stop().await;
-        switch.drain_queues(ready(())).await;
-    } else {
-        let _ = timeout(UPLINK_HEAD_START, uplinks.stop()).await;
-    }
-    tokio::join!(components.stop(), uplinks.stop());
 }
 
 /// Prepares a domain from an API request in the same way as a component's name.

@@ -50,7 +50,6 @@ impl BoundPorts {
             .map(|http| bind(http.listen, "http.listen"));
         let components = config.listener_configs().map(Listener::bind);
         let components = components.collect::<Result<Vec<_>, _>>()?;
-        config.configure_listeners(components.iter().map(Listener::handle));
         Ok(Self {
             peers: peers.transpose()?,
             api: bind(config.api.listen, "api.listen")?,

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail};
 use prometheus_client::metrics::counter::Counter;
@@ -13,11 +13,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use switchyard_listener::{Listener, ListenerConfig};
 use switchyard_registry::Registry;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::descriptors::ServerReserve;
 use super::ports::{ComponentPorts, purpose};
 use super::renewal::{CertificateRenewal, CertificateWatcher};
 use super::security::PortSecurity;
+use super::settings;
 use crate::admin::domains::DomainMonitor;
 use crate::config::profile::NodeProfile;
 use crate::config::{self, ConfigChanges, FileChange, NodeConfig};
@@ -26,6 +28,9 @@ use crate::logging::Logging;
 use crate::router::Switch;
 use crate::telemetry::metrics::MetricsRegistry;
 use crate::uplink::UplinkManager;
+
+/// How long a reload waits until the other nodes can know its declarations.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reloads a running node's configuration. It applies all reloadable settings, or none on an error.
 pub(super) struct Reloader {
@@ -92,6 +97,8 @@ impl Reloader {
         self.pending = Some(changes.pending.iter().map(ToString::to_string).collect());
         self.publish_profile();
         self.set_rejected(Vec::new());
+        let _best_effort =
+            timeout(PUBLISH_TIMEOUT, self.registry.claims().declared().flush()).await;
         self.report(&changes);
         Ok(())
     }
@@ -196,13 +203,13 @@ impl Reloader {
         self.logging.set(new);
         self.security.reload(new);
         self.switch.set_disco(new.disco.clone());
-        self.switch.expect(new.expected_components());
+        let added_handles = added.iter().map(Listener::handle);
+        let handles = self.ports.handles().into_iter().chain(added_handles);
+        settings::declare(new, &self.switch, handles);
         (self.switch.dispatcher.rejoin).set_limit(new.node.join_limit());
         self.federation.set_settings(new.federation());
         self.uplinks.set(&new.uplinks);
         self.domains.configure(new);
-        let added_handles = added.iter().map(Listener::handle);
-        new.configure_listeners(self.ports.handles().into_iter().chain(added_handles));
         for handle in self.ports.handles() {
             let address = handle.address();
             match new

@@ -1,21 +1,24 @@
-//! Derives the settings of the registry, the router and the peer links from the configuration.
+//! Derives the settings of the registry, the router, the listeners and the peer links from the
+//! configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::OutboxAccount;
+use switchyard_listener::{ListenerHandle, OutboxAccount};
 use switchyard_registry::{
     DEFAULT_VOTERS, Dialer, DomainKey, InitialMember, NodeSecret, Registry, Timings,
 };
 
-use crate::config::{Bootstrap, NodeConfig};
+use crate::config::{Bootstrap, NodeConfig, list};
 use crate::federation::Federation;
 use crate::peer::PeersConfig;
-use crate::router::{Chain, SwitchConfig};
+use crate::router::{Chain, Switch, SwitchConfig};
 use crate::telemetry::meters::Meters;
 
 /// How long a sender waits for a slow destination (contract D3).
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const MAX_LOGGED_NAMES: usize = 5;
 
 /// The name of a cluster of one.
 pub(super) const STANDALONE_NAME: &str = "standalone";
@@ -78,6 +81,29 @@ pub(super) fn switch(
         meters,
         route_subdomains: config.general.route_subdomains,
     }
+}
+
+/// Gives the listeners and the router the declared components of `config`, and corrects those
+/// whenever most nodes declare something else (contract L6).
+pub(super) fn declare(
+    config: &NodeConfig,
+    switch: &Switch,
+    listeners: impl Iterator<Item = ListenerHandle>,
+) {
+    let declared = switch.registry().claims().declared();
+    let (config, switch, listeners) = (config.clone(), switch.clone(), Vec::from_iter(listeners));
+    declared.declare(config.votes(), move |rulings| {
+        switch.expect(config.expected_under(rulings));
+        config.configure_listeners(&listeners, config.declarations(rulings));
+        if !rulings.is_empty() {
+            tracing::warn!(
+                event = "config_overruled",
+                domains = list(rulings.keys().take(MAX_LOGGED_NAMES)),
+                count = rulings.len(),
+                "Most nodes declare these components differently: following them"
+            );
+        }
+    });
 }
 
 pub(super) fn peers(

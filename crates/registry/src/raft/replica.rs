@@ -31,6 +31,8 @@ pub(crate) struct Replica {
     deltas: broadcast::Sender<Arc<Delta>>,
     /// Log index of the latest membership change.
     membership_changes: watch::Sender<u64>,
+    /// Signalled when the members or their declarations may have changed.
+    declaration_changes: watch::Sender<()>,
     /// Derived from the state, for reading without the lock.
     cluster_version: AtomicU32,
     /// This node's `general.hosts`; see [`RegistryTable::assume_hosts`].
@@ -84,6 +86,7 @@ impl Replica {
             applied: watch::Sender::new(0),
             deltas: broadcast::Sender::new(MAX_HISTORY_DELTAS),
             membership_changes: watch::Sender::new(0),
+            declaration_changes: watch::Sender::default(),
         }
     }
 
@@ -110,6 +113,11 @@ impl Replica {
     /// Subscribes to membership changes.
     pub(crate) fn membership_changes(&self) -> watch::Receiver<u64> {
         self.membership_changes.subscribe()
+    }
+
+    /// Subscribes to changes of the members and of what they declare.
+    pub(crate) fn declaration_changes(&self) -> watch::Receiver<()> {
+        self.declaration_changes.subscribe()
     }
 
     /// Reads the table. `read` must be short, because it blocks the state machine.
@@ -188,12 +196,16 @@ impl Replica {
         if membership.is_some() || batch.is_some_and(removes_node) {
             // Woken readers block on the lock until the entry is applied.
             self.membership_changes.send_replace(log_id.index);
+            self.declaration_changes.send_replace(());
         }
         let mut delta = Delta::new(log_id.index);
         for command in batch.map_or(&[][..], |batch| &batch.0) {
             state.table.apply(log_id.index, command, &mut delta);
             if matches!(command, TableCommand::NodeJoined { .. }) {
                 state.table.assume_hosts(&self.hosts);
+            }
+            if command.affects_declarations() {
+                self.declaration_changes.send_replace(());
             }
             if matches!(command, TableCommand::Expected(_)) {
                 // Readers of the away domains block on the lock until the entry is applied.
@@ -243,6 +255,7 @@ impl Replica {
         inner.installed = revision;
         self.update_cluster_version(&inner.state);
         self.membership_changes.send_replace(revision);
+        self.declaration_changes.send_replace(());
         self.routes.apply(&inner.state.table, &delta);
         if !delta.changes.is_empty() {
             let _ = self.deltas.send(Arc::new(delta));

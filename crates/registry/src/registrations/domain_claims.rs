@@ -6,6 +6,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::claims::{Claims, Unreleasable};
+use super::declared_names::DeclaredNames;
 use crate::cluster::{Core, SubmitError};
 use crate::table::{CommandBatch, RegistryTable, TableCommand};
 use crate::{ClusterVersion, DomainKey, Name};
@@ -16,6 +17,7 @@ use crate::{ClusterVersion, DomainKey, Name};
 pub struct DomainClaims {
     core: Core,
     claims: watch::Sender<Claims>,
+    declared: DeclaredNames,
 }
 
 /// Why a domain was not released.
@@ -36,9 +38,16 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 impl DomainClaims {
     pub(crate) fn new(core: Core) -> Self {
         Self {
+            declared: DeclaredNames::new(core.clone()),
             core,
             claims: watch::Sender::default(),
         }
+    }
+
+    /// The names that this node and the others declare.
+    #[must_use]
+    pub const fn declared(&self) -> &DeclaredNames {
+        &self.declared
     }
 
     fn read<T>(&self, read: impl FnOnce(&Claims, &RegistryTable) -> T) -> T {
@@ -146,6 +155,11 @@ impl DomainClaims {
 
     /// Publishes the claims, and repeats that before the table drops them. Never returns.
     pub(crate) async fn publish(self) {
+        let declared = &self.declared;
+        tokio::join!(biased; self.publish_claims(), declared.follow(), declared.publish());
+    }
+
+    async fn publish_claims(&self) {
         let mut claims = self.claims.subscribe();
         loop {
             self.core.until_version(ClusterVersion::V2).await;

@@ -4,18 +4,22 @@
 //! on domains without a component. Calls `cluster` to submit commands, `raft` and `table` to read
 //! the outcome, and `incarnation` for the current incarnation. Start at [`Reconciler`] in
 //! `reconciler.rs`; its decisions are in `desired_rows.rs`, and those of [`DomainClaims`] in
-//! `claims.rs`.
+//! `claims.rs`. [`DeclaredNames`] applies what most nodes declare, as `majority.rs` decides.
 
 mod claims;
+mod declared_names;
 mod desired_rows;
 #[cfg(test)]
 mod desired_rows_test;
 mod domain_claims;
+mod majority;
 mod reconciler;
 
 pub(crate) use self::claims::Unreleasable;
+pub use self::declared_names::DeclaredNames;
 pub(crate) use self::desired_rows::{DesiredRows, Proposal};
 pub use self::domain_claims::DomainClaims;
 pub(crate) use self::domain_claims::ReleaseError;
+pub use self::majority::{NameVote, Ruling, Rulings};
 pub(crate) use self::reconciler::Reconciler;
 pub use desired_rows::RegistrationError;

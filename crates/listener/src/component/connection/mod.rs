@@ -395,6 +395,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         transport: &mut Transport,
     ) -> Result<RegisteredStream, NegotiationError> {
         let shared = Arc::clone(&self.shared);
+        self.negotiation(&shared, transport)
+            .authorize(&authenticated, request.as_ref())
+            .await?;
         let component = &authenticated.component;
         let live = Arc::clone(&shared.port.config);
         let settings = live.declarations().resolve(component, &self.config);

@@ -21,7 +21,7 @@ use crate::port::StopSignal;
 use crate::settings::{ListenerConfig, LiveConfig, Secrets};
 use crate::wire::{ReadBuffer, Shaper, Transport, note_stream_error};
 use crate::xmpp::xml::{Framer, Outcome};
-use crate::xmpp::{CloseFrame, Component, Tree};
+use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError, Tree};
 
 /// Bytes that a component may send before its handshake is complete (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
@@ -140,13 +140,52 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             self.stream.handshake_with_any(&element, &secrets)?;
         } else {
             let config = self.current_config();
-            let component = self.stream.handshake(&element, &config.secrets)?.component;
+            let authenticated = self.stream.handshake(&element, &config.secrets)?;
+            self.check_majority(&authenticated, true)?;
+            let component = authenticated.component;
             if let Some(check) = check {
                 let report = ConnectorReport::read(&check, component.domain, self.source);
                 self.registrar.note_report(report);
             }
         }
         Ok(self.stream.checked(self.registrar.is_isolated()))
+    }
+
+    /// Refuses a component that only this node's configuration admits (contract L6).
+    pub(super) async fn authorize(
+        &mut self,
+        authenticated: &Authenticated,
+        request: Option<&ResumptionRequest>,
+    ) -> Result<(), NegotiationError> {
+        let updating = self.registrar.update_declarations();
+        if let Err(error) = self.await_registrar(updating, true).await? {
+            self.stream.registered(Err(error))?;
+        }
+        let can_move = matches!(
+            request,
+            Some(ResumptionRequest::Enable | ResumptionRequest::Resume(_))
+        );
+        Ok(self.check_majority(authenticated, can_move)?)
+    }
+
+    /// A client that `can_move` is sent on even with a valid secret, because this node lacks the
+    /// component's policy and uplink.
+    fn check_majority(
+        &mut self,
+        Authenticated { component, secret }: &Authenticated,
+        can_move: bool,
+    ) -> Result<(), CloseFrame> {
+        let (declarations, hosts) = (self.live.declarations(), &self.config.hosts);
+        let error = if declarations.revokes(component, secret, hosts) {
+            let text = "Most nodes do not accept this secret for this name";
+            StreamError::new(StreamCondition::NotAuthorized, text)
+        } else if can_move && declarations.lacks(component, hosts) {
+            let text = "This node lacks the [[component]] that most nodes have for this name";
+            StreamError::new(StreamCondition::HostUnknown, text)
+        } else {
+            return Ok(());
+        };
+        Err(self.stream.fail(error))
     }
 
     /// Accepts STARTTLS. Discards buffered input, because an attacker could have injected that

@@ -121,7 +121,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let ComponentSettings { config, declared } =
             port.config.settings_for(&authenticated.component);
         let (stop, is_removed) = (&port.stop, self.declared.is_some() && declared.is_none());
-        if is_removed || !authenticated.is_valid_under(&config) {
+        let Authenticated { component, secret } = authenticated;
+        let is_overruled = (port.config.declarations()).revokes(component, secret, &config.hosts);
+        if is_removed || is_overruled || !authenticated.is_valid_under(&config) {
             CloseCause::Revoked
         } else if stop.token.is_cancelled() {
             CloseCause::Stopping(stop.reason())

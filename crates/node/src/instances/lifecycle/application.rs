@@ -8,9 +8,10 @@ use switchyard_listener::{
     Balance, Component, ConflictBehaviour, ConflictScope, RegisterError, RegisterRequest,
 };
 use switchyard_registry::internal::Presence;
-use switchyard_registry::{Claim, DomainKey, Name, Placement, Policy, Registration, TokenDigest};
+use switchyard_registry::{Claim, DomainKey, Name, Placement, Registration, TokenDigest};
 
 use super::action::{Context, Outcome};
+use crate::config::policy_of;
 use crate::instances::local_instance::LocalInstance;
 
 /// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
@@ -64,12 +65,7 @@ impl Application {
 
     pub(super) fn placement(&self) -> Placement {
         Placement {
-            policy: match self.request.balance {
-                Balance::Local => Policy::Local,
-                Balance::Sender => Policy::Sender,
-                Balance::Recipient => Policy::Recipient,
-                Balance::Standby => Policy::Standby,
-            },
+            policy: policy_of(self.request.balance),
             shares_node: self.request.share,
             is_draining: false,
         }
