@@ -15,12 +15,22 @@ const HISTORY: &str = "switchyard/peer/v1/history.proto";
 const LINK: &str = "switchyard/peer/v1/link.proto";
 const ROOMS: &str = "switchyard/peer/v1/rooms.proto";
 const STATUS: &str = "switchyard/status/v1/status.proto";
+const SYMPTOMS: &str = "switchyard/peer/v1/symptoms.proto";
 const TRAFFIC: &str = "switchyard/traffic/v1/traffic.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let commit = commit().unwrap_or_else(|| "unknown".to_owned());
     println!("cargo:rustc-env=SWITCHYARD_BUILT_FROM={commit}");
-    for proto in [EVENTS, EVENT_COPIES, HISTORY, LINK, ROOMS, STATUS, TRAFFIC] {
+    for proto in [
+        EVENTS,
+        EVENT_COPIES,
+        HISTORY,
+        LINK,
+        ROOMS,
+        STATUS,
+        SYMPTOMS,
+        TRAFFIC,
+    ] {
         println!("cargo:rerun-if-changed={PROTO_ROOT}/{proto}");
     }
     let link = protox::compile([HISTORY, LINK, ROOMS], [PROTO_ROOT])?;
@@ -30,6 +40,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".switchyard.peer.v1.DetourRequest.octets")
         .bytes(".switchyard.peer.v1.DetourResponse.octets")
         .compile_fds(link)?;
+    let symptoms = protox::compile([SYMPTOMS], [PROTO_ROOT])?;
+    tonic_prost_build::configure()
+        .btree_map(".")
+        .compile_fds(symptoms)?;
     let traffic = protox::compile([TRAFFIC], [PROTO_ROOT])?;
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
     fs::write(

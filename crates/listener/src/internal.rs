@@ -8,7 +8,7 @@ pub use crate::connector::{
     COMMAND_NOT_RUNNING, CheckResults, CommandStage, CommandStatus, ConnectorState,
     ConnectorStatus, ConnectorStep, SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time,
 };
-pub use crate::meter::{COMMAND_NOT_CONNECTED, PingStanding};
+pub use crate::meter::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};
 pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;

@@ -40,6 +40,22 @@ struct FaultStats {
     full: Stopwatch,
     unfitness: Option<String>,
     is_command_starting: Option<bool>,
+    command: CommandProgress,
+    stall: Duration,
+}
+
+/// What one connection has shown about its connector's command.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum CommandProgress {
+    /// The command has no permit to run.
+    #[default]
+    Waiting,
+    /// The command has had a permit since then, and the connector has reported no start.
+    Permitted(Instant),
+    /// The command runs, and has not connected.
+    Started,
+    /// The command has connected.
+    Connected,
 }
 
 /// What pings show about an instance, from worst to best (contract B6).
@@ -148,6 +164,28 @@ impl Meter {
         let is_starting = |problem: &String| problem.contains(COMMAND_NOT_CONNECTED);
         faults.is_command_starting = Some(problem.as_ref().is_some_and(is_starting));
         faults.unfitness = problem;
+        if faults.is_command_starting == Some(true) {
+            faults.command = CommandProgress::Started;
+        } else if faults.command == CommandProgress::Started {
+            faults.command = CommandProgress::Connected;
+        }
+    }
+
+    /// The connector at the other end may run its command.
+    #[doc(hidden)]
+    pub fn note_permit(&self) {
+        let mut faults = self.faults.lock();
+        let command = &mut faults.get_or_insert_default().command;
+        if *command == CommandProgress::Waiting {
+            *command = CommandProgress::Permitted(Instant::now());
+        }
+    }
+
+    pub(crate) fn set_stall(&self, stall: Duration) {
+        let mut faults = self.faults.lock();
+        if faults.is_some() || stall > Duration::from_secs(1) {
+            faults.get_or_insert_default().stall = stall;
+        }
     }
 
     pub(crate) fn set_ping_standing(&self, standing: PingStanding) {
@@ -226,6 +264,28 @@ impl Meter {
     /// Whether the connector's command has yet to connect. `None` if it has reported nothing.
     pub(crate) fn is_command_starting(&self) -> Option<bool> {
         self.faults.lock().as_ref()?.is_command_starting
+    }
+
+    /// How far the connector at the other end has come with its command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn command_progress(&self) -> CommandProgress {
+        self.faults
+            .lock()
+            .as_ref()
+            .map(|faults| faults.command)
+            .unwrap_or_default()
+    }
+
+    /// How long the other end has sent nothing, although stanzas or probes wait for it. Times below
+    /// a second may be reported as zero.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stall(&self) -> Duration {
+        self.faults
+            .lock()
+            .as_ref()
+            .map_or(Duration::ZERO, |faults| faults.stall)
     }
 
     /// What pings show about the component.

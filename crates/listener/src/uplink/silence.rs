@@ -61,6 +61,7 @@ pub(super) async fn monitor(
             }
         }
         let is_overdue = is_overdue || stall.duration >= MAX_STALL;
+        outbox.meter().set_stall(waited.max(stall.duration));
         let report = (waited.max(stall.duration) >= THRESHOLD).then(|| Silence {
             is_overdue,
             unacknowledged: info

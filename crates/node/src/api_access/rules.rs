@@ -17,6 +17,7 @@ const READ_CALLS: &[&str] = &[
     "/switchyard.events.v1.Events/List",
     "/switchyard.registry.v1.Registry/",
     "/switchyard.traffic.v1.Traffic/Bounces",
+    "/switchyard.status.v1.Status/Check",
     "/switchyard.status.v1.Status/Domains",
     "/switchyard.traffic.v1.Traffic/Connections",
     "/switchyard.traffic.v1.Traffic/Remotes",

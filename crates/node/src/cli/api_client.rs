@@ -30,7 +30,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::admin::status::proto::status_client::StatusClient;
-use crate::admin::status::proto::{DomainsRequest, DomainsResponse};
+use crate::admin::status::proto::{CheckRequest, DomainStatus, DomainsRequest, DomainsResponse};
 use crate::admin::traffic::MAX_RESPONSE_BYTES;
 use crate::admin::traffic::proto::traffic_client::TrafficClient;
 use crate::admin::traffic::proto::{
@@ -262,6 +262,26 @@ impl ApiClient {
             StatusClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
         match client.domains(request).await {
             Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            response => self.response_body(response).map(Some),
+        }
+    }
+
+    /// The verdict on one domain. `None` if the node is too old for the call.
+    pub(crate) async fn check_domain(
+        &self,
+        domain: &Domain,
+    ) -> anyhow::Result<Option<DomainStatus>> {
+        let domain = domain.to_string();
+        match StatusClient::new(self.channel.clone())
+            .check(CheckRequest { domain })
+            .await
+        {
+            // A node refuses readers the calls that it does not know.
+            Err(status)
+                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
+            {
+                Ok(None)
+            }
             response => self.response_body(response).map(Some),
         }
     }

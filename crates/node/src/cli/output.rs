@@ -9,6 +9,8 @@ use switchyard_listener::escape_bidi;
 
 /// The terminal width that text is wrapped to.
 pub(crate) const COLUMNS: usize = 80;
+/// The width at which the last cell of a wide table is wrapped.
+pub(crate) const MAX_ROW_WIDTH: usize = 160;
 
 /// Writes `text` to standard output, with bidirectional controls escaped. A closed pipe, such as
 /// after `head`, is not an error.
@@ -40,6 +42,11 @@ pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
 /// Wraps `text` to [`COLUMNS`] after `label`, without breaking words. Continuation lines are
 /// indented by the width of the label.
 pub(crate) fn paragraph(label: &str, text: &str) -> String {
+    wrapped(label, text, COLUMNS)
+}
+
+/// Like [`paragraph`], for another width.
+pub(crate) fn wrapped(label: &str, text: &str, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     // A quoted command stays on one line, so that it can be copied.
     let (are_paired, mut is_quoted) = (text.matches('"').count().is_multiple_of(2), false);
@@ -49,10 +56,10 @@ pub(crate) fn paragraph(label: &str, text: &str) -> String {
     });
     for word in words.filter(|word| !word.is_empty()) {
         match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < COLUMNS => {
+            Some(line) if line.chars().count() + word.chars().count() < width => {
                 line.extend([" ", word]);
             }
-            Some(_) => lines.push(" ".repeat(label.len()) + word),
+            Some(_) => lines.push(" ".repeat(label.chars().count()) + word),
             None => lines.push(format!("{label}{word}")),
         }
     }

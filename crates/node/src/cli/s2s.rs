@@ -9,10 +9,11 @@ use super::api_target;
 use super::args::{S2sCommand, S2sStatusArgs, S2sTestArgs};
 use super::exit::CommandError;
 use super::output::{TextTable, print, print_json, print_json_line};
+use crate::admin::traffic::Direction;
 use crate::admin::traffic::proto::{
     Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
 };
-use crate::uplink::is_open_failure;
+use crate::telemetry::meters::StreamPhase;
 
 /// Runs a subcommand of `s2s`.
 pub(crate) fn run(command: &S2sCommand) -> Result<(), CommandError> {
@@ -72,14 +73,16 @@ fn describe(remotes: &RemotesResponse) -> String {
         .filter(|stream| !stream.failure.is_empty())
     {
         let seconds = stream.retry_ms.div_ceil(1000);
-        let retry = match (stream.state.as_str(), stream.direction.as_str()) {
-            ("failed", "uplink") => format!(" (the node tries again in {seconds} s)"),
-            ("open", "uplink") if is_open_failure(&stream.failure) => String::new(),
-            (_, "uplink") => " (previous connection)".to_owned(),
-            ("failed", _) if seconds > 0 => {
+        let retry = match (stream.phase(), stream.direction()) {
+            (StreamPhase::Failed, Direction::Uplink) => {
+                format!(" (the node tries again in {seconds} s)")
+            }
+            (_, Direction::Uplink) if stream.open_fault().is_some() => String::new(),
+            (_, Direction::Uplink) => " (previous connection)".to_owned(),
+            (StreamPhase::Failed, _) if seconds > 0 => {
                 format!(" (the next stanza after {seconds} s tries again)")
             }
-            ("failed", _) => " (the next stanza tries again)".to_owned(),
+            (StreamPhase::Failed, _) => " (the next stanza tries again)".to_owned(),
             _ => " (previous attempt)".to_owned(),
         };
         let Remote {
@@ -108,13 +111,13 @@ fn table(streams: &[Remote]) -> TextTable<8> {
         "REMOTE", "STREAM", "NODE", "STATE", "SECONDS", "PROOF", "STANZAS", "WAITING",
     ]);
     for stream in streams {
-        let is_ours = stream.direction != "from";
+        let is_ours = stream.direction() != Direction::From;
         let or_dash = |text: String| if is_ours { text } else { "-".to_owned() };
         table.push([
             stream.domain.clone(),
-            match stream.direction.as_str() {
-                "to" => format!("from {}", stream.own),
-                "uplink" => format!("uplink of {}", stream.own),
+            match stream.direction() {
+                Direction::To => format!("from {}", stream.own),
+                Direction::Uplink => format!("uplink of {}", stream.own),
                 _ => format!("inbound, {}", stream.address),
             },
             stream.node.clone(),

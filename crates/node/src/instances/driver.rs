@@ -339,8 +339,13 @@ struct SupervisedConnection(Arc<Driver>, Arc<LocalInstance>);
 
 impl Supervision for SupervisedConnection {
     fn permit(&self, is_moving: bool) -> Permit {
-        self.0
-            .read(|it, cx| it.permit(self.1.connection, is_moving, cx))
+        let permit = self
+            .0
+            .read(|it, cx| it.permit(self.1.connection, is_moving, cx));
+        if permit != Permit::Denied {
+            self.1.outbox.meter().note_permit();
+        }
+        permit
     }
 
     fn permitted(&self) -> BoxFuture<'_, ()> {

@@ -357,6 +357,11 @@ impl InstanceState {
         step
     }
 
+    /// Whether the instance has received a request, and has not responded to it.
+    pub(crate) fn owes_responses(&mut self, now: Instant) -> bool {
+        !self.unanswered.is_empty(now)
+    }
+
     fn has_open_requests(&self) -> bool {
         !self.open.is_empty() || self.unlisted.is_some()
     }

@@ -33,5 +33,5 @@ mod worker;
 
 pub(crate) use pending::QueueStatus;
 pub(crate) use resolver::Chain;
-pub(crate) use route::RouteSink;
+pub(crate) use route::{ComponentTarget, HoldReason, RouteSink};
 pub(crate) use switch::{Switch, SwitchConfig};

@@ -256,6 +256,7 @@ impl RunningNode {
             services.add_service(self.peers.service());
             services.add_service(for_peers);
             services.add_service(history);
+            services.add_service(self.domains.service());
             services.add_service(events.copier.service());
             services.add_service(self.joins.service());
             services.add_service(self.record.service());
@@ -298,6 +299,8 @@ impl RunningNode {
         servers.spawn(async { match check.run().await {} }.boxed());
         let reminding = security.certificates().clone().log_reminders();
         servers.spawn(async { match reminding.await {} }.boxed());
+        let following = Arc::clone(&self.domains).follow_symptoms();
+        servers.spawn(async { match following.await {} }.boxed());
         let recording = self.record.clone().run();
         servers.spawn(async { match recording.await {} }.boxed());
         let replicating = self.joins.clone().run();

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::machine::{RowError, STABLE_AFTER, StatusChange, UplinkFailure};
 use super::table::Uplink;
 use crate::task::spawn;
-use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
+use crate::telemetry::meters::{Endpoints, OpenFault, StreamPhase, StreamStatus};
 
 /// The failure of an open uplink whose server still uses a stale connection.
 pub(crate) const LOSSY_MESSAGE: &str = "the server is losing stanzas: it sends some to a stale connection for this domain, \
@@ -141,6 +141,7 @@ impl StatusTracker {
                 false if is_unprobed => Some(UNPROBED_MESSAGE.to_owned()),
                 false => state.failure.clone().filter(|_| !is_settled),
             },
+            fault: OpenFault::of(state.is_lossy, is_unprobed, state.outbox.as_deref()),
             retry_in: state
                 .retry_at
                 .map(|at| at.saturating_duration_since(Instant::now())),

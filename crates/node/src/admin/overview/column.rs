@@ -7,23 +7,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use crate::admin::traffic::proto::Connection;
+use crate::admin::traffic::{Role, RowKind, RowState, is_default_policy};
 use crate::units;
-
-/// Sort order of states. Causes come before effects, so that a hundred servers that are down do not
-/// hide one slow component.
-const STATES: [&str; 11] = [
-    "slow",
-    "floods",
-    "down",
-    "unresponsive",
-    "awaited",
-    "absent",
-    "held",
-    "errors",
-    "connecting",
-    "ok",
-    "quiet",
-];
 
 /// One column of the table of connections, from left to right.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, strum::Display)]
@@ -108,8 +93,9 @@ impl Column {
             HashSet::new(),
             rows.iter().filter(|it| !it.instance.is_empty()),
         );
-        let is_replicated = instances
-            .any(|it| it.policy != "local" || it.role != "active" || !names.insert(&it.name));
+        let is_replicated = instances.any(|it| {
+            !is_default_policy(&it.policy) || it.role() != Role::Active || !names.insert(&it.name)
+        });
         let is_needed = |column: &Self| match column {
             Self::Resumed => rows.iter().any(|it| it.resumptions > 0),
             _ => is_replicated,
@@ -198,15 +184,14 @@ impl Column {
 }
 
 /// The sort key for a state. Links carry other connections' traffic, so they come last.
-fn rank(connection: &Connection) -> (Option<usize>, bool) {
-    let state = STATES.iter().position(|it| *it == connection.state);
-    (state, connection.kind == "link")
+fn rank(connection: &Connection) -> (RowState, bool) {
+    (connection.state(), connection.kind() == RowKind::Link)
 }
 
 fn state(connection: &Connection) -> String {
     let state = match connection.slow && connection.floods {
         true => "slow+floods",
-        false => &connection.state,
+        false => connection.state_label(),
     };
     match connection.state_ms {
         ..1000 => state.to_owned(),
@@ -260,6 +245,7 @@ fn has_all(it: &Connection, words: &[&str]) -> bool {
         &it.kind,
         &it.node,
         &it.state,
+        it.state_label(),
         floods,
         &it.address,
     ];

@@ -4,24 +4,25 @@ use std::cmp::Reverse;
 
 use super::column::{Column, duration};
 use crate::admin::traffic::proto::Connection;
+use crate::admin::traffic::{Role, RowKind, reason_label};
 use crate::units::{bytes, count};
 
 /// A display name that also conveys the connection's kind.
 pub(crate) fn title(connection: &Connection) -> String {
     let name = &connection.name;
-    match connection.kind.as_str() {
-        "component" | "domain" => name.clone(),
-        "uplink" => format!("{} via {name}", connection.own),
-        "s2s-in" => format!("from {name}"),
-        "s2s-out" => format!("to {name}"),
-        kind => format!("{kind} to {name}"),
+    match connection.kind() {
+        RowKind::Component | RowKind::Domain => name.clone(),
+        RowKind::Uplink => format!("{} via {name}", connection.own),
+        RowKind::S2sIn => format!("from {name}"),
+        RowKind::S2sOut => format!("to {name}"),
+        _ => format!("{} to {name}", connection.kind),
     }
 }
 
 /// A key that identifies the connection across snapshots.
 pub(crate) fn identity(it: &Connection) -> String {
     // Awaited instances have no address that tells them apart.
-    let awaited = if it.role == "awaited" {
+    let awaited = if it.role() == Role::Awaited {
         &*it.instance
     } else {
         ""
@@ -68,8 +69,8 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
 }
 
 fn describe_connection(it: &Connection) -> String {
-    let mut parts = vec![match &*it.role {
-        "awaited" => format!("last on {}", it.node),
+    let mut parts = vec![match it.role() {
+        Role::Awaited => format!("last on {}", it.node),
         _ => format!("{} on {}", it.kind, it.node),
     }];
     if !it.instance.is_empty() {
@@ -122,7 +123,7 @@ fn reasons<'a>(direction: &str, counts: impl IntoIterator<Item = (&'a String, &'
     counts.sort_by_key(|(reason, count)| (Reverse(**count), *reason));
     let counts: Vec<_> = counts
         .iter()
-        .map(|(reason, count)| format!("{count} {reason}"))
+        .map(|(reason, count)| format!("{count} {}", reason_label(reason)))
         .collect();
     match counts.is_empty() {
         true => format!("nothing {direction}"),

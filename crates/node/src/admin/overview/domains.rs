@@ -5,8 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Serialize;
 
 use super::Level;
-use crate::admin::status::DomainState;
 use crate::admin::status::proto::{DomainStatus, Instance};
+use crate::admin::verdict::DomainState;
 use crate::units::duration;
 
 /// More instances than this are counted instead of listed.
@@ -59,7 +59,13 @@ impl DomainSummary {
 }
 
 fn machines(instances: &[Instance]) -> String {
-    let listed = instances.iter().take(MAX_MACHINES).map(|it| &*it.machine);
+    let listed = instances
+        .iter()
+        .take(MAX_MACHINES)
+        .map(|copy| match &*copy.machine {
+            "" => "?",
+            machine => machine,
+        });
     let listed = listed.collect::<Vec<_>>().join(",");
     match instances.len().saturating_sub(MAX_MACHINES) {
         0 => listed,

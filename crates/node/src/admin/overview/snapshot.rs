@@ -10,11 +10,12 @@ use switchyard_listener::escape_bidi;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
 
 use super::column::duration;
-use crate::admin::status::DomainState;
 use crate::admin::status::proto::DomainStatus;
 use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, NodeTraffic,
 };
+use crate::admin::traffic::{RowKind, RowState};
+use crate::admin::verdict::DomainState;
 use crate::units::{bytes, count};
 
 /// The largest number of connections that a node returns.
@@ -45,12 +46,12 @@ fn keep_one_row_per_uplink(rows: &mut Vec<Connection>) {
     let mut uplinks: Vec<_> = rows
         .iter()
         .enumerate()
-        .filter(|(_, it)| it.kind == "uplink")
+        .filter(|(_, it)| it.kind() == RowKind::Uplink)
         .collect();
     uplinks.sort_by_key(|(_, it)| {
-        ["down", "connecting"]
+        [RowState::Down, RowState::Connecting]
             .iter()
-            .position(|state| *state == it.state)
+            .position(|state| *state == it.state())
     });
     let mut seen = HashSet::new();
     uplinks.retain(|(_, it)| !seen.insert((&it.own, &it.name)));
@@ -163,7 +164,7 @@ impl ClusterSnapshot {
             (count_where(|it| it.slow), "slow", Level::Problem),
             (count_where(|it| it.floods), "flooding", Level::Problem),
             (
-                count_where(|it| it.state == "down"),
+                count_where(|it| it.state() == RowState::Down),
                 "connection(s) down",
                 // It may be why a domain is down.
                 match domains(DomainState::Down) {
@@ -173,24 +174,28 @@ impl ClusterSnapshot {
             ),
             (found(Level::Warning), "warning(s)", Level::Warning),
             (
-                count_where(|it| it.state == "awaited"),
+                count_where(|it| it.state() == RowState::Awaited),
                 "awaited",
                 Level::Warning,
             ),
             (
-                count_where(|it| it.state == "absent"),
-                "absent",
+                count_where(|it| it.state() == RowState::Absent),
+                "component(s) down",
                 Level::Warning,
             ),
             (
-                count_where(|it| it.state == "errors"),
+                count_where(|it| it.state() == RowState::Errors),
                 "with errors",
                 Level::Warning,
             ),
-            (count_where(|it| it.state == "held"), "held", Level::Warning),
+            (
+                count_where(|it| it.state() == RowState::Held),
+                "held",
+                Level::Warning,
+            ),
             (
                 domains(DomainState::Warning),
-                "domain(s) at risk",
+                "domain(s) with a warning",
                 Level::Warning,
             ),
         ];
@@ -286,10 +291,10 @@ pub(crate) enum Level {
 impl Level {
     /// A connection that causes trouble is a problem; one that suffers from it is a warning.
     pub(crate) fn of(connection: &Connection) -> Self {
-        match connection.state.as_str() {
+        match connection.state() {
             // `quiet`, a domain without a connection, counts as a warning.
-            "ok" => Self::Ok,
-            "slow" | "floods" | "down" => Self::Problem,
+            RowState::Ok => Self::Ok,
+            RowState::Slow | RowState::Floods | RowState::Down => Self::Problem,
             _ => Self::Warning,
         }
     }

@@ -14,6 +14,7 @@ use crate::admin::overview::{
     ClusterSnapshot, Column, DomainSummary, Level, NodeSummary, Selection, details, identity, title,
 };
 use crate::admin::status::StatusService;
+use crate::admin::traffic::RowKind;
 use crate::admin::traffic::proto::Connection;
 use crate::events::proto::Event;
 
@@ -80,8 +81,13 @@ impl PageReporter {
     }
 
     async fn snapshot(&self) -> ClusterSnapshot {
-        let (status, (traffic, domains)) =
-            tokio::join!(self.status.registry.status(), self.status.survey());
+        let (status, traffic, domains) = tokio::join!(
+            self.status.registry.status(),
+            self.status
+                .traffic
+                .cluster_connections(ClusterSnapshot::request()),
+            self.status.survey()
+        );
         let traffic = traffic.map_err(|it| it.message().to_owned());
         ClusterSnapshot::new(status, traffic, Ok::<_, Infallible>(domains))
     }
@@ -133,9 +139,9 @@ fn content(
         "node_columns": NodeSummary::HEADINGS,
         "nodes": snapshot.nodes(),
         "descending": selection.is_descending(),
-        "components": table(&rows, &["component", "domain"]),
-        "remotes": table(&rows, &["s2s-in", "s2s-out", "uplink"]),
-        "links": table(&rows, &["link"]),
+        "components": table(&rows, &[RowKind::Component, RowKind::Domain]),
+        "remotes": table(&rows, &[RowKind::S2sIn, RowKind::S2sOut, RowKind::Uplink]),
+        "links": table(&rows, &[RowKind::Link]),
         "now": snapshot.traffic.nodes,
         "history": samples.iter().map(sample).collect::<Value>(),
     })
@@ -147,7 +153,7 @@ fn top_problems(snapshot: &ClusterSnapshot) -> Value {
     let rows = Selection::default().apply(&snapshot.traffic.connections);
     let top_problems = rows
         .into_iter()
-        .filter(|it| Level::of(it) == Level::Problem && it.kind != "link");
+        .filter(|it| Level::of(it) == Level::Problem && it.kind() != RowKind::Link);
     top_problems.take(4).map(|it| row(it, &COLUMNS)).collect()
 }
 
@@ -160,9 +166,9 @@ fn column(it: Column) -> Value {
     json!({ "key": it.to_string(), "heading": it.heading(), "meaning": it.description(), "figure": it.is_numeric() })
 }
 
-fn table(rows: &[&Connection], kinds: &[&str]) -> Value {
+fn table(rows: &[&Connection], kinds: &[RowKind]) -> Value {
     let mut rows = rows.to_vec();
-    rows.retain(|it| kinds.contains(&it.kind.as_str()));
+    rows.retain(|it| kinds.contains(&it.kind()));
     let columns = [&COLUMNS[..], &Column::for_instances(&rows)].concat();
     json!({
         "count": rows.len(),

@@ -1,9 +1,8 @@
-//! The status API (`proto/switchyard/status/v1/status.proto`): whether each domain works, and why
-//! not (contract A9). `service` gathers the facts, and `assessment` judges them.
+//! The status API (`proto/switchyard/status/v1/status.proto`): each domain's verdict, with its
+//! instances (contract A9).
 
-mod assessment;
 pub(crate) mod proto;
+mod row;
 mod service;
 
-pub(crate) use assessment::{DomainState, uplink_faults};
 pub(crate) use service::StatusService;

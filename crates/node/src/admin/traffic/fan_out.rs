@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 /// How long a peer may take to respond.
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A set of peers to call.
 pub(crate) struct FanOut<'a> {

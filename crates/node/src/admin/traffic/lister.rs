@@ -16,6 +16,7 @@ use super::fan_out::{FanOut, truncate_counting};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{Connection, ConnectionsRequest, ConnectionsResponse, NodeTraffic};
 use super::rows;
+use super::terms::RowKind;
 use crate::federation::Federation;
 use crate::router::Switch;
 use crate::task::spawn;
@@ -101,7 +102,7 @@ impl ConnectionLister {
         let mut domains = 0..MAX_DOMAIN_ROWS;
         let shown = selected
             .clone()
-            .filter(|row| row.kind != rows::DOMAIN || domains.next().is_some());
+            .filter(|row| row.kind() != RowKind::Domain || domains.next().is_some());
         let connections: Vec<_> = shown.take(limit).cloned().collect();
         Ok(ConnectionsResponse {
             omitted: all.omitted + (selected.count() - connections.len()) as u64,
@@ -125,7 +126,7 @@ impl ConnectionLister {
             !self.switch.domains().contains(&domain)
                 && (!is_doubtful || self.registry.claims().is_server_domain(domain.as_str()))
         };
-        row.kind == rows::DOMAIN
+        row.kind() == RowKind::Domain
             && row.instance.is_empty()
             && !self.switch.uplinks.table.is_empty()
             && Domain::prepare(&row.name).is_ok_and(is_remote)

@@ -10,36 +10,12 @@ use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
 
 use super::proto::Connection;
+use super::terms::{RowKind, RowState, reason_label};
 use crate::router::QueueStatus;
 use crate::telemetry::meters::{
     ConnectionKind, ConnectionStats, Departure, DomainBounces, Endpoints, StreamPhase, StreamStatus,
 };
 use crate::units::{bytes, count, duration, millis};
-
-/// The kind of a row for a domain without a connection.
-pub(super) const DOMAIN: &str = "domain";
-/// The kind of a row that records a disconnect. It is merged into its domain's row.
-const DEPARTURE: &str = "departure";
-/// The kind of a row for a connector that has said why it has no instance.
-const CONNECTOR: &str = "connector";
-
-/// `Connection.state`, in sort order: causes before their effects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
-#[strum(serialize_all = "lowercase")]
-enum State {
-    Slow,
-    Floods,
-    Down,
-    Unresponsive,
-    Unfit,
-    Awaited,
-    Absent,
-    Held,
-    Errors,
-    Connecting,
-    Ok,
-    Quiet,
-}
 
 pub(super) fn from_stats(stats: &ConnectionStats) -> Connection {
     let ConnectionStats {
@@ -52,8 +28,8 @@ pub(super) fn from_stats(stats: &ConnectionStats) -> Connection {
     let (counts, endpoint) = (meter.counts(), meter.endpoint());
     let (state, why) = match (&endpoint, observer.kind) {
         (Some(_), _) => state_of(stats),
-        (None, ConnectionKind::Link) => (State::Down, "the node is unreachable".to_owned()),
-        (None, _) => (State::Connecting, "connecting to the server".to_owned()),
+        (None, ConnectionKind::Link) => (RowState::Down, "the node is unreachable".to_owned()),
+        (None, _) => (RowState::Connecting, "connecting to the server".to_owned()),
     };
     Connection {
         kind: observer.kind.to_string(),
@@ -95,16 +71,15 @@ pub(super) fn from_stats(stats: &ConnectionStats) -> Connection {
 }
 
 /// Returns the state of an open connection and the reason, as far as its own node can tell.
-fn state_of(stats: &ConnectionStats) -> (State, String) {
+fn state_of(stats: &ConnectionStats) -> (RowState, String) {
     let rates = &stats.rates;
-    let slow = stats.slow_rate.map(|rate| match rate {
-        0 => (State::Slow, "has stopped reading".to_owned()),
-        rate => (State::Slow, format!("reads {}/s", bytes(rate))),
-    });
+    let slow = stats
+        .slow_rate
+        .map(|rate| (RowState::Slow, slow_reason(rate)));
     let floods = stats.floods_since.map(|_| {
         let (stanzas, size) = (count(rates.stanzas_in), bytes(rates.bytes_in as u64));
         (
-            State::Floods,
+            RowState::Floods,
             format!("sends {stanzas} stanzas/s ({size}/s)"),
         )
     });
@@ -117,21 +92,33 @@ fn state_of(stats: &ConnectionStats) -> (State, String) {
             BlockReason::Replies => "does not read its errors".to_owned(),
             BlockReason::Receiver(domain) => format!("waits for {domain}"),
         });
-    let unfit = stats.meter.unfitness().map(|why| (State::Unfit, why));
-    let unresponsive = (stats.meter.ping_standing() == PingStanding::Overdue)
-        .then(|| (State::Unresponsive, "does not respond to pings".to_owned()));
+    let unfit = stats.meter.unfitness().map(|why| (RowState::Unfit, why));
+    let unresponsive = (stats.meter.ping_standing() == PingStanding::Overdue).then(|| {
+        (
+            RowState::Unresponsive,
+            "does not respond to pings".to_owned(),
+        )
+    });
     let symptoms = [
         slow,
         floods,
         unresponsive,
         unfit,
-        held.map(|why| (State::Held, why)),
+        held.map(|why| (RowState::Held, why)),
     ];
     let (states, reasons): (Vec<_>, Vec<_>) = symptoms.into_iter().flatten().unzip();
     (
-        states.first().copied().unwrap_or(State::Ok),
+        states.first().copied().unwrap_or(RowState::Ok),
         reasons.join("; "),
     )
+}
+
+/// Describes a slow connection that reads `rate` bytes per second.
+pub(crate) fn slow_reason(rate: u64) -> String {
+    match rate {
+        0 => "has stopped reading".to_owned(),
+        rate => format!("reads {}/s", bytes(rate)),
+    }
 }
 
 pub(super) fn from_missing_stream(stream: StreamStatus) -> Option<Connection> {
@@ -139,14 +126,14 @@ pub(super) fn from_missing_stream(stream: StreamStatus) -> Option<Connection> {
     const RECENT: Duration = Duration::from_secs(60);
     let (kind, state) = match (&stream.endpoints, stream.phase) {
         (Endpoints::Outgoing { .. }, StreamPhase::Failed) if stream.duration < RECENT => {
-            (ConnectionKind::S2sOut, State::Down)
+            (ConnectionKind::S2sOut, RowState::Down)
         }
-        (Endpoints::Uplink { .. }, StreamPhase::Failed) => (ConnectionKind::Uplink, State::Down),
+        (Endpoints::Uplink { .. }, StreamPhase::Failed) => (ConnectionKind::Uplink, RowState::Down),
         (Endpoints::Uplink { .. }, StreamPhase::Connecting) if stream.failure.is_some() => {
-            (ConnectionKind::Uplink, State::Down)
+            (ConnectionKind::Uplink, RowState::Down)
         }
         (Endpoints::Uplink { .. }, StreamPhase::Connecting) => {
-            (ConnectionKind::Uplink, State::Connecting)
+            (ConnectionKind::Uplink, RowState::Connecting)
         }
         _ => return None,
     };
@@ -185,10 +172,10 @@ pub(super) fn from_bounces(name: String, bounced: &DomainBounces) -> Connection 
 
 pub(super) fn from_departure(departure: Departure) -> Connection {
     Connection {
-        kind: DEPARTURE.to_owned(),
+        kind: RowKind::Departure.to_string(),
         name: departure.name.into(),
         address: departure.peer.to_string(),
-        state: State::Quiet.to_string(),
+        state: RowState::Quiet.to_string(),
         state_ms: age(Some(departure.at)),
         why: departure.why,
         ..Connection::default()
@@ -197,10 +184,10 @@ pub(super) fn from_departure(departure: Departure) -> Connection {
 
 pub(super) fn from_report(report: ConnectorReport) -> Connection {
     Connection {
-        kind: CONNECTOR.to_owned(),
+        kind: RowKind::Connector.to_string(),
         name: report.domain.to_string(),
         address: report.source.to_canonical().to_string(),
-        state: State::Unfit.to_string(),
+        state: RowState::Unfit.to_string(),
         why: report.problem.unwrap_or_default(),
         ..Connection::default()
     }
@@ -209,7 +196,7 @@ pub(super) fn from_report(report: ConnectorReport) -> Connection {
 pub(super) fn from_awaited(instance: Component) -> Connection {
     let mut row = Connection {
         node: instance.node.clone(),
-        state: State::Awaited.to_string(),
+        state: RowState::Awaited.to_string(),
         why: "keeps its role and share until it returns or its hold ends".to_owned(),
         ..domain_row(instance.domain.clone())
     };
@@ -223,14 +210,14 @@ pub(super) fn set_instance(row: &mut Connection, listed: Component) {
 }
 
 fn is_awaited(row: &Connection) -> bool {
-    row.kind == DOMAIN && !row.instance.is_empty()
+    row.kind() == RowKind::Domain && !row.instance.is_empty()
 }
 
 fn domain_row(name: String) -> Connection {
     Connection {
-        kind: DOMAIN.to_owned(),
+        kind: RowKind::Domain.to_string(),
         name,
-        state: State::Absent.to_string(),
+        state: RowState::Absent.to_string(),
         ..Connection::default()
     }
 }
@@ -252,19 +239,19 @@ fn by_reason(counts: &[(&str, u64)]) -> BTreeMap<String, u64> {
 pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
     let (domains, mut rows): (Vec<_>, Vec<_>) = rows
         .into_iter()
-        .partition(|row| row.kind == DOMAIN && !is_awaited(row));
-    let mut departures: Vec<_> = rows.extract_if(.., |row| row.kind == DEPARTURE).collect();
+        .partition(|row| row.kind() == RowKind::Domain && !is_awaited(row));
+    let mut departures: Vec<_> = rows
+        .extract_if(.., |row| row.kind() == RowKind::Departure)
+        .collect();
     // A connector reports to every node.
     let mut reports = HashSet::new();
     rows.retain(|row| {
-        row.kind != CONNECTOR
+        row.kind() != RowKind::Connector
             || reports.insert([&row.name, &row.address, &row.why].map(String::clone))
     });
     rows.sort_by_key(|row| (is_awaited(row), row.waiting_bytes));
     let is_destination = |row: &Connection| {
-        row.kind == ConnectionKind::Component.as_ref()
-            || row.kind == ConnectionKind::S2sOut.as_ref()
-            || is_awaited(row)
+        matches!(row.kind(), RowKind::Component | RowKind::S2sOut) || is_awaited(row)
     };
     let destinations = rows
         .iter()
@@ -286,7 +273,7 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
         let row = indexes
             .get(&departure.name)
             .and_then(|index| rows.get_mut(*index));
-        if let Some(row) = row.filter(|row| row.kind == DOMAIN && !is_awaited(row)) {
+        if let Some(row) = row.filter(|row| row.kind() == RowKind::Domain && !is_awaited(row)) {
             let ago = duration(Duration::from_millis(departure.state_ms));
             row.why = format!("left {} {ago} ago: {}", departure.node, departure.why);
             (row.node, row.address) = (departure.node, departure.address);
@@ -313,15 +300,15 @@ fn add(row: &mut Connection, domain: Connection) {
 /// Completes the state and reason with what only the cluster-wide totals show.
 fn finalize(row: &mut Connection) {
     let has_errors = row.refused_rate > 0.0 || row.bounced_rate > 0.0;
-    let state = match row.state.parse() {
-        Ok(State::Ok) if has_errors => State::Errors,
-        Ok(State::Absent) if row.waiting_bytes == 0 && has_errors => State::Errors,
-        Ok(State::Absent) if row.waiting_bytes == 0 => State::Quiet,
-        Ok(State::Ok) | Err(_) => return,
-        Ok(state) => state,
+    let state = match row.state() {
+        RowState::Ok if has_errors => RowState::Errors,
+        RowState::Absent if row.waiting_bytes == 0 && has_errors => RowState::Errors,
+        RowState::Absent if row.waiting_bytes == 0 => RowState::Quiet,
+        RowState::Ok | RowState::Other => return,
+        state => state,
     };
     let mut reasons = vec![std::mem::take(&mut row.why)];
-    if row.waiting_bytes > 0 && (row.oldest_ms >= 1000 || row.kind == DOMAIN) {
+    if row.waiting_bytes > 0 && (row.oldest_ms >= 1000 || row.kind() == RowKind::Domain) {
         let oldest = duration(Duration::from_millis(row.oldest_ms));
         reasons.push(format!(
             "{} wait, the oldest for {oldest}",
@@ -331,7 +318,7 @@ fn finalize(row: &mut Connection) {
         reasons
             .extend(largest.map(|(sender, size)| format!("{} of it from {sender}", bytes(*size))));
     }
-    if row.bounced_rate > 0.0 || row.slow || row.kind == DOMAIN {
+    if row.bounced_rate > 0.0 || row.slow || row.kind() == RowKind::Domain {
         reasons.extend(failures(&row.bounced, "for it bounced"));
     }
     if row.refused_rate > 0.0 {
@@ -343,6 +330,7 @@ fn finalize(row: &mut Connection) {
 
 fn failures(reasons: &BTreeMap<String, u64>, what: &str) -> Option<String> {
     let (main, _) = reasons.iter().max_by_key(|(_, count)| **count)?;
+    let main = reason_label(main);
     let mostly = if reasons.len() > 1 { "mostly " } else { "" };
     Some(format!(
         "{} {what} ({mostly}{main})",
@@ -353,8 +341,8 @@ fn failures(reasons: &BTreeMap<String, u64>, what: &str) -> Option<String> {
 /// Sorts by state, then by backlog and traffic.
 pub(super) fn sort(rows: &mut [Connection]) {
     rows.sort_by_cached_key(|row| {
-        let state = row.state.parse().unwrap_or(State::Ok);
-        let waiting = if matches!(state, State::Slow | State::Absent) {
+        let state = row.state();
+        let waiting = if matches!(state, RowState::Slow | RowState::Absent) {
             row.waiting_bytes
         } else {
             0
@@ -375,7 +363,7 @@ mod tests {
 
     #[test]
     fn contract_a5_remote_queues_are_attributed_to_the_slow_instance() {
-        let row = |kind: ConnectionKind, node: &str, state: State, waiting_bytes| Connection {
+        let row = |kind: ConnectionKind, node: &str, state: RowState, waiting_bytes| Connection {
             kind: kind.to_string(),
             node: node.to_owned(),
             state: state.to_string(),
@@ -391,9 +379,9 @@ mod tests {
         };
         let rows = merged(vec![
             pending("typo", 0, 0.0),
-            row(ConnectionKind::Component, "n1", State::Slow, 10),
-            row(ConnectionKind::Component, "n2", State::Ok, 1),
-            row(ConnectionKind::Link, "n3", State::Ok, 50),
+            row(ConnectionKind::Component, "n1", RowState::Slow, 10),
+            row(ConnectionKind::Component, "n2", RowState::Ok, 1),
+            row(ConnectionKind::Link, "n3", RowState::Ok, 50),
             pending("gw", 200, 1.0),
             pending("gw", 100, 0.0),
             pending("typo", 0, 0.0),

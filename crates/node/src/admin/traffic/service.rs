@@ -23,6 +23,7 @@ use super::proto::{
     NodeTraffic, Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
     TraceRequest, WaitingRequest, WaitingResponse,
 };
+use super::terms::Direction;
 use super::trace::{ClusterTrace, TraceReports, filter, local_reports};
 use crate::api_access::ApiRole;
 use crate::federation::{DiagnosisStep, Federation};
@@ -447,13 +448,13 @@ impl Traffic for TrafficService {
 fn remote(stream: StreamStatus, node: &str) -> Remote {
     let (own, domain) = stream.endpoints.names();
     let (direction, address) = match stream.endpoints {
-        Endpoints::Outgoing { .. } => ("to", String::new()),
-        Endpoints::Incoming { address, .. } => ("from", address),
-        Endpoints::Uplink { .. } => ("uplink", String::new()),
+        Endpoints::Outgoing { .. } => (Direction::To, String::new()),
+        Endpoints::Incoming { address, .. } => (Direction::From, address),
+        Endpoints::Uplink { .. } => (Direction::Uplink, String::new()),
     };
     Remote {
         domain,
-        direction: direction.to_owned(),
+        direction: direction.to_string(),
         own,
         node: node.to_owned(),
         state: stream.phase.to_string(),

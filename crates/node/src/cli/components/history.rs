@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::admin::traffic::proto::{Bounce, BouncesRequest};
+use crate::admin::traffic::reason_label;
 use crate::cli::api_client::ApiClient;
 use crate::cli::args::ComponentsArgs;
 use crate::cli::output::TextTable;
@@ -57,7 +58,7 @@ impl DomainHistory {
             let mut table = TextTable::new(["BOUNCED (UTC)", "STANZA", "FROM", "TO", "REASON"]);
             for it in bounces {
                 let dropped = if it.dropped { " (dropped)" } else { "" };
-                let reason = format!("{}{dropped}: {}", it.reason, it.detail);
+                let reason = format!("{}{dropped}: {}", reason_label(&it.reason), it.detail);
                 let time = date_time(it.time_ms);
                 table.push([&time, &it.stanza, &it.from, &it.to, &reason].map(String::clone));
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use switchyard_registry::registry_api::Component;
 
 use crate::admin::traffic::proto::Connection;
+use crate::admin::traffic::{Role, RowKind, RowState, is_default_policy, reason_label};
 use crate::cli::api_client::ComponentListing;
 use crate::cli::output::TextTable;
 use crate::units::{bytes, count, duration};
@@ -17,7 +18,9 @@ const MAX_EXPLAINED: usize = 10;
 fn connection_of<'a>(
     connections: &'a [Connection],
 ) -> impl Fn(&'a Component) -> Option<&'a Connection> {
-    let known = connections.iter().filter(|it| it.kind == "component");
+    let known = connections
+        .iter()
+        .filter(|it| it.kind() == RowKind::Component);
     let known: HashMap<_, _> = known
         .map(|it| ((&it.name, &it.node, &*it.instance), it))
         .collect();
@@ -69,12 +72,16 @@ pub(super) fn instances(
 ) -> String {
     let mut all: Vec<_> = listing.components.iter().chain(&listing.awaited).collect();
     all.sort_by_key(|it| &it.domain);
-    let has_moved = |it: &Component| it.role == "awaited" || it.resumptions > 0;
+    let has_moved =
+        |it: &Component| Role::from_api(&it.role) == Role::Awaited || it.resumptions > 0;
     let mut shown = Vec::new();
     for copies in all.chunk_by(|a, b| a.domain == b.domain) {
         shown.extend(copies.iter().copied().filter(|it| {
             !it.instance.is_empty()
-                && (is_detailed || copies.len() > 1 || it.policy != "local" || has_moved(it))
+                && (is_detailed
+                    || copies.len() > 1
+                    || !is_default_policy(&it.policy)
+                    || has_moved(it))
         }));
     }
     if shown.is_empty() {
@@ -83,7 +90,11 @@ pub(super) fn instances(
     let connection_of = connection_of(connections);
     let cells = |it| {
         let address = connection_of(it).map(|it| &*it.address);
-        let address = address.unwrap_or(if it.role == "awaited" { "-" } else { "?" });
+        let address = address.unwrap_or(if Role::from_api(&it.role) == Role::Awaited {
+            "-"
+        } else {
+            "?"
+        });
         [&*it.domain, &it.instance, &it.policy, &it.role, address].map(str::to_owned)
     };
     if !shown.iter().copied().any(has_moved) {
@@ -142,13 +153,13 @@ fn describe_state(it: &Connection) -> String {
         address,
         ..
     } = it;
-    let heading = match (&*it.kind, it.state_ms) {
-        ("domain", _) if state == "awaited" => format!(
+    let heading = match (it.kind(), it.state_ms) {
+        (RowKind::Domain, _) if it.state() == RowState::Awaited => format!(
             "{name}: instance {} is awaited, last on {node}",
             it.instance
         ),
-        ("connector", _) => format!("{name}: the connector at {address} is {state}"),
-        ("domain", _) => format!("{name}: no connection is known"),
+        (RowKind::Connector, _) => format!("{name}: the connector at {address} is {state}"),
+        (RowKind::Domain, _) => format!("{name}: no connection is known"),
         (_, 0) => format!("{name} on {node}, from {address}: {state}"),
         (_, since) => format!(
             "{name} on {node}, from {address}: {state} for {}",
@@ -165,7 +176,7 @@ fn describe_state(it: &Connection) -> String {
 
 /// The state and all statistics of one connection.
 pub(super) fn details(it: &Connection) -> String {
-    if it.kind == "connector" {
+    if it.kind() == RowKind::Connector {
         return describe_state(it);
     }
     let tls = match &*it.tls {
@@ -187,7 +198,7 @@ pub(super) fn details(it: &Connection) -> String {
     ];
     let lines = of_connection
         .into_iter()
-        .filter(|_| it.kind != "domain")
+        .filter(|_| it.kind() != RowKind::Domain)
         .chain(of_domain);
     describe_state(it)
         + &lines
@@ -198,7 +209,7 @@ pub(super) fn details(it: &Connection) -> String {
 fn reasons(counts: &BTreeMap<String, u64>) -> String {
     let each: Vec<_> = counts
         .iter()
-        .map(|(reason, count)| format!("{count} {reason}"))
+        .map(|(reason, count)| format!("{count} {}", reason_label(reason)))
         .collect();
     if each.is_empty() {
         "none".to_owned()

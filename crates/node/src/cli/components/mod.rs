@@ -19,6 +19,7 @@ use super::api_target;
 use super::args::{ComponentsArgs, ComponentsCommand, DisconnectArgs, DrainInstanceArgs};
 use super::exit::CommandError;
 use super::output::{TextTable, print, print_json};
+use crate::admin::traffic::RowKind;
 use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DrainInstanceRequest,
     Queue, WaitingResponse,
@@ -59,9 +60,12 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
         let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no statistics: {error}"));
         Ok((listing, waiting?, traffic.unwrap_or_default(), history))
     })?;
-    traffic
-        .connections
-        .retain(|it| matches!(&*it.kind, "component" | "connector" | "domain"));
+    traffic.connections.retain(|it| {
+        matches!(
+            it.kind(),
+            RowKind::Component | RowKind::Connector | RowKind::Domain
+        )
+    });
     traffic.silent.retain(|node| {
         args.node.as_ref().is_none_or(|it| it == node) && !waiting.silent.contains(node)
     });

@@ -3,6 +3,7 @@
 //! A minimal HTTP/1.1 client for a node's health endpoints.
 
 mod container;
+mod released;
 
 use std::io;
 use std::io::ErrorKind;
@@ -13,7 +14,6 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use switchyard_listener::Domain;
 use switchyard_listener::tls::{TrustAnchors, provider, server_name};
-use switchyard_registry::registry_api::ListRequest;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -27,11 +27,11 @@ use super::args::{CliCommand, HealthArgs};
 use super::connect::{self, ConnectArgs};
 use super::exit::CommandError;
 use super::output::print;
-use crate::admin::status;
+use crate::admin::status::proto::DomainStatus;
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
+use crate::admin::verdict::{DomainState, Fault, uplinks_in};
 use crate::config;
 use crate::config::{HostPort, NodeConfig};
-use crate::uplink::LOSSY_MESSAGE;
 
 /// Checks whether a node or a connector is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
@@ -89,34 +89,16 @@ async fn check_domain_via_api(
     config: &NodeConfig,
     domain: &Domain,
 ) -> anyhow::Result<()> {
-    let request = ListRequest {
-        domain: Some(domain.to_string()),
-        ..ListRequest::default()
+    let status = match client.check_domain(domain).await? {
+        Some(status) => status,
+        None => DomainStatus::new(
+            domain.as_str(),
+            &released::facts(client, config, domain).await?,
+        ),
     };
-    let (instances, mut reasons) = (client.list(request).await?.components, Vec::new());
-    // A draining instance takes traffic while it is the only one.
-    if instances.is_empty() {
-        reasons.push(format!("{domain} has no connected instance"));
-    }
-    let mut configured = config.uplinks.iter().flat_map(|it| &it.value.domains);
-    if configured.any(|(it, _)| it == domain) {
-        let request = RemotesRequest {
-            domain: Some(domain.to_string()),
-            ..RemotesRequest::default()
-        };
-        let streams = client.remotes(request).await?.streams;
-        let mut open = streams
-            .iter()
-            .filter(|it| it.direction == "uplink" && it.state == "open");
-        if open.all(|it| it.failure == LOSSY_MESSAGE) {
-            let faults = Some(uplink_faults(&streams)).filter(|it| !it.is_empty());
-            reasons
-                .extend(faults.unwrap_or_else(|| vec![format!("the uplink of {domain} is down")]));
-        }
-    }
-    match reasons.is_empty() {
-        true => print("ready\n"),
-        false => bail!("not ready: {}", reasons.join("; ")),
+    match status.level() {
+        DomainState::Ok | DomainState::Warning => print("ready\n"),
+        DomainState::Down => bail!("not ready: {}", status.problems.join("; ")),
     }
 }
 
@@ -192,8 +174,12 @@ pub(super) async fn uplink_warnings(client: &ApiClient) -> Vec<String> {
 }
 
 fn uplink_faults(streams: &[Remote]) -> Vec<String> {
-    let faults = status::uplink_faults(streams).into_iter();
-    faults.map(|(_, fault)| fault).collect()
+    let mut uplinks = uplinks_in(streams);
+    uplinks.retain(|(_, uplink)| uplink.symptom.is_fault());
+    uplinks
+        .iter()
+        .map(|(domain, uplink)| Fault::Uplink(uplink).describe(domain))
+        .collect()
 }
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

@@ -12,6 +12,7 @@ use crate::admin::overview::{
     self, ClusterSnapshot, Column, DomainSummary, Finding, Level, NodeSummary, Selection, title,
 };
 use crate::admin::traffic::proto::Connection;
+use crate::cli::output::MAX_ROW_WIDTH;
 use crate::units;
 
 /// Draws `view` into all of `buffer`.
@@ -209,16 +210,17 @@ const KEYS: [(&str, &str); 9] = [
     ("q", "quit"),
 ];
 
-const STATES: [(&str, &str); 7] = [
+const STATES: [(&str, &str); 8] = [
     ("slow", "it does not read as fast as others write to it"),
     (
         "floods",
         "it sends more than the flood_rate or the shaper of its listener",
     ),
-    ("down", "the server or node is unreachable"),
+    ("down", "the component, server or node is not connected"),
+    ("unfit", "its connector would be unable to take over"),
     (
-        "absent",
-        "stanzas wait for a component that is not connected",
+        "awaited",
+        "it has lost its node, and keeps its role for now",
     ),
     ("held", "blocked by backpressure from a slow receiver"),
     ("errors", "stanzas from it or for it are not delivered"),
@@ -258,7 +260,7 @@ fn findings(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Lines {
         wrap(
             Span::styled(label, style(level)),
             &text,
-            width.saturating_sub(1),
+            width.saturating_sub(1).min(MAX_ROW_WIDTH),
         )
     };
     let mut all: Vec<Lines> = snapshot.findings().into_iter().map(wrapped).collect();
@@ -298,7 +300,7 @@ fn domains(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Lines {
     let mut lines = Lines::from_iter(table.next());
     for (line, row) in table.zip(&rows) {
         lines.push(line);
-        lines.extend(wrap("  ".into(), &row.why, width));
+        lines.extend(wrap("  ".into(), &row.why, width.min(MAX_ROW_WIDTH)));
     }
     if lines.len() > height {
         lines.truncate(height - 1);

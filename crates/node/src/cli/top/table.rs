@@ -5,6 +5,7 @@ use ratatui::text::{Line, Span};
 
 use super::text::{cut, cut_middle, pad, style, width_of};
 use crate::admin::overview::{Column, Level, Selection, title};
+use crate::admin::traffic::RowKind;
 use crate::admin::traffic::proto::Connection;
 
 /// The columns by priority, after the name, the sort column and the state.
@@ -110,7 +111,7 @@ impl ConnectionTable {
             _ => cut(&column.text(connection), width).into(),
         });
         line.style(match Level::of(connection) {
-            Level::Ok if connection.kind == "link" => Style::new().dim(),
+            Level::Ok if connection.kind() == RowKind::Link => Style::new().dim(),
             level => style(level),
         })
     }

@@ -121,7 +121,7 @@ impl MeteredConnection {
 }
 
 /// The kind of a connection. Its `Display` text appears in the API.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::AsRefStr)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum ConnectionKind {
     Component,

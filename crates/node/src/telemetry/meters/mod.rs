@@ -15,4 +15,4 @@ pub(crate) use bounces::DomainBounces;
 pub(crate) use connection::{ConnectionKind, ConnectionStats, Departure, Measurable};
 pub(crate) use recent_bounces::{BounceReason, MAX_BOUNCES};
 pub(crate) use sampler::Meters;
-pub(crate) use stream_status::{Endpoints, StreamPhase, StreamStatus};
+pub(crate) use stream_status::{Endpoints, OpenFault, StreamPhase, StreamStatus};

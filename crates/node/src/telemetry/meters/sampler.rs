@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use switchyard_listener::internal::ConnectorReport;
-use switchyard_listener::{Counts, Delivery, Domain, Outbox, Stanza, jid};
+use switchyard_listener::{Counts, Delivery, Domain, Meter, Outbox, Stanza, jid};
 use tokio::time::{Instant, sleep};
 
 use super::bounces::{Bounces, DomainBounces};
@@ -78,6 +78,7 @@ pub(crate) struct Meters {
     bounces: Mutex<Bounces>,
     unfit: Mutex<UnfitConnectors>,
     totals: Mutex<NodeTotals>,
+    slow: Mutex<Vec<(Arc<Meter>, u64)>>,
 }
 
 /// A node's totals at the last sample, excluding peer links.
@@ -195,6 +196,11 @@ impl Meters {
             .collect()
     }
 
+    /// The connections that were slow at the last sample, with the bytes per second that each reads.
+    pub(crate) fn slow_connections(&self) -> Vec<(Arc<Meter>, u64)> {
+        self.slow.lock().clone()
+    }
+
     /// Returns the recent bounces by destination.
     pub(crate) fn bounces(&self) -> Vec<DomainBounces> {
         self.bounces.lock().list()
@@ -230,7 +236,10 @@ impl Meters {
                 counts: window.last(),
                 ..NodeTotals::default()
             };
-            warnings.log(now, &self.sample(now, &mut totals));
+            let flagged = self.sample(now, &mut totals);
+            warnings.log(now, &flagged);
+            let slow = |stats: ConnectionStats| Some((stats.meter, stats.slow_rate?));
+            *self.slow.lock() = flagged.into_iter().filter_map(slow).collect();
             self.bounces.lock().sample(now);
             totals.counts.refused = self.sinks.refused.get();
             window.push(now, totals.counts);
@@ -293,7 +302,7 @@ impl Meters {
             last.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
             let read = || (meters.by_component(), meters.unfit_by_domain());
             let (_, (all, unfit)) = last.get_or_insert_with(|| (Instant::now(), read()));
-            let help = "Connectors that could not take over, or could not move to another node";
+            let help = "Connectors that would be unable to take over, or to move to another node";
             scrape.gauges("connectors_unfit", help, "domain", unfit.clone());
             for ((name, help, _), values) in BY_COMPONENT.into_iter().zip(all.clone()) {
                 scrape.gauges(name, help, "domain", values);

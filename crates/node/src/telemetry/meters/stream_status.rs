@@ -19,8 +19,38 @@ pub(crate) struct StreamStatus {
     pub(crate) waiting_bytes: u64,
     /// The last failure.
     pub(crate) failure: Option<String>,
+    pub(crate) fault: Option<OpenFault>,
     /// Time until the next connection attempt is allowed.
     pub(crate) retry_in: Option<Duration>,
+}
+
+/// What is wrong with an open uplink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OpenFault {
+    /// The server sends part of the stanzas to a stale connection.
+    Lossy,
+    /// The server returns no probes.
+    Unprobed,
+    /// The server has owed a response for this long.
+    Silent(Duration),
+}
+
+impl OpenFault {
+    /// A shorter silence is no fault.
+    const MIN_SILENCE: Duration = Duration::from_secs(5);
+
+    /// The worst fault of the uplink that has `outbox`.
+    pub(crate) fn of(is_lossy: bool, is_unprobed: bool, outbox: Option<&Outbox>) -> Option<Self> {
+        let silence = outbox?.meter().stall();
+        let faults = [
+            (is_lossy, Self::Lossy),
+            (silence >= Self::MIN_SILENCE, Self::Silent(silence)),
+            (is_unprobed, Self::Unprobed),
+        ];
+        faults
+            .into_iter()
+            .find_map(|(applies, fault)| applies.then_some(fault))
+    }
 }
 
 /// The kind of a stream and what it connects.
@@ -32,7 +62,7 @@ pub(crate) enum Endpoints {
 }
 
 /// The connection state on this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum StreamPhase {
     /// Another node holds the uplink, or may hold it.
@@ -58,6 +88,7 @@ impl StreamStatus {
             written: outbox.map_or(0, |outbox| outbox.meter().stanzas_out()),
             waiting_bytes: outbox.map_or(0, |outbox| outbox.queued_bytes() as u64),
             failure: None,
+            fault: None,
             retry_in: None,
         }
     }

@@ -316,7 +316,7 @@ impl Pings {
                 self.survey(registrar, (component, connection), outbox);
             }
             let options = outbox.instance_options();
-            let (standing, wanted) = self.change(|state| {
+            let (standing, stall, wanted) = self.change(|state| {
                 let (policy, now) = (&mut state.policy, Instant::now());
                 policy.surroundings.needs_replacement = options.needs_replacement;
                 if bytes_in == before && !is_blocked {
@@ -331,16 +331,17 @@ impl Pings {
                 };
                 let Some(timeout) = options.ping_timeout else {
                     self.unconfirmed.set_enabled(false);
-                    return (PingStanding::Unknown, None);
+                    return (PingStanding::Unknown, Duration::ZERO, None);
                 };
                 policy.timeout = timeout;
                 if !is_blocked {
                     policy.add_silence(tick, state.position, now);
                 }
-                (policy.standing(), policy.wanted_sibling())
+                (policy.standing(), policy.stall(), policy.wanted_sibling())
             });
             // This comes first, so that two stuck instances do not count on each other.
             outbox.meter().set_ping_standing(standing);
+            outbox.meter().set_stall(stall);
             let has_replacement =
                 wanted.is_some_and(|wanted| registrar.has_instance_with(component, wanted));
             let mut state = self.lock();

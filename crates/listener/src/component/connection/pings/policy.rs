@@ -318,6 +318,12 @@ impl PingPolicy {
         }
     }
 
+    /// How long an instance that used to reply has been quiet, if it has stanzas to handle.
+    pub(super) fn stall(&self) -> Duration {
+        let has_work = self.sampled > self.scheduler.confirmed.stanzas;
+        self.quiet * u32::from(self.has_replied() && has_work)
+    }
+
     fn is_suspect(&self) -> bool {
         self.quiet >= self.timeout / 2
             || self.scheduler.silence >= self.timeout.saturating_mul(WRITING_TIMEOUTS) / 2

@@ -1,0 +1,242 @@
+//! Finds the symptoms that only this node can see.
+
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use switchyard_listener::internal::{CommandProgress, PingStanding};
+use switchyard_registry::RegistrationId;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::report::NodeReport;
+use crate::admin::traffic::slow_reason;
+use crate::admin::verdict::machine_at;
+use crate::admin::verdict::proto::{
+    CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkSymptom,
+};
+use crate::instances::LocalInstance;
+use crate::router::Switch;
+use crate::uplink::UplinkManager;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval during a takeover, whose end should show promptly.
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+/// A connector reports within this time that it has started its command, unless it is too old to.
+const START_REPORT: Duration = Duration::from_secs(1);
+/// How long users may wait before that is a symptom. All nodes then know within 20 seconds.
+const MAX_WAIT: Duration = Duration::from_secs(15);
+
+/// Owns this node's report.
+pub(super) struct Observer {
+    switch: Switch,
+    uplinks: Arc<UplinkManager>,
+    report: watch::Sender<NodeReport>,
+    memory: Mutex<Memory>,
+}
+
+/// What one look leaves for the next.
+#[derive(Default)]
+struct Memory {
+    newest_resumable: u64,
+    /// The instances that have open requests, and about which pings show nothing.
+    quiet: HashMap<RegistrationId, Quiet>,
+}
+
+/// The start of a time in which an instance has written nothing.
+#[derive(Clone, Copy)]
+struct Quiet {
+    since: Instant,
+    stanzas_in: u64,
+    stanzas_out: u64,
+}
+
+impl Observer {
+    pub(super) fn new(switch: Switch, uplinks: Arc<UplinkManager>) -> Self {
+        Self {
+            switch,
+            uplinks,
+            report: watch::Sender::new(NodeReport {
+                // A peer may still have a version of this node's last process.
+                version: fastrand::u64(1..u64::MAX / 2),
+                symptoms: Some(Arc::default()),
+                ..NodeReport::default()
+            }),
+            memory: Mutex::default(),
+        }
+    }
+
+    pub(super) fn configure(&self, configuration: ConfiguredDomains) {
+        self.report.send_modify(|report| {
+            report.configuration = Some(Arc::new(configuration));
+            report.version += 1;
+        });
+    }
+
+    pub(super) fn report(&self) -> NodeReport {
+        self.report.borrow().clone()
+    }
+
+    /// Waits until the report's version differs from `seen`.
+    pub(super) async fn changed(&self, seen: u64) {
+        let mut reports = self.report.subscribe();
+        // Cannot fail: `self` holds the sender.
+        drop(reports.wait_for(|report| report.version != seen).await);
+    }
+
+    /// Looks periodically, and after each change of the routes.
+    pub(super) async fn run(&self) -> Infallible {
+        let cluster = &self.switch.dispatcher.cluster;
+        let mut has_changed = false;
+        loop {
+            let (seen, began) = (cluster.generation(), Instant::now());
+            let is_busy = self.look() || has_changed;
+            // Limits this task to 5 % of a core, however many instances there are.
+            sleep((began.elapsed() * 20).clamp(MIN_PAUSE, INTERVAL)).await;
+            let interval = if is_busy { SHORT_INTERVAL } else { INTERVAL };
+            has_changed = timeout(interval, cluster.changed(seen)).await.is_ok();
+        }
+    }
+
+    /// Updates the report. True if a command is starting.
+    pub(super) fn look(&self) -> bool {
+        // The lock also keeps an older result from replacing a newer one.
+        let mut memory = self.memory.lock();
+        let mut symptoms = self.instance_symptoms(&mut memory);
+        self.add_domain_symptoms(&mut symptoms);
+        let is_starting = |copy: &InstanceSymptoms| copy.command() == CommandState::Starting;
+        let is_busy = symptoms.instances.values().any(is_starting);
+        self.report.send_if_modified(|report| {
+            let has_changed = report.symptoms.as_deref() != Some(&symptoms);
+            if has_changed {
+                report.symptoms = Some(Arc::new(symptoms));
+                report.version += 1;
+            }
+            has_changed
+        });
+        is_busy
+    }
+
+    /// The IP address of every instance, by registration id.
+    pub(super) fn machines(&self) -> BTreeMap<u64, String> {
+        let entry = |instance: Arc<LocalInstance>| (instance.registration.0, machine_of(&instance));
+        self.instances().map(entry).collect()
+    }
+
+    fn instances(&self) -> impl Iterator<Item = Arc<LocalInstance>> {
+        let all = self.switch.locals().all().into_iter();
+        all.filter(|instance| instance.name.domain.is_domain())
+    }
+
+    pub(super) fn command_state(&self, instance: &LocalInstance) -> CommandState {
+        let has_resumed = || {
+            let registry = self.switch.registry();
+            let record = registry.instance_record(&instance.name, instance.registration);
+            record.is_some_and(|record| record.resumptions > 0)
+        };
+        if !instance.runs_command {
+            return CommandState::Connected;
+        }
+        match instance.outbox.meter().command_progress() {
+            CommandProgress::Waiting => CommandState::Idle,
+            CommandProgress::Permitted(at) if at.elapsed() < START_REPORT && !has_resumed() => {
+                CommandState::Starting
+            }
+            CommandProgress::Started => CommandState::Starting,
+            CommandProgress::Permitted(_) | CommandProgress::Connected => CommandState::Connected,
+        }
+    }
+
+    fn instance_symptoms(&self, memory: &mut Memory) -> NodeSymptoms {
+        let (slow, now) = (self.switch.meters().slow_connections(), Instant::now());
+        let slow = slow.iter().map(|(meter, rate)| (Arc::as_ptr(meter), *rate));
+        let (slow, earlier): (HashMap<_, _>, _) =
+            (slow.collect(), std::mem::take(&mut memory.quiet));
+        let mut instances = BTreeMap::new();
+        for instance in self.instances() {
+            let (id, meter) = (instance.registration, instance.outbox.meter());
+            if instance.token.is_some() {
+                memory.newest_resumable = memory.newest_resumable.max(id.0);
+            }
+            let quiet = Quiet::of(&instance, earlier.get(&id).copied(), now);
+            memory.quiet.extend(quiet.map(|quiet| (id, quiet)));
+            let is_ignoring = |quiet: Quiet| {
+                now - quiet.since >= MAX_WAIT && meter.stanzas_out() > quiet.stanzas_out
+            };
+            let responsiveness = match meter.ping_standing() {
+                _ if meter.stall() >= MAX_WAIT => Responsiveness::Frozen,
+                PingStanding::Overdue => Responsiveness::IgnoresPings,
+                _ if quiet.is_some_and(is_ignoring) => Responsiveness::IgnoresRequests,
+                _ => Responsiveness::Normal,
+            };
+            let mut symptoms = InstanceSymptoms {
+                machine: String::new(),
+                command: self.command_state(&instance).into(),
+                responsiveness: responsiveness.into(),
+                unfit: meter.unfitness(),
+                slow: slow.get(&Arc::as_ptr(meter)).copied().map(slow_reason),
+            };
+            if symptoms != InstanceSymptoms::default() {
+                symptoms.machine = machine_of(&instance);
+                instances.insert(id.0, symptoms);
+            }
+        }
+        NodeSymptoms {
+            instances,
+            domains: BTreeMap::new(),
+            newest_resumable: memory.newest_resumable,
+        }
+    }
+
+    fn add_domain_symptoms(&self, symptoms: &mut NodeSymptoms) {
+        for stream in self.uplinks.status() {
+            let failure = stream.failure.as_deref();
+            let symptom = UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure);
+            if symptom.is_fault() {
+                let (domain, server) = stream.endpoints.names();
+                symptoms.of(&domain).uplinks.insert(server, symptom);
+            }
+        }
+        for report in self.switch.meters().unfit_connectors() {
+            let connectors = &mut symptoms.of(report.domain.as_str()).connectors;
+            connectors.push(InstanceSymptoms {
+                machine: report.source.to_canonical().to_string(),
+                unfit: report.problem,
+                ..InstanceSymptoms::default()
+            });
+        }
+        for queue in self.switch.queues() {
+            if queue
+                .oldest
+                .is_some_and(|oldest| oldest.elapsed() >= MAX_WAIT)
+            {
+                symptoms.of(queue.domain.as_str()).has_delayed_stanzas = true;
+            }
+        }
+    }
+}
+
+impl Quiet {
+    fn of(instance: &LocalInstance, earlier: Option<Self>, now: Instant) -> Option<Self> {
+        let meter = instance.outbox.meter();
+        let is_watched = meter.ping_standing() == PingStanding::Unknown
+            && instance.state.lock().owes_responses(now);
+        is_watched.then(|| {
+            let counts = meter.counts();
+            let lasting = earlier.filter(|quiet| quiet.stanzas_in == counts.stanzas_in);
+            lasting.unwrap_or(Self {
+                since: now,
+                stanzas_in: counts.stanzas_in,
+                stanzas_out: counts.stanzas_out,
+            })
+        })
+    }
+}
+
+pub(super) fn machine_of(instance: &LocalInstance) -> String {
+    let endpoint = instance.outbox.meter().endpoint();
+    endpoint.map_or_else(String::new, |endpoint| machine_at(&endpoint.address))
+}

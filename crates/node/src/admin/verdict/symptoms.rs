@@ -1,0 +1,107 @@
+//! Derives symptoms from an uplink's status, and from the traffic API, which is all that released
+//! nodes offer.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use switchyard_listener::internal::COMMAND_NOT_CONNECTED;
+
+use super::facts::UplinkFacts;
+use super::proto::{CommandState, InstanceSymptoms, Responsiveness, UplinkHealth, UplinkSymptom};
+use crate::admin::traffic::proto::{Connection, Remote};
+use crate::admin::traffic::{Direction, RowState};
+use crate::telemetry::meters::{OpenFault, StreamPhase};
+
+/// The grace period for an uplink's first connection attempt.
+const CONNECTING: Duration = Duration::from_secs(2);
+/// With the time until the next probe, all nodes know of a silent server within 20 seconds.
+const SERVER_SILENT: Duration = Duration::from_secs(12);
+
+impl From<UplinkHealth> for UplinkSymptom {
+    fn from(health: UplinkHealth) -> Self {
+        Self {
+            health: health.into(),
+            failure: String::new(),
+        }
+    }
+}
+
+impl UplinkSymptom {
+    /// The symptom of a stream that has been in `phase` for `duration`.
+    pub(crate) fn new(
+        phase: StreamPhase,
+        duration: Duration,
+        fault: Option<OpenFault>,
+        failure: Option<&str>,
+    ) -> Self {
+        let timeout = (duration > CONNECTING).then_some("the server does not respond");
+        match (phase, failure.or(timeout)) {
+            (StreamPhase::Open, _) => Self::from(match fault {
+                Some(OpenFault::Lossy) => UplinkHealth::Lossy,
+                Some(OpenFault::Unprobed) => UplinkHealth::Unprobed,
+                Some(OpenFault::Silent(time)) if time >= SERVER_SILENT => UplinkHealth::Silent,
+                Some(OpenFault::Silent(_)) => UplinkHealth::Late,
+                None => UplinkHealth::Open,
+            }),
+            (StreamPhase::Standby, _) | (_, None) => UplinkHealth::Connecting.into(),
+            (_, Some(failure)) => Self {
+                failure: failure.to_owned(),
+                ..UplinkHealth::Failed.into()
+            },
+        }
+    }
+
+    pub(crate) fn is_fault(&self) -> bool {
+        !matches!(self.health(), UplinkHealth::Open | UplinkHealth::Connecting)
+    }
+}
+
+/// Each uplink among `streams` with its domain. Its open stream counts, or else the latest failure.
+pub(crate) fn uplinks_in(streams: &[Remote]) -> Vec<(&str, UplinkFacts)> {
+    let mut uplinks = BTreeMap::<_, Vec<_>>::new();
+    for stream in streams {
+        if stream.direction() == Direction::Uplink {
+            let duration = Duration::from_millis(stream.state_ms);
+            let failure = (!stream.failure.is_empty()).then_some(&*stream.failure);
+            let symptom =
+                UplinkSymptom::new(stream.phase(), duration, stream.open_fault(), failure);
+            let nodes = uplinks.entry((&*stream.own, stream.domain.clone()));
+            nodes
+                .or_default()
+                .push(((symptom.health(), failure.is_none(), duration), symptom));
+        }
+    }
+    let best = uplinks.into_iter().filter_map(|((domain, server), nodes)| {
+        let (_, symptom) = nodes.into_iter().min_by_key(|(rank, _)| *rank)?;
+        Some((domain, UplinkFacts { server, symptom }))
+    });
+    best.collect()
+}
+
+impl From<&Connection> for InstanceSymptoms {
+    fn from(row: &Connection) -> Self {
+        let mut symptoms = Self {
+            machine: machine_at(&row.address),
+            unfit: (row.state() == RowState::Unfit).then(|| row.why.clone()),
+            slow: row.slow.then(|| row.why.clone()),
+            ..Self::default()
+        };
+        // The connector's report is part of the resumption protocol.
+        if row.why.contains(COMMAND_NOT_CONNECTED) {
+            symptoms.set_command(CommandState::Starting);
+        }
+        if row.state() == RowState::Unresponsive {
+            symptoms.set_responsiveness(Responsiveness::IgnoresPings);
+        }
+        symptoms
+    }
+}
+
+/// `address` without its port.
+pub(crate) fn machine_at(address: &str) -> String {
+    address.parse::<SocketAddr>().map_or_else(
+        |_| address.to_owned(),
+        |socket| socket.ip().to_canonical().to_string(),
+    )
+}
