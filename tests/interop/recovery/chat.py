@@ -5,12 +5,15 @@ import time
 import xml.etree.ElementTree as ET
 from collections.abc import Callable
 
-from comparison.endpoints import IDS, Client, kind
+from comparison.endpoints import IDS, Client, body, eventually, kind
 from comparison.rooms import codes, join
-from driver.report import PATIENCE
+from driver import irc
+from driver.report import PATIENCE, expect
 from replication.conversation import IrcUser, Occupant
+from replication.deployment import HOST
 
-from .deployment import DOMAIN, IRC, USERS, Deployment
+from .deployment import DOMAIN, IRC, PROSODY, USERS, Deployment
+from .silence import Traffic
 
 CHANNELS = {"#tea": ("anna", "ben", "cleo"), "#coffee": ("cleo", "dirk")}
 
@@ -20,6 +23,19 @@ async def wait_until_none(faults: Callable[[], list], what: str, seconds: float 
     while found := faults():
         assert time.monotonic() < deadline, f"after {seconds:.0f} s, {len(found)} {what}: {found[:6]}"
         await asyncio.sleep(0.05)
+
+
+class RoomClient(Client):
+    """Counts each message of an occupant as a reply. A room reflects the user's own messages too."""
+
+    def __init__(self, traffic: Traffic) -> None:
+        super().__init__(HOST)
+        self.traffic = traffic
+
+    def take(self, stanza: ET.Element) -> None:
+        super().take(stanza)
+        if stanza.get("type") == "groupchat" and body(stanza) and "/" in stanza.get("from", ""):
+            self.traffic.reply()
 
 
 class Member(Occupant):
@@ -61,26 +77,36 @@ class Chat:
         self.members: list[Member] = []
         # Every message of a user, with its sender.
         self.sent: dict[str, Member] = {}
+        self.traffic = Traffic()
 
     async def open_channels(self) -> None:
         """The IRC users come first, which makes them operators."""
         await asyncio.gather(*(witness.join(self.deployment.ircd) for witness in self.witnesses.values()))
 
     async def enter(self) -> None:
-        clients = {name: await self.deployment.log_in(name) for name in USERS}
+        clients = {name: RoomClient(self.traffic) for name in USERS}
+        for name, client in clients.items():
+            await client.log_in(PROSODY, name)
         self.members = [Member(clients[name], name, self.witnesses[channel])
                         for channel, names in CHANNELS.items() for name in names]
-        for member in self.members:
+        await self.join(self.members)
+
+    async def join(self, members: list[Member]) -> None:
+        for member in members:
             await member.join()
+            self.traffic.reply()
 
     def write(self, member: Member) -> str:
         text = f"{member.nick}-{next(IDS)}"
         self.sent[text] = member
+        self.traffic.request(time.monotonic())
         member.say(text)
         return text
 
     def write_on_irc(self) -> str:
         text = f"irc-{next(IDS)}"
+        if any(not (it.client.ended or it.removal()) for it in self.members):
+            self.traffic.request(time.monotonic())
         for witness in self.witnesses.values():
             witness.update()
             witness.say(text)
@@ -118,7 +144,8 @@ class Chat:
                 asked = now
             for member in (it for it in waiting if it not in deaf):
                 # biboumi passes on one message per second and user, so only a bounce is repeated soon.
-                if not replies[member] or now > replied[member] + (0.25 if member.error(replies[member][-1]) else 3):
+                wait = 3 * sum(not member.error(text) for text in replies[member])
+                if not replies[member] or now > replied[member] + (0.25 if member.error(replies[member][-1]) else wait):
                     replies[member].append(self.write(member))
                     replied[member] = now
             await asyncio.sleep(0.02)
@@ -147,11 +174,20 @@ class Chat:
                 if other.room == member.room for stanza in member.departures_of(other)]
         assert not seen, f"the first saw the second leave: {seen[:6]}"
 
+    async def only_members_are_on_irc(self) -> None:
+        """Asks from outside the channels, because a message in one would reveal a session that has ended."""
+        visitor = irc.User(next(IDS))
+        await visitor.join(self.deployment.ircd)
+
+        async def check() -> None:
+            visitor.send(f"ISON {' '.join(USERS)}")
+            expect(set((await visitor.expect(r" 303 \S+ :(.*)"))[1].split()), {it.nick for it in self.members})
+        await eventually(check)
+
     async def back_or_told(self, seconds: float) -> str:
         """Each member can talk or is told of being out. The latter join again, and then all can talk."""
         await self.talk(seconds, may_be_told=True)
         told = [member for member in self.members if member.removal()]
-        for member in told:
-            await member.join()
+        await self.join(told)
         await self.talk()
         return f"{len(self.members) - len(told)} back, {len(told)} told"

@@ -26,6 +26,11 @@ NODES = {"node1": "10.0.0.11", "node2": "10.0.0.12", "node3": "10.0.0.13"}
 GATEWAYS = {"gateway1": "10.0.0.31", "gateway2": "10.0.0.32"}
 WORKSTATION, PROSODY, IRC = "10.0.0.2", "10.0.0.21", "10.0.0.41"
 USERS = ("anna", "ben", "cleo", "dirk")
+# The account that checks whether the domain replies.
+OBSERVER = "olga"
+ACCOUNTS = (*USERS, OBSERVER)
+# How long a faulty node gets to respond to an operator.
+QUERY_SECONDS = 10
 CONNECTOR_PORT = 5348
 CONFIG = "/etc/switchyard/switchyard.toml"
 PROSODY_CONFIG, BIBOUMI_CONFIG = "/etc/prosody/prosody.cfg.lua", "/etc/biboumi/biboumi.cfg"
@@ -146,6 +151,11 @@ class Deployment(deployment.Deployment):
             assert node.log.read_text().count("Configuration reloaded") > before, f"{machine} has not reloaded"
         await eventually(reloaded)
 
+    async def reconfigure(self, machine: str, changes: dict[str, str]) -> None:
+        config = self.file(machine, CONFIG)
+        config.write_text(page.changed(config.read_text(), changes))
+        await self.reload(machine)
+
     async def install(self, nodes: int) -> None:
         """Sets up all machines as the guides do, and starts only the IRC server."""
         self.create_machines(nodes)
@@ -190,7 +200,7 @@ class Deployment(deployment.Deployment):
         (home / "data").mkdir()
         self.machines["server"].run("prosodyctl", "register", "romeo", HOST, servers.PASSWORD)
         [account] = home.glob("data/*/accounts/romeo.dat")
-        for user in USERS:
+        for user in ACCOUNTS:
             shutil.copy(account, account.with_stem(user))
 
     async def install_cluster(self) -> None:
@@ -295,6 +305,25 @@ class Deployment(deployment.Deployment):
 
     async def query(self, line: str, node: str | None = None) -> dict:
         return json.loads(await self.run_on(node or self.live_nodes()[0], f"{line} --json"))
+
+    async def output(self, machine: str, *command: str) -> str:
+        """What a command prints within `QUERY_SECONDS`, whatever its exit code."""
+        process = await asyncio.create_subprocess_exec(
+            *map(str, self.machines[machine].command("timeout", QUERY_SECONDS, *command)),
+            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL)
+        return (await process.communicate())[0].decode()
+
+    async def status(self, node: str) -> dict:
+        """Empty if the node does not respond."""
+        return json.loads(await self.output(node, "switchyard", "status", "--json") or "{}")
+
+    async def domain_status(self, node: str) -> dict:
+        return next((it for it in (await self.status(node)).get("domains", []) if it["domain"] == DOMAIN), {})
+
+    async def get(self, node: str, path: str) -> tuple[int, str]:
+        """The HTTP status and body. The status is 0 if the node does not respond."""
+        response = await self.output(node, "curl", "--noproxy", "*", "-w", "%{http_code}", f"127.0.0.1:7391{path}")
+        return int(response[-3:] or 0), response[:-3].strip()
 
     async def log_in(self, name: str) -> Client:
         client = Client(HOST)

@@ -14,8 +14,8 @@ from replication import groups
 from replication.deployment import HOST, SECRET
 
 from . import restarts, server
-from .chat import Chat, wait_until_none
-from .deployment import CONNECTOR_PORT, DOMAIN, GATEWAYS, PROSODY, USERS, Deployment
+from .chat import wait_until_none
+from .deployment import ACCOUNTS, CONNECTOR_PORT, DOMAIN, GATEWAYS, PROSODY, USERS, Deployment
 from .trial import Scenario, Trial
 
 DEBIAN = ["ejabberd", "libmagic1"]
@@ -50,14 +50,13 @@ class EjabberdDeployment(Deployment):
         program = self.spawn_on("server", "ejabberd", *control, "foreground")
         await asyncio.to_thread(servers.wait_for_port, PROSODY, 5347, program)
         listening = time.monotonic()
-        for user in USERS:
+        for user in ACCOUNTS:
             await asyncio.to_thread(self.machines["server"].run, *control, "register", user, HOST, servers.PASSWORD)
         return listening
 
 
 async def with_ejabberd(scenario: Scenario, trial: Trial) -> None:
-    trial.deployment = EjabberdDeployment(trial.deployment.directory, trial.deployment.binary)
-    trial.chat = Chat(trial.deployment)
+    trial.use(EjabberdDeployment)
     await scenario(trial)
 
 

@@ -78,9 +78,7 @@ async def takeover(trial: Trial, groups: list[list[str]]) -> None:
     start_all(trial)
     await trial.check("users talk after the restart", chat.talk())
     await deployment.instances(DOMAIN, "active", "standby")
-    killed = trial.note("biboumi is killed")
-    deployment.signal_biboumi(signal.SIGKILL)
-    await trial.check("users talk after the takeover without rejoining", within(30, killed, chat.talk()))
+    await trial.check_takeover()
     await trial.check_no_harm()
 
 
@@ -97,6 +95,21 @@ async def late_restart(trial: Trial) -> None:
     await trial.check("every message of a user has arrived or bounced", trial.chat.account())
 
 
+async def offline(trial: Trial, groups: list[list[str]], how: signal.Signals = signal.SIGTERM) -> None:
+    """Prosody bounces the user's `unavailable`, and does not repeat it."""
+    chat = trial.chat
+    await trial.start(sum(map(len, groups)))
+    await chat.only_members_are_on_irc()
+    # Nothing is on its way to the user any more, and the joins are old enough to survive a crash.
+    await asyncio.sleep(5)
+    await stop_all(trial, groups, how)
+    await chat.members.pop(0).client.close()
+    started = start_all(trial)
+    await trial.check("the user who went offline leaves IRC", within(30, started, chat.only_members_are_on_irc()))
+    await trial.check("the others talk", chat.talk())
+    await trial.check_no_harm()
+
+
 SCENARIOS: dict[str, Scenario] = {
     "restart-only": functools.partial(restart, groups=ONLY),
     "restart-only-slow": functools.partial(restart, groups=ONLY, down=MOST_OF_HOLD),
@@ -111,4 +124,7 @@ SCENARIOS: dict[str, Scenario] = {
     "record-all": functools.partial(takeover, groups=TOGETHER),
     "record-in-turn": functools.partial(takeover, groups=IN_TURN),
     "record-after-hold": late_restart,
+    "offline-only": functools.partial(offline, groups=ONLY),
+    "offline-all": functools.partial(offline, groups=TOGETHER),
+    "offline-all-killed": functools.partial(offline, groups=TOGETHER, how=signal.SIGKILL),
 }

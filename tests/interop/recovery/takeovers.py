@@ -9,7 +9,7 @@ from driver import irc, page
 from driver.report import expect
 from replication.deployment import SECRET
 
-from .chat import Chat, wait_until_none
+from .chat import wait_until_none
 from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, IRC, PROSODY, Deployment
 from .trial import Scenario, Trial, within
 
@@ -57,8 +57,7 @@ async def power_loss(trial: Trial) -> None:
 
 
 async def rotated_secret(trial: Trial) -> None:
-    deployment = trial.deployment = UndeclaredDeployment(trial.deployment.directory, trial.deployment.binary)
-    chat = trial.chat = Chat(deployment)
+    deployment, chat = trial.use(UndeclaredDeployment), trial.chat
     await trial.start()
     secret = "another secret"
     for name in GATEWAYS:
