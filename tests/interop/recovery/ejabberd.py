@@ -126,8 +126,8 @@ async def stale_connection(trial: Trial) -> None:
 SCENARIOS: dict[str, Scenario] = {
     f"ejabberd-{name}": functools.partial(with_ejabberd, scenario) for name, scenario in {
         "stale": stale_connection,
-        "cut-50s": server.short_cut,
-        "cut-85s": server.long_cut,
+        "cut-50s": server.SCENARIOS["cut-50s"],
+        "cut-85s": server.SCENARIOS["cut-85s"],
         "restart-all": restarts.SCENARIOS["restart-all"],
     }.items()
 }

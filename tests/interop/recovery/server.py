@@ -16,33 +16,21 @@ from .deployment import DOMAIN, GATEWAYS
 from .trial import Scenario, Trial, within
 
 
-async def cut_off(trial: Trial, seconds: int, messages: int) -> tuple[float, list[str]]:
-    """Separates the server from the nodes while people write. Returns when that ended, and what was written on IRC."""
-    deployment = trial.deployment
+async def cut(trial: Trial, seconds: int, messages: int) -> None:
+    """Separates the server from the nodes while people write."""
+    deployment, chat = trial.deployment, trial.chat
+    await trial.start()
+    running = deployment.biboumis()
     trial.note(f"the server is unreachable for {seconds} s")
     machines.cut(deployment.machines["server"], [deployment.machines[name] for name in deployment.node_names])
-    from_irc = await trial.chat.write_for(seconds, messages)
+    from_irc = await chat.write_for(seconds, messages)
     machines.heal()
-    return trial.note("the server is reachable"), from_irc
-
-
-async def short_cut(trial: Trial) -> None:
-    await trial.start()
-    healed, from_irc = await cut_off(trial, 50, 80)
+    healed = trial.note("the server is reachable")
     # TCP doubles its pause between retransmissions, so the next one can be as far away as the cut was long.
-    await trial.check("users talk again without rejoining", within(60, healed, trial.chat.talk(90)))
+    await trial.check("users talk again without rejoining", within(seconds + 10, healed, chat.talk(seconds + 40)))
+    await trial.check("the gateway has kept running", trial.same_gateway(running))
     await trial.check_no_harm(may_bounce=False)
-    await trial.check("users have read what was said on IRC meanwhile", trial.chat.all_read(from_irc))
-
-
-async def long_cut(trial: Trial) -> None:
-    await trial.start()
-    healed, _ = await cut_off(trial, 85, 40)
-
-    async def recover() -> str:
-        return f"{await trial.chat.back_or_told(95)}, {time.monotonic() - healed:.1f} s"
-    await trial.check("users are back in or are told", recover())
-    await trial.check("every message of a user has arrived or bounced", trial.chat.account())
+    await trial.check("users have read what was said on IRC meanwhile", chat.all_read(from_irc))
 
 
 async def responds(client: Client, name: str, content: str, **attributes: str) -> None:
@@ -115,8 +103,8 @@ async def early_bot(trial: Trial, has_connector: bool) -> None:
 
 
 SCENARIOS: dict[str, Scenario] = {
-    "cut-85s": long_cut,
-    "cut-50s": short_cut,
+    "cut-85s": functools.partial(cut, seconds=85, messages=40),
+    "cut-50s": functools.partial(cut, seconds=50, messages=80),
     "server-stopped": stopped,
     "early-gateway": early_gateway,
     "early-bot": functools.partial(early_bot, has_connector=True),
