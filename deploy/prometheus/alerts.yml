@@ -55,6 +55,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} takes more than 0.5 s for an fsync"
           description: "Registrations wait for it. Give node.data_dir a faster disk."
 
+      - alert: SwitchyardDiskStalled
+        expr: switchyard_disk_stall_seconds >= 10
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has stalled"
+          description: "Repair the disk of node.data_dir. The node is not ready until the disk responds."
+
       - alert: SwitchyardConfigurationDiffers
         expr: switchyard_config_differences > 0
         for: 2m
@@ -195,6 +203,19 @@ groups:
         annotations:
           summary: "{{ $labels.domain }} has no connected instance"
           description: "Start the component. If it runs, the node's log says why it is refused."
+
+      # A missing instance and a closed uplink have their own alerts.
+      - alert: SwitchyardDomainDown
+        expr: >-
+          max without (instance, pod, node) (switchyard_domain_up) == 0
+          unless max without (instance, pod, node) (switchyard_domain_instances) == 0
+          unless max without (instance, pod, node, server) (switchyard_domain_uplink_open) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.domain }} is down"
+          description: "switchyard status shows the reason."
 
       - alert: SwitchyardTooFewCopies
         expr: 0 < max without (instance, pod, node) (switchyard_domain_instances) < max without (instance, pod, node) (switchyard_domain_copies)

@@ -109,6 +109,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: switchyard_disk_stall_seconds{job="switchyard", instance="bad"}
+        values: "10x20"
+      - series: switchyard_disk_stall_seconds{job="switchyard", instance="good"}
+        values: "9x20"
+    alert_rule_test:
+      - alertname: SwitchyardDiskStalled
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "critical"}
+            exp_annotations:
+              summary: "The disk of bad has stalled"
+              description: "Repair the disk of node.data_dir. The node is not ready until the disk responds."
+
+  - interval: 1m
+    input_series:
       - series: switchyard_config_differences{job="switchyard", instance="bad"}
         values: "1x20"
       - series: switchyard_config_differences{job="switchyard", instance="good"}
@@ -393,6 +408,33 @@ tests:
             exp_annotations:
               summary: "bad has no connected instance"
               description: "Start the component. If it runs, the node's log says why it is refused."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_up{job="switchyard", instance="a", domain="bad"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="bad"}
+        values: "1x20"
+      - series: switchyard_domain_up{job="switchyard", instance="a", domain="good"}
+        values: "0x20"
+      - series: switchyard_domain_up{job="switchyard", instance="b", domain="good"}
+        values: "1x20"
+      - series: switchyard_domain_up{job="switchyard", instance="a", domain="absent"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="absent"}
+        values: "0x20"
+      - series: switchyard_domain_up{job="switchyard", instance="a", domain="closed"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", instance="a", domain="closed", server="s"}
+        values: "0x20"
+    alert_rule_test:
+      - alertname: SwitchyardDomainDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", severity: "critical"}
+            exp_annotations:
+              summary: "bad is down"
+              description: "switchyard status shows the reason."
 
   - interval: 1m
     input_series:

@@ -376,7 +376,7 @@ pub(crate) struct HealthArgs {
     /// HTTP address of the node: HOST, HOST:PORT or a URL. With a list (A,B,C), one ready node is enough
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7391", value_parser = parse_http, value_delimiter = ',')]
     pub(crate) http: Vec<ApiAddress>,
-    /// Check this domain instead of the node: it needs an instance that takes traffic, and its uplink must be open
+    /// Check this domain instead of the node: fail if the status command shows it as down
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) domain: Option<Domain>,
     /// Check the node or connector that runs in this container. --config and --http apply only if there is none
