@@ -1,5 +1,6 @@
 //! `[[component]]` (contract L5), and the status of domains.
 
+mod stale;
 mod status;
 
 use std::net::SocketAddr;

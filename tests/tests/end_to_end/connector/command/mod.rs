@@ -8,6 +8,9 @@ mod fencing;
 mod fitness;
 mod lifecycle;
 mod outages;
+mod refusals;
+#[cfg(target_os = "linux")]
+mod sick_nodes;
 #[cfg(target_os = "linux")]
 mod survivors;
 #[cfg(target_os = "linux")]
