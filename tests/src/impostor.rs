@@ -146,6 +146,20 @@ impl Membership for Impostor {
         Err(Status::unimplemented(""))
     }
 
+    async fn fetch(
+        &self,
+        _: Request<api::FetchRequest>,
+    ) -> Result<Response<api::FetchResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn restart_leases(
+        &self,
+        _: Request<api::RestartLeasesRequest>,
+    ) -> Result<Response<api::RestartLeasesResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn renew(
         &self,
         _: Request<api::RenewRequest>,

@@ -47,13 +47,15 @@ pub(crate) mod api {
 
 /// The calls on the peer port. `Hello` is open to any certificate, so it counts as refused if its
 /// response omits the membership.
-pub const CALLS: [&str; 31] = [
+pub const CALLS: [&str; 33] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
     "Join",
     "Propose",
     "ReadIndex",
+    "Fetch",
+    "RestartLeases",
     "Renew",
     "Progress",
     "Change",
@@ -415,6 +417,14 @@ impl ForgedIdentity {
             "ReadIndex" => {
                 let request = api::ReadIndexRequest { header };
                 members.read_index(request).await.map(drop)
+            }
+            "Fetch" => {
+                let request = api::FetchRequest { header, applied: 0 };
+                members.fetch(request).await.map(drop)
+            }
+            "RestartLeases" => {
+                let request = api::RestartLeasesRequest { header };
+                members.restart_leases(request).await.map(drop)
             }
             "Renew" => {
                 let request = api::RenewRequest {

@@ -4,7 +4,7 @@
 //! - [`Cluster`] writes the configurations of its [`Node`]s, and starts, kills and restarts them.
 //! - [`Links`] is the network between them, which a test can cut.
 //! - [`FaultLog`] injects faults for `siege` and the chaos tests, and records how long they lasted.
-//! - [`SmallDisk`] is a file system that a test can fill.
+//! - [`SmallDisk`] is a file system that a test can fill, and [`StalledDisk`] makes a disk hang.
 //! - [`Component`] is an XEP-0114 client. All its input goes through a strict XML parser, so
 //!   malformed output fails the test that meets it.
 //! - [`Intruder`] makes peer calls with any certificate and any name.
@@ -41,6 +41,7 @@ mod ports;
 mod skipped;
 mod small_disk;
 mod socket_owner;
+mod stalled_disk;
 mod stream_reader;
 pub mod tls;
 mod trace;
@@ -66,6 +67,7 @@ pub use node_config::{InitialMember, Listener, NodeConfig, SECRET, SERVED_HOST, 
 pub use ports::PortBlock;
 pub use skipped::skipped;
 pub use small_disk::SmallDisk;
+pub use stalled_disk::StalledDisk;
 pub use stream_reader::StreamReader;
 pub use trace::Trace;
 pub use traffic::Traffic;

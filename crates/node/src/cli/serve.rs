@@ -1,6 +1,7 @@
 //! `switchyard serve`: sets up the runtime, signals and logging, and runs a node.
 
 use std::io::Read;
+use std::time::Duration;
 
 use anyhow::Context;
 use tokio::runtime::Builder;
@@ -14,6 +15,8 @@ use crate::{allocator, config, logging};
 /// The number of task polls between checks for I/O. With tokio's default of 61, a stanza that
 /// arrives at a busy thread would wait for that many polls of up to 250 µs each.
 const EVENT_INTERVAL: u32 = 13;
+/// How long the exit waits for blocking work, which a stalled disk never lets finish.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until a signal stops it.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
@@ -47,6 +50,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
         }),
         false => runtime.block_on(serve::run(start)),
     };
+    runtime.shutdown_timeout(EXIT_TIMEOUT);
     Ok(served?)
 }
 

@@ -288,7 +288,7 @@ impl Registrar for Instances {
     }
 
     fn is_isolated(&self) -> bool {
-        self.0.registry.view(|it| it.is_isolated(Instant::now()))
+        self.0.registry.is_isolated()
     }
 
     async fn update_declarations(&self) -> Result<(), RegisterError> {

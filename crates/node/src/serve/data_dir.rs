@@ -1,7 +1,14 @@
-//! Adds the remedy to the error of a data directory that does not match the configuration.
+//! Opens the data directory, and explains why that fails.
 
 use anyhow::anyhow;
-use switchyard_registry::OpenError;
+use std::time::Duration;
+
+use switchyard_registry::{Config, OpenError, PeerServices, Registry};
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 use super::settings::STANDALONE_NAME;
 
@@ -14,7 +21,7 @@ use super::settings::STANDALONE_NAME;
 )]
 pub(crate) struct FormerSingleNode(OpenError);
 
-pub(super) fn with_remedy(error: OpenError) -> anyhow::Error {
+fn with_remedy(error: OpenError) -> anyhow::Error {
     let undo = match &error {
         OpenError::OtherCluster { found, .. } if found == STANDALONE_NAME => {
             return FormerSingleNode(error).into();
@@ -28,4 +35,16 @@ pub(super) fn with_remedy(error: OpenError) -> anyhow::Error {
         _ => return error.into(),
     };
     anyhow!("{error}; {undo}, or empty the data directory to start as a new node")
+}
+
+/// Opens the registry on another thread, so that a node can be stopped while its disk stalls.
+pub(super) async fn open(config: Config) -> anyhow::Result<(Registry, PeerServices)> {
+    let data_dir = config.data_dir.display().to_string();
+    let mut opening = spawn_blocking(|| Handle::current().block_on(Registry::open(config)));
+    loop {
+        match timeout(WARNING_INTERVAL, &mut opening).await {
+            Ok(opened) => return opened?.map_err(with_remedy),
+            Err(_) => tracing::warn!(event = "waiting_for_disk", data_dir, "Waiting for the disk"),
+        }
+    }
 }

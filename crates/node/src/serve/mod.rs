@@ -7,6 +7,7 @@
 mod api_server;
 mod data_dir;
 mod descriptors;
+mod draining;
 mod node;
 mod node_metrics;
 mod peer_server;
@@ -15,13 +16,15 @@ mod readiness;
 mod reload;
 mod renewal;
 mod security;
+mod self_check;
 mod settings;
 mod signals;
+mod withdrawal;
 
 use std::path::PathBuf;
 
 use anyhow::Context;
-use switchyard_registry::{NodeSecret, Registry};
+use switchyard_registry::NodeSecret;
 
 pub(crate) use self::data_dir::FormerSingleNode;
 pub(crate) use self::descriptors::raise as raise_file_limit;
@@ -63,9 +66,10 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
     let security = PortSecurity::new(&config);
     let secret = fresh_secret()?;
     let settings = settings::registry(&config, security.dialer(), secret);
-    let (registry, peer_services) = Registry::open(settings)
-        .await
-        .map_err(data_dir::with_remedy)?;
+    let (registry, peer_services) = tokio::select! {
+        opened = data_dir::open(settings) => opened?,
+        () = signals.stop.wait_and_log() => return Ok(()),
+    };
     ports.log();
     let (mut node, mut reloader) = RunningNode::start(
         config,
@@ -79,10 +83,7 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
     let manager = ServiceManager::new(node.state());
     let outcome = tokio::select! {
         outcome = node.run() => outcome,
-        name = signals.stop.wait() => {
-            tracing::info!(event = "stopping", signal = name, "Stopping");
-            Ok(())
-        }
+        () = signals.stop.wait_and_log() => Ok(()),
         never = signals.reload.drive(&mut reloader, &manager) => match never {},
         never = manager.run() => match never {},
         never = send_keep_alives() => match never {},

@@ -30,6 +30,8 @@ pub(super) fn add_registry(metrics: &mut MetricsRegistry, registry: &Registry) {
     metrics.collect_from(registry, |registry, scrape| {
         let help = "Names of this node's components that the cluster does not know yet";
         scrape.gauge("unpublished_names", help, registry.unpublished() as u64);
+        let help = "Whole seconds for which the running write of the Raft log has waited for the disk";
+        scrape.gauge("disk_stall_seconds", help, registry.disk_stall().as_secs());
         let help = "Raft log index of this node's current incarnation; 0: not joined";
         let incarnation = *registry.incarnation().borrow();
         scrape.gauge("incarnation", help, incarnation.map_or(0, |it| it.0));

@@ -41,7 +41,7 @@ impl ServiceState {
         let has_quorum = !*self.registry.quorum_lost().borrow();
         let stopping = self.stopping.is_cancelled();
         let drained = self.registry.is_drained();
-        Readiness::new(vec![
+        let mut conditions = vec![
             ReadinessCheck::check(
                 "joined",
                 joined,
@@ -50,7 +50,10 @@ impl ServiceState {
             ReadinessCheck::check("quorum", has_quorum, "no majority of the voters answers"),
             ReadinessCheck::check("serving", !stopping, "the node is stopping"),
             ReadinessCheck::check("in service", !drained, "the node is drained"),
-        ])
+        ];
+        let fault = self.registry.fitness().fault();
+        conditions.extend(fault.map(|fault| ReadinessCheck::unmet(fault.condition, fault.reason)));
+        Readiness::new(conditions)
     }
 
     /// Yields an item whenever [`Self::readiness`] may have changed.
@@ -58,7 +61,10 @@ impl ServiceState {
         let incarnation = WatchStream::from_changes(self.registry.incarnation()).map(drop);
         let quorum = WatchStream::from_changes(self.registry.quorum_lost()).map(drop);
         let cluster = stream::select(incarnation, quorum);
-        let drained = self.registry.drain().changes();
+        let drained = stream::select(
+            self.registry.drain().changes(),
+            self.registry.fitness().changes(),
+        );
         let stopping = stream::once(self.stopping.clone().cancelled_owned());
         stream::select(cluster, stream::select(drained, stopping))
     }

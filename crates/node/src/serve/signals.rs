@@ -58,8 +58,13 @@ impl Signals {
 }
 
 impl StopSignals {
+    pub(super) async fn wait_and_log(&mut self) {
+        let signal = self.wait().await;
+        tracing::info!(event = "stopping", signal, "Stopping");
+    }
+
     /// Waits for a stop signal, and returns its name.
-    pub(super) async fn wait(&mut self) -> &'static str {
+    async fn wait(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

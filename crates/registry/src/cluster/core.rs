@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::error::{ClientWriteError, RaftError};
@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::compatibility::{Downgrade, check_join, check_version, is_older_join};
 use super::drain::Drain;
+use super::fitness::Fitness;
 use super::quorum::Quorum;
 use crate::config::Config;
 use crate::dialer::PeerAddress;
@@ -44,6 +45,7 @@ pub(crate) struct Core {
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: LogStore,
+    pub(super) machine: StateMachine,
     pub(crate) quorum: Quorum,
     pub(crate) tasks: BackgroundTasks,
     /// The leader according to peers, used while Raft knows none or an outdated one.
@@ -58,6 +60,9 @@ pub(crate) struct Core {
     pub(crate) latency_warning: Arc<Mutex<Option<String>>>,
     /// Whether an operator has drained this node.
     pub(crate) drain: Drain,
+    pub(crate) fitness: Fitness,
+    /// How often this node has promised to start all leases and holds again.
+    pub(crate) lease_restarts: Arc<AtomicU64>,
     /// The application's description of this node. `None` until it is set.
     pub(crate) profile: watch::Sender<Option<Arc<dyn Profile>>>,
     /// Set when the local table shows this node as removed, or the leader refuses it permanently.
@@ -140,10 +145,24 @@ impl Core {
         self.leader() == Some(Leader::Me)
     }
 
+    /// Identifies the period in which this node times leases and holds: it grows with each term and
+    /// each restart of them. `None` unless the node leads.
+    pub(crate) fn leading_period(&self) -> Option<u64> {
+        let applied = self.replica.read(|state| state.applied);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let is_replaced = applied.is_some_and(|entry| entry.leader_id.term > metrics.current_term);
+        let leads = metrics.state.is_leader() && !is_replaced && !self.quorum.is_blocked(&metrics);
+        leads.then(|| metrics.current_term + self.lease_restarts.load(Ordering::SeqCst))
+    }
+
     /// A message for operators that lists the voters known to be unreachable.
     pub(crate) fn why_no_quorum(&self) -> String {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
+        if self.quorum.is_blocked(&metrics) {
+            return format!("the disk of {} has stalled", self.config.data_dir.display());
+        }
         let membership = metrics.membership_config.membership();
         let unreachable = membership.voter_ids().filter_map(|id| {
             let problem = self.peers.problem(id);
@@ -269,6 +288,7 @@ impl Core {
 
     /// Appends `batch` to the log as leader. Returns its log index once it is committed.
     pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, AppendError> {
+        self.check_disk().map_err(|_| AppendError::NotLeading)?;
         let (_shared, _exclusive);
         if batch.0.iter().any(is_older_join) {
             // No entry that needs a newer version may be in flight, or pass its check before this
@@ -394,7 +414,14 @@ impl Core {
             path: path.clone(),
             detail,
         })?;
-        let raft = Raft::new(dir.node.0, raft_config, network, store.clone(), machine).await;
+        let raft = Raft::new(
+            dir.node.0,
+            raft_config,
+            network,
+            store.clone(),
+            machine.clone(),
+        )
+        .await;
         let raft = raft.map_err(|error| OpenError::Start {
             path: path.clone(),
             detail: error.to_string(),
@@ -411,13 +438,19 @@ impl Core {
             former_clusters: former.into(),
             last_boot,
             replica,
-            quorum: Quorum::new(raft.clone(), config.timings, Arc::clone(&peers)),
+            quorum: Quorum::new(
+                raft.clone(),
+                config.timings,
+                Arc::clone(&peers),
+                store.stall.clone(),
+            ),
             config: Arc::new(config),
             environment,
             raft,
             writes: Arc::default(),
             channels,
             store,
+            machine,
             hint: Arc::default(),
             reported_membership: Arc::default(),
             may_campaign: Arc::default(),
@@ -425,12 +458,17 @@ impl Core {
             latency_warning: Arc::default(),
             tasks: BackgroundTasks::default(),
             drain: Drain::default(),
+            fitness: Fitness::default(),
+            lease_restarts: Arc::default(),
             profile: watch::Sender::default(),
             was_removed: Arc::default(),
             fatal: Arc::default(),
         })
     }
 }
+
+/// A member that lacks more entries than this would delay commits as a voter.
+const MAX_NEW_VOTER_LAG: u64 = 100;
 
 fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, String> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -443,8 +481,8 @@ fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, String> {
         install_snapshot_timeout: millis(timings.snapshot),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(timings.snapshot_entries),
         max_in_snapshot_log_to_keep: timings.snapshot_entries / 5,
-        // A follower that lags further gets a snapshot instead of entries.
-        replication_lag_threshold: timings.snapshot_entries.saturating_mul(2),
+        // This only ends the wait of `add_learner`, before a new member becomes a voter.
+        replication_lag_threshold: MAX_NEW_VOTER_LAG,
         // See `run_pre_vote`.
         enable_elect: false,
         ..openraft::Config::default()

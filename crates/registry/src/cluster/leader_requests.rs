@@ -182,7 +182,15 @@ impl Core {
     /// Confirms with a quorum that this node leads. Returns the log index that a linearizable read
     /// must reflect.
     pub(crate) async fn read_index_local(&self, limit: Duration) -> Result<u64, Status> {
-        match timeout(limit, self.raft.ensure_linearizable()).await {
+        let confirmed = tokio::select! {
+            biased;
+            Some(index) = async {
+                self.store.stall.until(self.config.timings.election_min).await;
+                self.stalled_read_index()
+            } => return Ok(index),
+            confirmed = timeout(limit, self.raft.ensure_linearizable()) => confirmed,
+        };
+        match confirmed {
             Err(_) => Err(Status::unavailable("no cluster quorum")),
             Ok(Ok(log_id)) => Ok(log_id.map_or(0, |log_id| log_id.index)),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {

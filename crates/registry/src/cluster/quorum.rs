@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::config::Timings;
+use crate::raft::disk::DiskStall;
 use crate::raft::wire::Reachability;
 use crate::raft::{Raft, RaftMember};
 use crate::tasks::BackgroundTasks;
@@ -22,6 +23,13 @@ pub(crate) struct Quorum {
     /// The maximum election timeout.
     election_timeout: Duration,
     peers: Arc<Reachability>,
+    stall: DiskStall,
+    /// For this long, a stall of the own disk does not count as time without a leader.
+    stall_grace: Duration,
+    /// When stalled disks last kept all members from leading, and whether that was still brief.
+    stalled_cluster: Arc<Mutex<Option<(Instant, bool)>>>,
+    /// When the leader last supplied entries in place of the stalled disk.
+    fetched_at: Arc<Mutex<Option<Instant>>>,
     lost: Arc<watch::Sender<bool>>,
     /// The leader has been silent for so long that an election should have finished.
     is_silent: Arc<AtomicBool>,
@@ -30,12 +38,26 @@ pub(crate) struct Quorum {
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Whether the node of `metrics` is the only voter.
+pub(crate) fn is_sole_voter(metrics: &RaftMetrics<u64, RaftMember>) -> bool {
+    metrics.membership_config.voter_ids().eq([metrics.id])
+}
+
 impl Quorum {
-    pub(crate) fn new(raft: Raft, timings: Timings, peers: Arc<Reachability>) -> Self {
+    pub(crate) fn new(
+        raft: Raft,
+        timings: Timings,
+        peers: Arc<Reachability>,
+        stall: DiskStall,
+    ) -> Self {
         Self {
             raft,
             election_timeout: timings.election_max,
             peers,
+            stall,
+            stall_grace: timings.lease / 2,
+            fetched_at: Arc::default(),
+            stalled_cluster: Arc::default(),
             lost: Arc::new(watch::Sender::new(false)),
             is_silent: Arc::default(),
             leader_contact: Arc::default(),
@@ -70,9 +92,49 @@ impl Quorum {
     pub(super) fn note_silence(&self, silence: Duration) {
         let is_silent = silence >= self.election_timeout * 2;
         self.is_silent.store(is_silent, Ordering::Relaxed);
-        if let Some(heard) = Instant::now().checked_sub(silence) {
-            *self.leader_contact.lock() = Some(heard);
-        }
+        self.note_contact(Instant::now().checked_sub(silence));
+    }
+
+    fn note_contact(&self, at: Option<Instant>) {
+        let mut latest = self.leader_contact.lock();
+        *latest = at.max(*latest);
+    }
+
+    /// Records that all members have promised to count leases and holds from `sent_at` or later.
+    pub(crate) fn note_stalled_cluster(&self, sent_at: Instant, is_brief: bool) {
+        // A new leader assumes that its predecessor fell silent this much earlier.
+        self.note_contact(sent_at.checked_sub(self.election_timeout * 3 / 2));
+        *self.stalled_cluster.lock() = Some((sent_at, is_brief));
+    }
+
+    /// Whether all members wait for stalled disks, or for the election that follows.
+    pub(crate) fn is_cluster_stalled(&self) -> bool {
+        let stalled = *self.stalled_cluster.lock();
+        stalled.is_some_and(|(at, _)| at.elapsed() < self.stall_grace)
+    }
+
+    fn waits_for_brief_stall(&self) -> bool {
+        let is_brief = matches!(*self.stalled_cluster.lock(), Some((_, true)));
+        let own = self.stall.age();
+        (!own.is_zero() && own < self.stall_grace) || (is_brief && self.is_cluster_stalled())
+    }
+
+    /// Records that the leader has responded to a `Fetch` that was sent at `sent_at`.
+    pub(super) fn note_fetch(&self, sent_at: Instant) {
+        *self.fetched_at.lock() = Some(sent_at);
+        self.note_contact(Some(sent_at));
+    }
+
+    /// Whether the table follows a leader although Raft does not.
+    pub(super) fn is_fetching(&self) -> bool {
+        let fetched_at = *self.fetched_at.lock();
+        fetched_at.is_some_and(|at| at.elapsed() < self.election_timeout * 2)
+    }
+
+    /// Whether Raft has waited for the disk for so long that `metrics` may be out of date. The only
+    /// voter cannot be replaced, so its metrics stay true.
+    pub(super) fn is_blocked(&self, metrics: &RaftMetrics<u64, RaftMember>) -> bool {
+        self.stall.age() >= self.election_timeout && !is_sole_voter(metrics)
     }
 
     /// When this node last heard from its leader, or led with a quorum.
@@ -105,11 +167,14 @@ impl Quorum {
     /// True if a live leader is known. If it is this node, a quorum must have acknowledged it
     /// recently.
     fn is_fresh(&self) -> bool {
-        self.is_fresh_in(&self.raft.metrics().borrow())
+        self.is_fetching() || self.is_fresh_in(&self.raft.metrics().borrow())
     }
 
-    /// Like [`Self::is_fresh`], for metrics that the caller has borrowed.
+    /// Like [`Self::is_fresh`], according to Raft alone.
     pub(crate) fn is_fresh_in(&self, metrics: &RaftMetrics<u64, RaftMember>) -> bool {
+        if self.is_blocked(metrics) {
+            return false;
+        }
         if metrics.state != ServerState::Leader {
             let leader = metrics.current_leader;
             let is_heard = !self.is_silent.load(Ordering::Relaxed);
@@ -125,8 +190,12 @@ impl Quorum {
         // Count ticks, not elapsed time: a suspension of this process says nothing about the peers.
         let mut without_leader = Duration::ZERO;
         loop {
+            // A leader whose disk has stalled must fall silent, so that another is elected.
+            let is_blocked = self.is_blocked(&self.raft.metrics().borrow());
+            self.raft.runtime_config().heartbeat(!is_blocked);
             without_leader = match self.is_fresh() {
                 true => Duration::ZERO,
+                false if self.waits_for_brief_stall() => without_leader,
                 false => without_leader + CHECK_INTERVAL,
             };
             let lost = without_leader > self.max_leaderless_time();

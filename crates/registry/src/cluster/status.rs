@@ -38,7 +38,7 @@ impl Core {
         let has_leader = self.quorum.is_fresh_in(&metrics);
         let applied = metrics.last_applied.map_or(0, |log_id| log_id.index);
         RaftStatus {
-            has_leader,
+            has_leader: has_leader || self.quorum.is_fetching(),
             is_leader: has_leader && metrics.state.is_leader(),
             term: metrics.current_term,
             // Entries that were applied at startup or came in a snapshot are committed too.
@@ -74,6 +74,7 @@ impl Core {
         let Some(profile) = self.profile.borrow().clone() else {
             return bare;
         };
+        let fault = self.fitness.fault().map(|fault| fault.reason);
         let latency_warning = self.latency_warning.lock().clone();
         let (settings, findings) = (profile.settings().iter(), profile.findings());
         pb::ReportResponse {
@@ -82,7 +83,8 @@ impl Core {
                 .filter_map(|setting| setting.to_message(&key))
                 .collect(),
             key_check: keyed_digest(&key, &[]).unwrap_or_default(),
-            problems: findings.problems,
+            has_fault: fault.is_some(),
+            problems: fault.into_iter().chain(findings.problems).collect(),
             warnings: findings
                 .warnings
                 .into_iter()

@@ -39,9 +39,26 @@ impl OwnLease {
 
     /// Records a granted renewal. The lease counts from `sent_at`, when the request was sent.
     fn extend(&self, sent_at: Instant, lease: Duration) {
-        let until = (sent_at + lease).duration_since(self.epoch).as_nanos();
-        let until = u64::try_from(until).unwrap_or(u64::MAX);
-        self.until.store(until, Ordering::Release);
+        self.until
+            .store(self.nanos(sent_at + lease), Ordering::Release);
+    }
+
+    /// Like [`Self::extend`], but false if the lease is at or near its end: its expiry may then be
+    /// on its way into the log.
+    pub(super) fn prolong(&self, sent_at: Instant, lease: Duration) -> bool {
+        let (soon, next) = (
+            self.nanos(Instant::now() + lease / 10),
+            self.nanos(sent_at + lease),
+        );
+        let prolong = |until: u64| (soon < until).then_some(until.max(next));
+        (self
+            .until
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, prolong))
+        .is_ok()
+    }
+
+    fn nanos(&self, at: Instant) -> u64 {
+        u64::try_from(at.duration_since(self.epoch).as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// Clears the lease, because its incarnation has ended.
@@ -65,6 +82,10 @@ impl OwnLease {
         now.duration_since(self.epoch).as_nanos() < u128::from(until)
     }
 }
+
+/// A request with this renews nothing. Its response shows that a quorum exists, and whether this
+/// node was removed.
+const NO_INCARNATION: Incarnation = Incarnation(0);
 
 /// Renews this node's lease with the leader while the node has an incarnation.
 #[derive(Clone)]
@@ -117,7 +138,7 @@ impl LeaseKeeper {
         let publish_lease = |state: &watch::Receiver<IncarnationState>| {
             publish(alive, state, self.own.is_valid().then_some(incarnation));
         };
-        let mut is_lost = false;
+        let (mut is_lost, mut must_apply, mut behind_since) = (false, 0, None);
         let mut drains = self.core.drain.changes();
         while state.borrow_and_update().incarnation == Some(incarnation) {
             publish_lease(state);
@@ -130,12 +151,28 @@ impl LeaseKeeper {
             }
             let sent_at = Instant::now();
             let mut renewed = false;
-            match timeout(lease / 6, self.renew_with_leader(incarnation)).await {
-                Ok(Ok(RenewalOutcome::Renewed)) => {
-                    renewed = true;
+            // Requests can reach the leader while its log does not reach this node (contract R8).
+            let has_quorum = !self.core.quorum.is_lost();
+            let is_current = has_quorum && *self.core.replica.applied().borrow() >= must_apply;
+            let may_renew = is_current && !self.core.fitness.is_withdrawn();
+            let named = if may_renew {
+                incarnation
+            } else {
+                NO_INCARNATION
+            };
+            let outcome = timeout(lease / 6, self.renew_with_leader(named)).await;
+            let is_behind = !is_current && matches!(outcome, Ok(Ok(_)));
+            behind_since = is_behind.then(|| behind_since.unwrap_or(sent_at));
+            if is_current || behind_since.is_some_and(|since| sent_at >= since + lease) {
+                self.core.fitness.set_left_behind(!is_current);
+            }
+            match outcome {
+                Ok(Ok(RenewalOutcome::Renewed { committed })) => {
+                    (renewed, must_apply) = (true, committed);
                     self.own.extend(sent_at, lease);
                 }
                 Ok(Ok(RenewalOutcome::Removed)) => self.end_as_removed(state, alive).await,
+                Ok(Ok(RenewalOutcome::Ended)) if !may_renew => {}
                 Ok(Ok(RenewalOutcome::Ended)) => {
                     self.own.end();
                     let _ = stale.try_send(incarnation);
@@ -154,6 +191,7 @@ impl LeaseKeeper {
                 _ = state.changed() => {}
                 // Renew early, because the renewal carries the drain state.
                 _ = drains.next() => {}
+                () = self.core.quorum.until_restored(), if !has_quorum => {}
                 () = sleep(pause) => {}
             }
         }
@@ -184,7 +222,11 @@ impl LeaseKeeper {
                     drained,
                 };
                 Ok(match client.renew(request).await?.into_inner() {
-                    pb::RenewResponse { renewed: true, .. } => RenewalOutcome::Renewed,
+                    pb::RenewResponse {
+                        renewed: true,
+                        committed,
+                        ..
+                    } => RenewalOutcome::Renewed { committed },
                     pb::RenewResponse { removed: true, .. } => RenewalOutcome::Removed,
                     _ => RenewalOutcome::Ended,
                 })
@@ -230,5 +272,6 @@ mod tests {
         assert!(!own.is_valid_at(end));
         own.end();
         assert!(!own.is_valid_at(sent_at));
+        assert!(!own.prolong(sent_at, LEASE) && !own.is_valid());
     }
 }

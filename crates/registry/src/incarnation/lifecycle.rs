@@ -108,6 +108,7 @@ impl Lifecycle {
     /// Begins a new incarnation whenever `stale` names the current one. Runs until shutdown.
     pub(crate) async fn rejoin_when_stale(self, mut stale: mpsc::Receiver<Incarnation>) {
         while let Some(ended) = stale.recv().await {
+            self.core.fitness.until_returned().await;
             if self.state.borrow().incarnation != Some(ended) {
                 continue;
             }

@@ -4,8 +4,10 @@
 //! `raft` and `table`. Start at [`Lifecycle`] in `lifecycle.rs`, then read [`LeaseKeeper`] in
 //! `lease.rs`.
 
+mod failsafe;
 mod lease;
 mod lifecycle;
 
+pub(crate) use failsafe::{keep_lease_through_stalls, restart_leases};
 pub(crate) use lease::{LeaseKeeper, OwnLease};
 pub(crate) use lifecycle::{IncarnationState, Lifecycle};

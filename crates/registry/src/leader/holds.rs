@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use openraft::ServerState;
 use tokio::time::Instant;
 
 use crate::cluster::Core;
@@ -19,18 +18,12 @@ pub(crate) async fn expire_holds(core: Core) {
     let mut leading: Option<(u64, HoldClock)> = None;
     loop {
         core.tasks.next_tick(TICK).await;
-        let (state, term) = {
-            let metrics = core.raft.metrics();
-            let metrics = metrics.borrow();
-            (metrics.state, metrics.current_term)
-        };
-        leading.take_if(|(its, _)| state != ServerState::Leader || *its != term);
-        if state != ServerState::Leader {
-            continue;
-        }
+        let period = core.leading_period();
+        leading.take_if(|(its, _)| Some(*its) != period);
+        let Some(period) = period else { continue };
         let now = Instant::now();
         let (_, clock) =
-            leading.get_or_insert_with(|| (term, HoldClock::new(timings.election_max, now)));
+            leading.get_or_insert_with(|| (period, HoldClock::new(timings.election_max, now)));
         let last_heard = |node: NodeId| match node == core.id() {
             true => Some(now),
             false => core.peers.last_response(node.0),

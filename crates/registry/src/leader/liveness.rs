@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ServerState;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -28,7 +27,8 @@ pub(crate) struct LeaseManager {
 /// The outcome of a lease renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RenewalOutcome {
-    Renewed,
+    /// The node must apply the log up to `committed` before it renews again.
+    Renewed { committed: u64 },
     /// The incarnation has ended: the node must begin another.
     Ended,
     /// The node was removed, and must stop.
@@ -97,7 +97,7 @@ impl LeaseManager {
         if !leases.renew(node, incarnation, now) {
             return Err(Status::unavailable("the lease has expired"));
         }
-        Ok(RenewalOutcome::Renewed)
+        Ok(RenewalOutcome::Renewed { committed: index })
     }
 
     fn note_drained(&self, node: NodeId, is_drained: bool) {
@@ -182,17 +182,13 @@ impl LeaseManager {
     }
 
     fn tick(&self) -> Vec<(NodeId, Incarnation)> {
-        let leads_in = {
-            let metrics = self.core.raft.metrics();
-            let metrics = metrics.borrow();
-            (metrics.state == ServerState::Leader).then_some(metrics.current_term)
-        };
+        let leads_in = self.core.leading_period();
         let mut leases = self.leases.lock();
-        let Some(term) = leads_in else {
+        let Some(period) = leads_in else {
             leases.step_down();
             return Vec::new();
         };
-        leases.lead(term);
+        leases.lead(period);
         let joined: Vec<_> = self.core.replica.read(|state| {
             let nodes = state.table.nodes();
             nodes

@@ -4,6 +4,7 @@
 //! every other folder. Start at [`Registry::open`], then read [`Registry::join`] and
 //! [`Registry::register`].
 
+mod faults;
 mod instances;
 mod restart;
 
@@ -17,14 +18,16 @@ use openraft::RaftMetrics;
 use openraft::error::Fatal;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
 pub use self::restart::ClusterMember;
 use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadCoalescer};
 use crate::config::Config;
-use crate::incarnation::{IncarnationState, LeaseKeeper, Lifecycle, OwnLease};
+use crate::incarnation::{
+    IncarnationState, LeaseKeeper, Lifecycle, OwnLease, keep_lease_through_stalls,
+};
 use crate::joining::{JoinError, become_member, fail_if_superseded};
 use crate::leader::{
     AdminOperations, LeaseManager, MembershipManager, expire_holds, maintain_membership,
@@ -32,7 +35,7 @@ use crate::leader::{
 };
 use crate::pb::cluster::StatusResponse;
 use crate::raft::RaftMember;
-use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
+use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment, STALL_LIMIT};
 use crate::raft::wire::{ChannelKind, ClusterId};
 use crate::registrations::{DomainClaims, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
@@ -96,6 +99,8 @@ impl Registry {
     ) -> Result<(Self, PeerServices), OpenError> {
         let core = Core::open(config, environment).await?;
         let tasks = core.tasks.clone();
+        tasks.spawn(core.store.stall.clone().monitor(tasks.clone()));
+        tasks.spawn(cluster::fetch_while_stalled(core.clone()));
         tasks.spawn(core.quorum.clone().monitor(core.tasks.clone()));
         tasks.spawn(cluster::watch_leader(core.clone()));
         tasks.spawn(cluster::run_pre_vote(core.clone()));
@@ -114,6 +119,7 @@ impl Registry {
         let (liveness, lease) = (LeaseManager::new(core.clone()), OwnLease::new());
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
         tasks.spawn(keeper.run(state.subscribe(), alive_tx, stale_tx));
+        tasks.spawn(keep_lease_through_stalls(core.clone(), lease.clone()));
         tasks.spawn(liveness.clone().expire_leases());
         tasks.spawn(expire_holds(core.clone()));
         tasks.spawn(event_log::log_events(core.clone(), alive.clone()));
@@ -186,8 +192,7 @@ impl Registry {
         let alone = {
             let metrics = self.core.raft.metrics();
             let metrics = metrics.borrow();
-            metrics.current_leader.is_none()
-                && metrics.membership_config.voter_ids().eq([self.core.id().0])
+            metrics.current_leader.is_none() && cluster::is_sole_voter(&metrics)
         };
         if alone && let Err(error) = self.core.raft.trigger().elect().await {
             tracing::debug!(%error, "Cannot stand for election");
@@ -210,13 +215,22 @@ impl Registry {
         self.shutdown().await;
     }
 
-    /// Stops without notifying the cluster, and closes the files.
+    /// Stops without notifying the cluster, and closes the files unless the disk has stalled.
     pub async fn shutdown(&self) {
         self.core.tasks.end().await;
-        if let Err(error) = self.core.raft.shutdown().await {
-            tracing::debug!(%error, "Raft shutdown failed");
+        let closed = async {
+            if let Err(error) = self.core.raft.shutdown().await {
+                tracing::debug!(%error, "Raft shutdown failed");
+            }
+            self.core.store.close().await;
+        };
+        if timeout(STALL_LIMIT.saturating_sub(self.disk_stall()), closed)
+            .await
+            .is_err()
+        {
+            let data_dir = self.core.config.data_dir.display();
+            tracing::warn!(event = "close_timed_out", %data_dir, "Stopping without waiting for the stalled disk");
         }
-        self.core.store.close().await;
     }
 
     /// Resolves with the reason when the node must exit: Raft or its storage has failed permanently

@@ -9,6 +9,8 @@ mod fixture;
 mod members;
 #[allow(clippy::unwrap_used)]
 mod scope;
+#[allow(clippy::unwrap_used)]
+mod slow_link;
 
 use std::fs;
 use std::time::Duration;

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::log_db::{LogDb, LogDbError};
+use super::stall::DiskStall;
 use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
 
 /// openraft's log store: a handle to the thread that owns the [`LogDb`].
@@ -32,6 +33,7 @@ pub(crate) struct LogStore {
     committed: Arc<AtomicU64>,
     /// Duration of each append in seconds, including its fsync.
     pub(crate) fsync_time: Histogram,
+    pub(crate) stall: DiskStall,
 }
 
 /// Where jobs run.
@@ -61,16 +63,18 @@ impl LogStore {
     /// handle is dropped.
     pub(crate) fn start(db: LogDb, lock: File) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
+        let store = Self::new(JobRunner::Thread(jobs));
+        let stall = store.stall.clone();
         thread::Builder::new()
             .name("registry-log".to_owned())
             .spawn(move || {
-                let closer = run(db, &queue);
+                let closer = run(db, &queue, &stall);
                 drop(lock);
                 if let Some(closer) = closer {
                     let _ = closer.send(());
                 }
             })?;
-        Ok(Self::new(JobRunner::Thread(jobs)))
+        Ok(store)
     }
 
     /// Creates a store without a thread, which runs each job inline.
@@ -83,6 +87,7 @@ impl LogStore {
             jobs,
             committed: Arc::default(),
             fsync_time: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)),
+            stall: DiskStall::default(),
         }
     }
 
@@ -143,7 +148,11 @@ fn run_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), Ended> {
 }
 
 /// The storage thread's loop. Returns the sender to notify once the files are closed.
-fn run(mut db: LogDb, queue: &mpsc::Receiver<Job>) -> Option<oneshot::Sender<()>> {
+fn run(
+    mut db: LogDb,
+    queue: &mpsc::Receiver<Job>,
+    stall: &DiskStall,
+) -> Option<oneshot::Sender<()>> {
     loop {
         let job = if db.committed_is_dirty() {
             queue.recv_timeout(FLUSH_DELAY)
@@ -151,8 +160,8 @@ fn run(mut db: LogDb, queue: &mpsc::Receiver<Job>) -> Option<oneshot::Sender<()>
             queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
         };
         match job {
-            Ok(Job::Run(job)) => job(&mut db),
-            Err(RecvTimeoutError::Timeout) => flush(&mut db),
+            Ok(Job::Run(job)) => stall.during(|| job(&mut db)),
+            Err(RecvTimeoutError::Timeout) => stall.during(|| flush(&mut db)),
             Ok(Job::Close(closer)) => {
                 flush(&mut db);
                 return Some(closer);

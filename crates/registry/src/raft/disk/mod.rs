@@ -9,6 +9,7 @@ mod log_store;
 mod private_file;
 mod recovery;
 mod snapshot;
+mod stall;
 mod state_machine;
 #[cfg(test)]
 mod store_test;
@@ -23,5 +24,6 @@ pub use self::private_file::replace as replace_private_file;
 pub(crate) use self::snapshot::SnapshotContent;
 #[cfg(test)]
 pub(crate) use self::snapshot::encode as encode_snapshot;
+pub(crate) use self::stall::{DiskStall, STALL_LIMIT};
 pub(crate) use self::state_machine::StateMachine;
 pub(crate) use recovery::RecoveryDir;

@@ -3,12 +3,13 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, OptionalSend, RaftSnapshotBuilder, RaftTypeConfig, StorageIOError};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::environment::{RegistryEnvironment, run_blocking};
 use super::snapshot;
@@ -18,12 +19,18 @@ use crate::raft::type_config::{
     LogEntry, LogId, RaftSnapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
+/// How long a snapshot is postponed while the table is ahead of the log.
+const SNAPSHOT_DELAY: Duration = Duration::from_millis(100);
+
 /// openraft's state machine: applies the log to the [`Replica`] and stores snapshots of it.
 ///
 /// The table lives in memory. A restart rebuilds it from the latest snapshot and the log after it.
 #[derive(Debug, Clone)]
 pub(crate) struct StateMachine {
     replica: Arc<Replica>,
+    /// The last entry that openraft has passed on. The replica can be [ahead](Self::apply_ahead) of
+    /// it. The lock orders all changes to the replica.
+    logged: Arc<Mutex<Option<LogId>>>,
     file: SnapshotFile,
     /// The stored snapshot.
     current: Arc<Mutex<Option<(SnapshotMeta, Bytes)>>>,
@@ -42,6 +49,7 @@ impl StateMachine {
     ) -> Result<Self, SnapshotError> {
         let machine = Self {
             replica,
+            logged: Arc::default(),
             file,
             current: Arc::default(),
             cluster,
@@ -63,10 +71,57 @@ impl StateMachine {
             return Err(SnapshotError::ForeignCluster);
         }
         self.set_current(content.meta(), bytes);
-        self.replica
-            .install(content.table, content.last_log_id, content.membership);
+        let mut logged = self.logged.lock();
+        let applied = self.applied();
+        if applied == *logged || applied < content.last_log_id {
+            self.replica
+                .install(content.table, content.last_log_id, content.membership);
+        }
+        *logged = content.last_log_id;
         self.replica.announce_applied();
         Ok(())
+    }
+
+    /// Applies committed `entries` that this node's log may lack. They are skipped when openraft
+    /// passes them on.
+    pub(crate) fn apply_ahead(&self, entries: Vec<LogEntry>) {
+        let _ordered = self.logged.lock();
+        for entry in entries {
+            if Some(entry.log_id.index) == self.applied().map(|applied| applied.index + 1) {
+                self.replica.apply_entry(entry);
+            }
+        }
+        self.replica.announce_applied();
+    }
+
+    fn applied(&self) -> Option<LogId> {
+        self.replica.read(|state| state.applied)
+    }
+
+    /// Writes a snapshot of the table. `None` while the table is ahead of the log, because openraft
+    /// would take the snapshot for proof that it has those entries.
+    fn save_snapshot(&self) -> io::Result<Option<(SnapshotMeta, Bytes)>> {
+        let (cluster, start) = (self.cluster.load(Ordering::Acquire), Instant::now());
+        // Blocks the state machine while it encodes, but cloning the table would take longer.
+        let logged = self.logged.lock();
+        if *logged != self.applied() {
+            return Ok(None);
+        }
+        let (meta, bytes) = self.replica.read(|state| snapshot::encode(cluster, state));
+        drop(logged);
+        let blocked = start.elapsed();
+        self.file.store(meta.last_log_id, &bytes)?;
+        let revision = meta.last_log_id.map_or(0, |log_id| log_id.index);
+        let (size, took) = (bytes.len(), start.elapsed());
+        tracing::info!(
+            event = "snapshot_saved",
+            revision,
+            size,
+            held_up = ?blocked,
+            ?took,
+            "Saved a snapshot of the component table"
+        );
+        Ok(Some((meta, bytes)))
     }
 
     fn set_current(&self, meta: SnapshotMeta, bytes: Bytes) {
@@ -95,8 +150,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         let mut responses = Vec::new();
+        let mut logged = self.logged.lock();
         for entry in entries {
-            self.replica.apply_entry(entry);
+            let applied = self.applied();
+            let is_ahead = logged.replace(entry.log_id) != applied;
+            if !is_ahead || applied < *logged {
+                self.replica.apply_entry(entry);
+            }
             responses.push(());
         }
         self.replica.announce_applied();
@@ -146,31 +206,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, StorageError> {
         let failed = |error: AnyError| StorageIOError::write_snapshot(None, error);
-        let cluster = self.cluster.load(Ordering::Acquire);
-        let (file, replica) = (self.file.clone(), Arc::clone(&self.replica));
-        let stored = run_blocking(&*self.environment, move || {
-            let start = Instant::now();
-            // Blocks the state machine while it encodes, but cloning the table would take longer.
-            let ((meta, bytes), blocked) = replica.read(|state| {
-                let start = Instant::now();
-                (snapshot::encode(cluster, state), start.elapsed())
-            });
-            file.store(meta.last_log_id, &bytes)?;
-            let revision = meta.last_log_id.map_or(0, |log_id| log_id.index);
-            let (size, took) = (bytes.len(), start.elapsed());
-            tracing::info!(
-                event = "snapshot_saved",
-                revision,
-                size,
-                held_up = ?blocked,
-                ?took,
-                "Saved a snapshot of the component table"
-            );
-            Ok::<_, io::Error>((meta, bytes))
-        });
-        let (meta, bytes) = match stored.await {
-            Ok(stored) => stored.map_err(|error| failed(AnyError::new(&error)))?,
-            Err(error) => return Err(failed(AnyError::new(&error)).into()),
+        let (meta, bytes) = loop {
+            let machine = self.clone();
+            let saved = run_blocking(&*self.environment, move || machine.save_snapshot()).await;
+            let saved = saved.map_err(|error| failed(AnyError::new(&error)))?;
+            match saved.map_err(|error| failed(AnyError::new(&error)))? {
+                Some(saved) => break saved,
+                None => sleep(SNAPSHOT_DELAY).await,
+            }
         };
         self.set_current(meta.clone(), bytes.clone());
         Ok(RaftSnapshot {

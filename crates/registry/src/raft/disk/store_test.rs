@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use openraft::storage::RaftStateMachine;
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftSnapshotBuilder};
 use proptest::prelude::*;
@@ -68,6 +69,50 @@ fn entry(term: u64, index: u64) -> LogEntry {
     LogEntry {
         log_id: log_id(term, index),
         payload: EntryPayload::Normal(CommandBatch(vec![command])),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_r8_fetched_entries_are_applied_once_and_stay_out_of_snapshots() {
+    const LAST: u64 = 12;
+    let dir = tempfile::tempdir().unwrap();
+    let entries = |first, last| {
+        (first..=last)
+            .map(|index| entry(1, index))
+            .collect::<Vec<_>>()
+    };
+    let (mut leader, mut history) = (machine(&dir.path().join("leader"), 1).unwrap(), Vec::new());
+    for index in 0..=LAST {
+        leader.apply([entry(1, index)]).await.unwrap();
+        history.push((leader.state(), leader.build_snapshot().await.unwrap()));
+    }
+    for seed in 0..20 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut own = machine(&dir.path().join(seed.to_string()), 1).unwrap();
+        own.apply(entries(0, 0)).await.unwrap();
+        let (mut logged, mut applied) = (0, 0);
+        while logged < LAST {
+            let first = rng.u64(..=LAST);
+            let fetched = rng.u64(first..=LAST);
+            own.apply_ahead(entries(first, fetched));
+            if first <= applied + 1 {
+                applied = applied.max(fetched);
+            }
+            let next = (logged + rng.u64(1..4)).min(LAST);
+            let (_, snapshot) = &history[next as usize];
+            match rng.u8(..4) {
+                0 => own
+                    .install_snapshot(&snapshot.meta, snapshot.snapshot.clone())
+                    .await
+                    .unwrap(),
+                _ => drop(own.apply(entries(logged + 1, next)).await.unwrap()),
+            }
+            (logged, applied) = (next, applied.max(next));
+            assert_eq!(own.state(), history[applied as usize].0, "seed {seed}");
+            let built =
+                tokio::time::timeout(std::time::Duration::from_secs(1), own.build_snapshot()).await;
+            assert_eq!(built.is_ok(), logged == applied, "seed {seed}");
+        }
     }
 }
 

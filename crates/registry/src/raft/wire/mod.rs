@@ -4,10 +4,11 @@ mod channels;
 mod identity;
 mod log_check;
 mod network;
+mod reachability;
 
 pub(crate) use self::channels::{ChannelKind, Channels};
 pub use self::identity::ClusterId;
 pub(crate) use self::identity::NodeIdentity;
 pub(crate) use self::network::Network;
 pub(crate) use log_check::{LogInconsistency, check_request, check_response, is_consecutive};
-pub(crate) use network::Reachability;
+pub(crate) use reachability::Reachability;

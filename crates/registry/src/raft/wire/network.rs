@@ -1,35 +1,37 @@
-//! Implements openraft's network over gRPC, and tracks which peers respond.
+//! Implements openraft's network over gRPC.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout,
-    Unreachable,
+    Fatal, NetworkError, PayloadTooLarge, RPCError, RaftError, ReplicationClosed, StreamingError,
+    Timeout, Unreachable,
 };
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
-use parking_lot::Mutex;
+use prost::Message;
 use tokio::time::Instant;
 use tokio_stream::iter;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 use super::channels::{ChannelKind, Channels};
 use super::identity::NodeIdentity;
 use super::log_check::AcknowledgedIndexes;
+use super::reachability::Reachability;
 use crate::NodeId;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_client::RaftClient;
 use crate::raft::replica::Replica;
-use crate::raft::type_config::{RaftMember, RaftSnapshot, TypeConfig, Vote};
+use crate::raft::type_config::{LogId, RaftMember, RaftSnapshot, TypeConfig, Vote};
 
 /// Creates openraft's clients for peers.
 #[derive(Debug, Clone)]
@@ -49,12 +51,33 @@ pub(crate) struct RaftPeer {
     /// The address with which it became a member.
     address: String,
     network: Network,
+    in_flight: Option<AppendCall>,
 }
+
+/// An `AppendEntries` call with entries. openraft gives each attempt one heartbeat, which a slow
+/// link or disk may never meet. The call therefore continues, and the next attempt waits for it.
+#[derive(Debug)]
+struct AppendCall {
+    vote: Vote,
+    previous: Option<LogId>,
+    last: Option<LogId>,
+    started: Instant,
+    response: AbortOnDropHandle<AppendResult>,
+}
+
+type AppendResult = Result<tonic::Response<pb::AppendEntriesResponse>, tonic::Status>;
 
 type RpcError = RPCError<u64, RaftMember, RaftError<u64>>;
 type SnapshotRpcError = StreamingError<TypeConfig, Fatal<u64>>;
 
-const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
+/// The receiver has a timeout for each chunk.
+const SNAPSHOT_CHUNK_BYTES: usize = 32 * 1024;
+/// A snapshot gets the time that it needs at this rate, in addition to its timeout.
+const MIN_BYTES_PER_SECOND: u64 = 8 * 1024;
+/// Heartbeats queue behind a call, so only a single entry may be larger.
+const MAX_APPEND_BYTES: usize = 32 * 1024;
+/// A call that has had no response for this long is sent again.
+const MAX_APPEND_TIME: Duration = Duration::from_secs(20);
 /// Delay before an unreachable peer is retried.
 const BACKOFF: Duration = Duration::from_millis(200);
 
@@ -90,6 +113,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             name: node.name.clone(),
             address: node.address.clone(),
             network: self.clone(),
+            in_flight: None,
         }
     }
 }
@@ -122,6 +146,82 @@ impl RaftPeer {
         Some(self.network.identity.header(self.id))
     }
 
+    /// The call that sends `rpc`.
+    fn append_call(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<BoxFuture<'static, AppendResult>, RpcError> {
+        let (mut entries, mut size) = (Vec::new(), 0);
+        for entry in rpc.entries.iter().map(pb::Entry::from) {
+            size += entry.encoded_len();
+            if size > MAX_APPEND_BYTES && !entries.is_empty() {
+                return Err(PayloadTooLarge::new_entries_hint(entries.len() as u64).into());
+            }
+            entries.push(entry);
+        }
+        let request = pb::AppendEntriesRequest {
+            header: self.header(),
+            vote: Some(rpc.vote.into()),
+            previous: rpc.prev_log_id.map(Into::into),
+            entries,
+            committed: rpc.leader_commit.map(Into::into),
+            acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
+        };
+        let mut client = self.client(ChannelKind::Raft)?;
+        Ok(Box::pin(async move {
+            match client.append_entries(request.clone()).await {
+                Err(status) if status.code() == tonic::Code::InvalidArgument => {
+                    client.append_entries(for_version_1(request)).await
+                }
+                outcome => outcome,
+            }
+        }))
+    }
+
+    /// Sends the entries of `rpc`, or waits for the call that has the first of them. Also returns
+    /// the last entry of that call. Cancel safe.
+    async fn send_entries(
+        &mut self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(AppendResult, Option<LogId>), RpcError> {
+        let earlier = self.in_flight.take().filter(|call| {
+            (call.vote, call.previous) == (rpc.vote, rpc.prev_log_id)
+                && call.started.elapsed() < MAX_APPEND_TIME
+        });
+        let call = match earlier {
+            Some(call) => call,
+            None => AppendCall {
+                vote: rpc.vote,
+                previous: rpc.prev_log_id,
+                last: rpc.entries.last().map(|entry| entry.log_id),
+                started: Instant::now(),
+                response: AbortOnDropHandle::new(tokio::spawn(self.append_call(rpc)?)),
+            },
+        };
+        let last = call.last;
+        let response = (&mut self.in_flight.insert(call).response).await;
+        self.in_flight = None;
+        Ok((response.map_err(|error| NetworkError::new(&error))?, last))
+    }
+
+    /// Records whether the peer has responded.
+    fn record_response<T>(
+        &self,
+        response: Result<tonic::Response<T>, tonic::Status>,
+    ) -> Result<T, Unreachable> {
+        let peers = &self.network.peers;
+        match response {
+            Ok(response) => {
+                peers.reached(self.id, &self.name);
+                Ok(response.into_inner())
+            }
+            Err(status) => {
+                peers.failed(self.id, &self.name, status.message());
+                Err(Unreachable::new(&status))
+            }
+        }
+    }
+
     /// Records the index that the peer acknowledged in its response to `rpc`.
     fn record_acknowledged(
         &self,
@@ -140,26 +240,16 @@ impl RaftPeer {
         }
     }
 
-    /// Applies the timeout of `option`, because a hung call would block openraft. openraft retries
+    /// Applies the timeout `limit`, because a hung call would block openraft. openraft retries
     /// immediately after a timeout, and backs off after any other failure.
     async fn call_with_timeout<T, E: From<Timeout<u64>> + From<Unreachable>>(
         &self,
-        option: &RPCOption,
+        limit: Duration,
         action: RPCTypes,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, E> {
-        let limit = option.hard_ttl();
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(response)) => {
-                self.network.peers.reached(self.id, &self.name);
-                Ok(response.into_inner())
-            }
-            Ok(Err(status)) => {
-                self.network
-                    .peers
-                    .failed(self.id, &self.name, status.message());
-                Err(Unreachable::new(&status).into())
-            }
+            Ok(response) => Ok(self.record_response(response)?),
             Err(_) => Err(E::from(Timeout {
                 action,
                 id: self.network.identity.id().0,
@@ -171,35 +261,27 @@ impl RaftPeer {
 }
 
 impl RaftNetwork<TypeConfig> for RaftPeer {
+    /// openraft applies the timeout of this call itself.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         if self.network.peers.is_suppressed(self.id) {
             let reason = AnyError::error("leadership is being handed over");
             return Err(Unreachable::new(&reason).into());
         }
-        let mut client = self.client(ChannelKind::Raft)?;
-        let request = || pb::AppendEntriesRequest {
-            header: self.header(),
-            vote: Some(rpc.vote.into()),
-            previous: rpc.prev_log_id.map(Into::into),
-            entries: rpc.entries.iter().map(Into::into).collect(),
-            committed: rpc.leader_commit.map(Into::into),
-            acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
+        let last = rpc.entries.last().map(|entry| entry.log_id);
+        let (response, sent) = match last {
+            None => (self.append_call(&rpc)?.await, None),
+            Some(_) => self.send_entries(&rpc).await?,
         };
-        let call = async {
-            match client.append_entries(request()).await {
-                Err(status) if status.code() == tonic::Code::InvalidArgument => {
-                    client.append_entries(for_version_1(request())).await
-                }
-                outcome => outcome,
+        let outcome = match append_outcome(self.record_response(response)?) {
+            Some(AppendEntriesResponse::Success) if sent < last => {
+                AppendEntriesResponse::PartialSuccess(sent)
             }
+            outcome => outcome.ok_or_else(|| malformed("append"))?,
         };
-        let response =
-            self.call_with_timeout::<_, RpcError>(&option, RPCTypes::AppendEntries, call);
-        let outcome = append_outcome(response.await?).ok_or_else(|| malformed("append"))?;
         self.record_acknowledged(&rpc, &outcome);
         Ok(outcome)
     }
@@ -216,7 +298,8 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             last_log_id: rpc.last_log_id.map(Into::into),
         };
         let call = client.vote(request);
-        let response = self.call_with_timeout::<_, RpcError>(&option, RPCTypes::Vote, call);
+        let response =
+            self.call_with_timeout::<_, RpcError>(option.hard_ttl(), RPCTypes::Vote, call);
         let response = response.await?;
         let vote: Vote = response.vote.ok_or_else(|| malformed("vote"))?.into();
         Ok(VoteResponse {
@@ -239,9 +322,10 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             vote: Some(vote.into()),
             size: snapshot.snapshot.len() as u64,
         };
+        let limit = option.hard_ttl() + Duration::from_secs(head.size / MIN_BYTES_PER_SECOND);
         let call = client.install_snapshot(iter(chunks(head, *snapshot.snapshot)));
         let response =
-            self.call_with_timeout::<_, SnapshotRpcError>(&option, RPCTypes::InstallSnapshot, call);
+            self.call_with_timeout::<_, SnapshotRpcError>(limit, RPCTypes::InstallSnapshot, call);
         let response = tokio::select! {
             response = response => response?,
             closed = cancel => return Err(closed.into()),
@@ -297,81 +381,4 @@ fn malformed(what: impl fmt::Display) -> NetworkError {
     NetworkError::new(&AnyError::error(format!(
         "the answer to {what} is incomplete"
     )))
-}
-
-// === impl Reachability ===
-
-/// Tracks which peers fail to respond and why, so that each outage is logged once and not on every
-/// attempt.
-#[derive(Debug, Default)]
-pub(crate) struct Reachability {
-    unreachable: Mutex<BTreeMap<u64, String>>,
-    /// Peers to which this leader currently sends no `AppendEntries`.
-    suppressed: Mutex<BTreeSet<u64>>,
-    /// When each peer last responded.
-    last_responses: Mutex<BTreeMap<u64, Instant>>,
-}
-
-/// Ends the suppression when dropped; see [`Reachability::suppress_appends`].
-pub(crate) struct SuppressGuard<'a>(&'a Reachability);
-
-impl Drop for SuppressGuard<'_> {
-    fn drop(&mut self) {
-        self.0.suppressed.lock().clear();
-    }
-}
-
-impl Reachability {
-    /// Withholds log entries and heartbeats from exactly these peers until the guard is dropped.
-    pub(crate) fn suppress_appends(&self, peers: BTreeSet<u64>) -> SuppressGuard<'_> {
-        *self.suppressed.lock() = peers;
-        SuppressGuard(self)
-    }
-
-    fn is_suppressed(&self, id: u64) -> bool {
-        self.suppressed.lock().contains(&id)
-    }
-
-    pub(crate) fn last_response(&self, id: u64) -> Option<Instant> {
-        self.last_responses.lock().get(&id).copied()
-    }
-
-    pub(crate) fn reached(&self, id: u64, peer: &str) {
-        self.last_responses.lock().insert(id, Instant::now());
-        if self.unreachable.lock().remove(&id).is_some() {
-            tracing::info!(
-                event = "peer_reachable",
-                id,
-                peer,
-                "Peer is reachable again"
-            );
-        }
-    }
-
-    /// Why the last request to the peer failed. Empty if it succeeded or there was none.
-    pub(crate) fn problem(&self, id: u64) -> String {
-        self.unreachable
-            .lock()
-            .get(&id)
-            .cloned()
-            .unwrap_or_default()
-    }
-
-    /// Whether the last request to the peer failed.
-    pub(crate) fn is_unreachable(&self, id: u64) -> bool {
-        self.unreachable.lock().contains_key(&id)
-    }
-
-    pub(crate) fn failed(&self, id: u64, peer: &str, reason: &str) {
-        let known = self.unreachable.lock().insert(id, reason.to_owned());
-        if known.as_deref() != Some(reason) {
-            tracing::warn!(
-                event = "peer_unreachable",
-                id,
-                peer,
-                reason,
-                "Peer is unreachable"
-            );
-        }
-    }
 }

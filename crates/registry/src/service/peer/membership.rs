@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use super::gate::PeerGate;
 use crate::caller::Caller;
 use crate::cluster::{Core, Leader, ReadCoalescer, not_the_leader, proof_of_leadership};
+use crate::incarnation::restart_leases;
 use crate::joining::is_member;
 use crate::leader::{AddressCheck, AdminOperations, MembershipManager, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
@@ -168,6 +169,7 @@ impl membership_server::Membership for MembershipService {
             let identity = &self.core.identity;
             identity.warn_of_other_cluster(&hello.name, &hello.cluster, theirs);
         }
+        self.core.check_disk()?;
         let is_member = is_member(&self.core).await;
         let is_member = is_member.map_err(|error| Status::unavailable(error.to_string()))?;
         let cluster = self.core.cluster().filter(|_| is_member);
@@ -272,6 +274,7 @@ impl membership_server::Membership for MembershipService {
                 renewed: false,
                 removed: true,
                 still_votes: !self.core.is_leader() || self.membership.may_need(from),
+                committed: 0,
             }));
         }
         let from = self.follower(&caller, request.header)?;
@@ -279,11 +282,32 @@ impl membership_server::Membership for MembershipService {
         let incarnation = Incarnation(request.incarnation);
         let liveness = &self.membership.liveness;
         let renewal = liveness.renew(from, incarnation, request.drained);
-        Ok(Response::new(pb::RenewResponse {
-            renewed: renewal.await? == RenewalOutcome::Renewed,
-            removed: false,
-            still_votes: false,
-        }))
+        let mut response = pb::RenewResponse::default();
+        if let RenewalOutcome::Renewed { committed } = renewal.await? {
+            (response.renewed, response.committed) = (true, committed);
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn fetch(
+        &self,
+        request: Request<pb::FetchRequest>,
+    ) -> Result<Response<pb::FetchResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let request = request.into_inner();
+        let from = self.follower(&caller, request.header)?;
+        let entries = self.core.serve_fetch(from, request.applied).await?;
+        let entries = entries.iter().map(Into::into).collect();
+        Ok(Response::new(pb::FetchResponse { entries }))
+    }
+
+    async fn restart_leases(
+        &self,
+        request: Request<pb::RestartLeasesRequest>,
+    ) -> Result<Response<pb::RestartLeasesResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        self.gate.member(&caller, request.into_inner().header)?;
+        restart_leases(&self.core).map(Response::new)
     }
 
     async fn change(

@@ -61,6 +61,7 @@ impl RaftService {
         }
         self.gate.check_voter(caller, from).await?;
         self.check_removed(from, vote)?;
+        self.core.check_disk()?;
         self.core.identity.check_or_adopt(header).await
     }
 

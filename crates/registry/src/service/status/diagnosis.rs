@@ -116,7 +116,9 @@ impl Diagnosis<'_> {
             ..
         } = node;
         let down = format!("{name} is down or cut off ({address}: {problem})");
+        let report = self.reports.get(&node.id);
         match (self.is_reachable(node), has_leader) {
+            _ if matches!(report, Some(MemberReport::Received(own)) if own.has_fault) => None,
             (false, false) => Some(down),
             (false, true) => Some(format!(
                 "{down}: start it or fix the connection; if it is permanently lost, run \"switchyard cluster \

@@ -18,6 +18,7 @@ mod systemd;
 mod upgrade;
 mod uplink_loops;
 mod uplink_losses;
+mod verdict;
 
 use std::fs::File;
 

@@ -1,0 +1,57 @@
+//! Measures for how long the running storage job has waited for the disk.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::tasks::BackgroundTasks;
+
+/// A stall of this length is a fault. Shorter ones are common on network storage.
+pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The age of the running storage job. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DiskStall {
+    /// Counts the starts and the ends of jobs, so it is odd while one runs.
+    steps: Arc<AtomicU64>,
+    age: watch::Sender<Duration>,
+}
+
+impl DiskStall {
+    /// Runs `job`. Jobs must not overlap.
+    pub(super) fn during(&self, job: impl FnOnce()) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
+        job();
+        self.steps.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Zero if no job runs, or it has only just begun.
+    pub(crate) fn age(&self) -> Duration {
+        *self.age.borrow()
+    }
+
+    /// Waits until one job has run for `limit`.
+    pub(crate) async fn until(&self, limit: Duration) {
+        // Cannot fail: `self` holds the sender.
+        let _ = self.age.subscribe().wait_for(|age| *age >= limit).await;
+    }
+
+    /// Keeps the age up to date. It counts samples, so that a suspension of the whole process is
+    /// not blamed on the disk. Never returns.
+    pub(crate) async fn monitor(self, tasks: BackgroundTasks) {
+        let mut seen = 0;
+        loop {
+            let before = std::mem::replace(&mut seen, self.steps.load(Ordering::Relaxed));
+            let next = match seen == before && seen % 2 == 1 {
+                true => self.age() + SAMPLE_INTERVAL,
+                false => Duration::ZERO,
+            };
+            self.age
+                .send_if_modified(|age| std::mem::replace(age, next) != next);
+            tasks.next_tick(SAMPLE_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The methods of [`Registry`] for faults of this node (contract R8).
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::Registry;
+use crate::NodeId;
+use crate::cluster::{Fitness, MemberReport, NodeFault};
+
+impl Registry {
+    /// This node's fault, and whether it has withdrawn.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn fitness(&self) -> &Fitness {
+        &self.core.fitness
+    }
+
+    /// For how long the running read or write of the log has waited for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_stall(&self) -> Duration {
+        self.core.store.stall.age()
+    }
+
+    /// Whether this node's clients should try the others. While all wait for their disks, none is
+    /// better off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.view(|view| view.is_isolated(Instant::now())) && !self.core.quorum.is_cluster_stalled()
+    }
+
+    /// Whether another node is joined, in service and without a fault. `None` if that is not known,
+    /// or the cluster may have no quorum.
+    #[doc(hidden)]
+    pub fn has_successor(&self) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(async move {
+            if !self.fitness().is_left_behind() {
+                self.confirm().await.ok()?;
+            }
+            let mut otherwise = Some(false);
+            for (id, report) in self
+                .core
+                .collect_reports(self.core.config.timings.election_max)
+                .await
+            {
+                match report {
+                    _ if NodeId(id) == self.node_id()
+                        || self.routes().node(NodeId(id)).is_none() => {}
+                    MemberReport::Received(other) if other.drained || other.has_fault => {}
+                    MemberReport::Received(_) | MemberReport::Unsupported => return Some(true),
+                    MemberReport::Missing(_) => otherwise = None,
+                }
+            }
+            otherwise
+        })
+    }
+
+    /// The fault that keeps this node from storing or receiving the log, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_fault(&self) -> Option<NodeFault> {
+        if self.core.check_disk().is_err() {
+            let dir = self.core.config.data_dir.display();
+            return Some(NodeFault {
+                condition: "disk",
+                reason: format!(
+                    "its disk has stalled: a write to {dir} does not finish; check that disk"
+                ),
+            });
+        }
+        self.fitness().is_left_behind().then(|| NodeFault {
+            condition: "caught up",
+            reason:
+                "it cannot keep up with the leader's log: check the network from the leader to it"
+                    .to_owned(),
+        })
+    }
+}
