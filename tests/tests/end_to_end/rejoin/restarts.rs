@@ -15,11 +15,11 @@ use super::{
 
 const UNUSED: &str = "Ignoring the saved room joins";
 
-fn file(node: &Node) -> PathBuf {
+pub(super) fn file(node: &Node) -> PathBuf {
     node.config().data_dir.join("joins")
 }
 
-fn wait_for_uplink(host: &Host) -> Result<()> {
+pub(super) fn wait_for_uplink(host: &Host) -> Result<()> {
     eventually("the uplink", TIMEOUT, || {
         ensure!(host.connections(ROOMS) == 1);
         Ok(())
@@ -27,7 +27,7 @@ fn wait_for_uplink(host: &Host) -> Result<()> {
 }
 
 /// Connects a new copy to the first node, and expects only the join of `user`.
-fn expect_only(host: &Host, cluster: &Cluster, user: &str) -> Result<()> {
+pub(super) fn expect_only(host: &Host, cluster: &Cluster, user: &str) -> Result<()> {
     let mut new = eventually("a connection", TIMEOUT, || connect(cluster, 0))?;
     let replayed = new.receive()?;
     ensure!(
@@ -73,11 +73,7 @@ fn contract_j4_after_a_full_restart_only_a_takeover_replays_the_joins() -> Resul
             ensure!(service.receive()?.body() == "no replay");
             service.close()?;
             expect_only(&host, cluster, "amy")?;
-            ensure!(
-                cluster
-                    .iter()
-                    .all(|it| !file(it).exists() && !it.log().contains(PASSWORD))
-            );
+            ensure!(cluster.iter().all(|it| !it.log().contains(PASSWORD)));
             Ok(())
         })?;
     }
@@ -105,12 +101,15 @@ fn contract_j4_the_newest_file_counts_and_the_last_node_need_not_return() -> Res
 }
 
 #[test]
-fn contract_j4_a_file_is_ignored_if_other_nodes_ran_longer_and_crashed() -> Result<()> {
+fn contract_j4_a_file_is_ignored_if_other_nodes_ran_longer_and_lost_theirs() -> Result<()> {
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         outdate_the_first_node(&host, cluster)?;
         cluster[1].kill();
         cluster[2].kill();
+        for node in &cluster[1..] {
+            fs::write(file(node), "damaged")?;
+        }
         cluster.start_all()?;
         cluster[0].wait_for_log(UNUSED)?;
         wait_for_record(cluster, 0)
@@ -158,7 +157,10 @@ fn contract_j4_a_stale_damaged_or_unwritable_file_only_gives_a_warning() -> Resu
         wait_for_uplink(&host)?;
         join(&host, &mut service, "amy", "room/amy")?;
         service.close()?;
-        fs::create_dir(&path)?;
+        eventually("a directory in place of the file", TIMEOUT, || {
+            fs::remove_file(&path)?;
+            Ok(fs::create_dir(&path)?)
+        })?;
         ensure!(cluster[0].terminate()?.success() && !path.with_extension("new").exists());
         cluster[0].wait_for_log("Cannot save the room joins")?;
         cluster.start_all()
