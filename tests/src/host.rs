@@ -44,6 +44,8 @@ pub enum HostFailure {
     None,
     /// It closes new connections at once.
     Down,
+    /// It handles nothing until this ends, as a paused process.
+    Frozen,
     /// It reads stanzas and discards them, as a proxy does whose server is gone.
     Discarding,
     /// It returns a component's messages to itself on any connection, as ejabberd does.
@@ -62,6 +64,8 @@ struct State {
     returned: Mutex<usize>,
     /// The last such message that it has not.
     ignored: Mutex<Option<Element>>,
+    /// The session checks (contract J3) that no test has taken. A client shows none of them.
+    session_checks: Mutex<Vec<Element>>,
     second: SecondConnection,
     /// How often a domain's last connection has closed.
     gaps: Mutex<u64>,
@@ -106,6 +110,7 @@ impl Host {
             failure: Mutex::default(),
             returned: Mutex::default(),
             ignored: Mutex::default(),
+            session_checks: Mutex::default(),
             gaps: Mutex::default(),
             greeting: greeting.to_owned(),
             connected: Mutex::default(),
@@ -196,6 +201,12 @@ impl Host {
         self.received.lock().recv_timeout(timeout).ok()
     }
 
+    /// Takes the session checks that have arrived. [`Self::receive`] omits them.
+    #[must_use]
+    pub fn take_session_checks(&self) -> Vec<Element> {
+        std::mem::take(&mut self.state.session_checks.lock())
+    }
+
     /// Ends all connections, as a restart does.
     ///
     /// # Errors
@@ -262,7 +273,14 @@ impl Host {
 }
 
 impl State {
+    fn wait_while_frozen(&self) {
+        while *self.failure.lock() == HostFailure::Frozen {
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
     fn serve(&self, mut socket: TcpStream) -> Result<()> {
+        self.wait_while_frozen();
         ensure!(*self.failure.lock() != HostFailure::Down);
         let mut reader = StreamReader::new(socket.try_clone()?);
         let domain = reader.header(TIMEOUT)?.attribute("to").to_owned();
@@ -326,6 +344,7 @@ impl State {
             let Some(element) = element else {
                 continue;
             };
+            self.wait_while_frozen();
             let failure = *self.failure.lock();
             if failure == HostFailure::Discarding {
                 continue;
@@ -373,6 +392,11 @@ impl State {
                 };
                 let _closed = (&**chosen).write_all(element.raw.as_ref());
                 *returned += 1;
+                continue;
+            }
+            let marks = ["type", "id"].map(|name| element.attribute(name));
+            if marks == ["groupchat", "switchyard-rejoin"] && element.children.is_empty() {
+                self.session_checks.lock().push(element);
                 continue;
             }
             // The test may have ended.
