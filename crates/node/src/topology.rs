@@ -37,6 +37,12 @@ pub(crate) trait Topology: Send + Sync {
     /// every node.
     fn revision(&self) -> u64;
 
+    /// Whether `node` is reachable, and still in the incarnation that it had at `revision`.
+    fn has_survived(&self, node: NodeId, revision: u64) -> bool;
+
+    /// Whether other nodes may serve `domain` in ways that this one cannot see.
+    fn is_impaired(&self, domain: &Domain) -> bool;
+
     /// How many live nodes have a lower id than this one.
     fn node_rank(&self) -> u32;
 
@@ -111,6 +117,21 @@ impl Topology for LiveTopology {
 
     fn revision(&self) -> u64 {
         self.registry.revision()
+    }
+
+    fn has_survived(&self, node: NodeId, revision: u64) -> bool {
+        self.registry.routes().node(node).is_some_and(|info| {
+            let peers = self.peers.get();
+            let link = peers.and_then(|peers| peers.link(node, info.incarnation));
+            info.incarnation.0 <= revision && link.is_none_or(|link| !link.is_down())
+        })
+    }
+
+    fn is_impaired(&self, domain: &Domain) -> bool {
+        let claims = self.registry.claims();
+        !self.has_lease()
+            || claims.declared().is_missing_here(domain.as_str())
+            || self.registry.fitness().fault().is_some() && self.registry.routes().nodes().len() > 1
     }
 
     fn node_rank(&self) -> u32 {

@@ -1,6 +1,9 @@
 //! Users stay in their rooms when the instance changes (contract J).
 
 mod congestion;
+mod crashes;
+mod gaps;
+mod impaired;
 mod reloads;
 mod restarts;
 

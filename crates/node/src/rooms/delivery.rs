@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::guards::gates::ReleasedDelivery;
 use super::join::{CrashCount, JoinLocation};
-use super::presence::{Occupant, UserRequest};
+use super::presence::{Occupant, UserRequest, is_inconclusive_check};
 use super::rejoin::{Rejoin, RoomRouter};
 use super::state::Rooms;
 use crate::instances::{InstanceStreamId, LocalInstance};
@@ -101,6 +101,10 @@ impl Rejoin {
         };
         let was_steady = is_steady(&self.state.lock().rooms);
         let mut requests = requests_in(&delivery, instance, was_steady);
+        let has_discards = delivery
+            .stanzas()
+            .iter()
+            .any(|stanza| is_inconclusive_check(&delivery.bytes, stanza));
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
         // The lock is held throughout, so that the instance's response finds the join in the
@@ -139,8 +143,9 @@ impl Rejoin {
                 .iter()
                 .map(|(user, request)| rooms.gate_for(user, request, stream));
             // Replayed joins can fill the outbox, which must not make other stanzas bounce.
-            let is_diverted =
-                gates.any(|gate| gate.is_some()) || outbox.is_at_hard_limit() && !is_steady(rooms);
+            let is_diverted = has_discards
+                || gates.any(|gate| gate.is_some())
+                || outbox.is_at_hard_limit() && !is_steady(rooms);
             let result = match domains.first().filter(|_| is_diverted) {
                 Some(domain) => T::divert(delivery, outbox, |kept| {
                     hold(router, rooms, (domain, stream), kept)
@@ -201,14 +206,18 @@ fn hold(
         router.adopt(delivery.unframed());
     }
     let bytes = delivery.bytes.clone();
-    let parts = split(delivery, |stanza| {
+    let gate_of = |stanza: &Stanza| {
         let (occupant, request) = UserRequest::parse(&bytes, stanza)?;
         let join = rooms.gate_for(&occupant, &request, stream)?;
         // Each waits for its own time.
         Some((stanza.span.start, join.clone(), occupant))
+    };
+    let parts = split(delivery, |stanza| {
+        (gate_of(stanza), is_inconclusive_check(&bytes, stanza))
     });
-    for (gate, mut delivery) in parts {
+    for ((gate, is_discarded), mut delivery) in parts {
         match gate {
+            _ if is_discarded => router.discard(&delivery, "the user stays in the room"),
             Some((_, join, occupant)) => {
                 // A slice would keep its whole read buffer.
                 delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);

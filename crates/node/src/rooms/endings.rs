@@ -1,5 +1,5 @@
 //! Tells users of ended joins: their own, once they can be reached (contract J3), and those of
-//! others that no room announces (J5).
+//! others that no room announces (J5). Also finds the sessions that have ended unnoticed.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::departures::DELAY;
+use super::guards::sessions::CheckSender;
 use super::join::{Join, JoinPhase};
 use super::presence::{Occupant, RoomNotice};
 use super::state::Rooms;
@@ -51,6 +52,52 @@ impl Rooms {
     pub(super) fn is_in_room(&self, occupant: &Occupant) -> bool {
         let join = self.record.find(occupant);
         join.is_some_and(|it| it.phase != JoinPhase::Refused)
+    }
+
+    /// This node has filled its record. `is_full_restart` is true if no node was serving.
+    pub(super) fn note_start(&mut self, is_full_restart: bool) {
+        for domain in self.domains.values_mut() {
+            domain.sessions.note_start(is_full_restart);
+        }
+    }
+
+    /// Sends some of the session checks that are due, and returns when to continue. `is_clear` is as
+    /// for [`Self::tell_departures`].
+    pub(crate) fn check_sessions(
+        &mut self,
+        is_clear: &mut dyn FnMut(&Occupant) -> bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let steps = self.domains.values_mut().filter_map(|domain| {
+            let check = |id, sender| {
+                let Some(join) = self
+                    .record
+                    .get(id)
+                    .filter(|join| join.phase != JoinPhase::Refused)
+                else {
+                    return true;
+                };
+                // The bounce must find the user in the room.
+                let instance = domain
+                    .members
+                    .iter()
+                    .find(|member| member.is_connected && member.is_at(&join.location));
+                let Some(instance) = instance.filter(|_| join.phase == JoinPhase::Joined) else {
+                    return false;
+                };
+                let is_sender = sender == CheckSender::Holder(self.own)
+                    || sender == CheckSender::InstanceNode && instance.is_local;
+                if is_sender {
+                    if !is_clear(&join.occupant) {
+                        return false;
+                    }
+                    self.output.to_users.push(join.occupant.session_check());
+                }
+                true
+            };
+            domain.sessions.step(check, now)
+        });
+        steps.min()
     }
 
     /// Tells some occupants who has gone, and returns when to continue. `is_clear` says whether a

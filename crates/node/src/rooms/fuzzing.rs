@@ -93,7 +93,9 @@ impl RoomsDriver {
             serving: &|_| Some(0),
             revision: self.connection,
             is_settled: true,
-            is_cut_off: false,
+            is_impaired: false,
+            uplinks: Vec::new(),
+            has_node_survived: &|_| true,
             node_rank: 0,
         };
         let domains: Vec<Domain> = self.rooms.domains().map(|it| it.0.clone()).collect();

@@ -92,7 +92,24 @@ pub(crate) enum JoinChange {
     End(JoinId, InstanceStreamId),
 }
 
+impl JoinId {
+    /// The id for the [unsent leave](Join::is_unsent_leave) of this join. It precedes the user's next
+    /// join, and no join has it, because node ids have 48 bits.
+    pub(super) const fn of_unsent_leave(self) -> Self {
+        Self {
+            time: self.time,
+            node: NodeId(self.node.0 | 1 << 63),
+        }
+    }
+}
+
 impl Join {
+    /// Whether it only stands for a leave that its instance may have missed. As a refused join, it is
+    /// copied and saved, and no release replays it.
+    pub(super) fn is_unsent_leave(&self) -> bool {
+        (self.phase, self.exposure) == (JoinPhase::Refused, Exposure::Unsent)
+    }
+
     /// Its stream, and the bare JID of its user.
     pub(super) fn stream_and_user(&self) -> (InstanceStreamId, Box<str>) {
         (self.location.stream, self.occupant.bare_user().into())

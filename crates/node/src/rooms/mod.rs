@@ -44,5 +44,5 @@ pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use restart::RecordKeeper;
 pub(crate) use state::Rooms;
-pub(crate) use view::{DomainView, RoomInstance};
+pub(crate) use view::{DomainView, OpenUplink, RoomInstance};
 pub(crate) use watch::PresenceSource;

@@ -126,7 +126,9 @@ impl World {
             serving: &|it: &Occupant| serving(policy, table, (&it.user, &it.room)),
             revision: self.revisions[node] as u64,
             is_settled: true,
-            is_cut_off: self.is_cut_off,
+            is_impaired: false,
+            uplinks: Vec::from_iter(self.is_cut_off.then_some(None)),
+            has_node_survived: &|_| true,
             node_rank: node as u32,
         };
         act(&mut self.nodes[node], &view, self.now);

@@ -9,7 +9,7 @@ use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::departures::Departures;
-use super::join::{Join, JoinId, JoinPhase};
+use super::join::{Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::{Occupant, RoomNotice};
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
@@ -41,6 +41,7 @@ pub(super) struct Notices {
 
 struct EndedJoin {
     id: JoinId,
+    location: JoinLocation,
     /// Present while the other occupants may still list it.
     nick: Option<Arc<str>>,
     /// The stream whose room had accepted it, and announces its leave.
@@ -52,6 +53,7 @@ impl Notices {
     pub(super) fn ended(&mut self, join: &Join, was_listed: bool) {
         let ended = EndedJoin {
             id: join.id,
+            location: join.location,
             nick: was_listed.then(|| join.presence.nick.clone()).flatten(),
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
         };
@@ -94,6 +96,13 @@ impl Notices {
                 false => self.unanswered.push_back((reached, occupant)),
             }
         }
+    }
+
+    /// The last join of `occupant`, if it has ended recently.
+    pub(super) fn last_join(&self, occupant: &Occupant) -> Option<(JoinId, JoinLocation)> {
+        self.ended
+            .get(occupant)
+            .map(|ended| (ended.id, ended.location))
     }
 
     pub(super) fn has_ended(&self, occupant: &Occupant) -> bool {

@@ -27,6 +27,7 @@ const OVERRIDE_DELAY: Duration = Duration::from_secs(2);
 /// How long after a move the old instance can still receive stanzas that were routed before it.
 const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(3);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between nodes that report a lost join, so that a user normally gets one notice.
 const STAGGER: Duration = Duration::from_millis(500);
 /// After `hold` and this time, a join that a connected instance has not taken ends. Its node runs
@@ -40,14 +41,21 @@ impl Rooms {
         let Some(state) = self.domains.get_mut(domain) else {
             return;
         };
+        let uplinks = (!view.is_impaired).then_some(&*view.uplinks);
+        if state.sessions.observe(self.own, uplinks) {
+            state.sessions.request(state.joins.keys().copied(), now);
+        }
+        let was_impaired = state.impaired_until.is_some();
+        state.impaired_until = view.is_impaired.then_some(now + IMPAIRED_INTERVAL);
         let is_unchanged = state.members == view.members
-            && (state.is_settled, state.is_cut_off) == (view.is_settled, view.is_cut_off);
+            && was_impaired == view.is_impaired
+            && (state.is_settled, state.is_cut_off) == (view.is_settled, view.is_cut_off());
         let mut ids: Vec<JoinId> = if is_unchanged {
             let due = state.due.iter().take_while(|(at, _)| *at <= now);
             due.map(|(_, id)| *id).collect()
         } else {
             state.members.clone_from(&view.members);
-            (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off);
+            (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off());
             state.joins.keys().copied().collect()
         };
         ids.sort_unstable();
@@ -83,11 +91,15 @@ impl Rooms {
             injected.is_some_and(|it| now < it.at + IN_FLIGHT_WINDOW)
                 && (view.policy == Policy::Local || view.target_instance(it) != Some(member))
         };
+        // A frozen table does not show the instance that has taken the join since.
+        let is_out_of_sight =
+            |join: &Join| view.is_impaired && view.revision < join.location.revision;
         let Some(first) = self.record.find(occupant).cloned() else {
             return;
         };
         let is_orphan = view.current_instance(&first.location).is_none();
         if !self.is_on_other_stream(occupant, member.stream)
+            || is_out_of_sight(&first)
             || !is_orphan && is_stale(self, occupant)
         {
             return;
@@ -111,6 +123,7 @@ impl Rooms {
                 };
                 (it.location.stream, it.phase != JoinPhase::Refused)
                     == (first.location.stream, true)
+                    && !is_out_of_sight(it)
                     && (has_same_route
                         || is_orphan && view.target_instance(&it.occupant) == Some(member))
             };
@@ -126,20 +139,22 @@ impl Rooms {
         let is_connected = instance.is_some_and(|it| it.is_connected);
         let is_here = is_connected && instance.is_some_and(|it| it.is_local);
         let timeout = match join.phase {
+            _ if view.is_impaired => None,
             JoinPhase::Joined => None,
             JoinPhase::Replayed => is_connected.then_some(REPLAY_TIMEOUT),
             JoinPhase::Requested | JoinPhase::Refused => Some(UNCONFIRMED_TIMEOUT),
         };
         // No instance can return without a quorum or a required uplink.
-        let is_overdue = !is_connected && view.is_settled && !view.is_cut_off;
+        let is_outage = view.is_impaired || view.is_cut_off();
+        let is_overdue = !is_connected && view.is_settled && !is_outage;
         let (unconfirmed, withheld) = self.update_progress(join.id, |it| {
             let since = |known: Option<Instant>, holds: bool| holds.then(|| known.unwrap_or(now));
             it.unconfirmed_since = since(it.unconfirmed_since, timeout.is_some());
+            if it.lost_at.is_none() || is_connected {
+                it.is_lost_in_outage = !is_connected && is_outage;
+            }
             it.lost_at = since(it.lost_at, !is_connected);
             it.orphaned_since = since(it.orphaned_since, is_overdue);
-            let outage = it.cut_off_since.map(|at| now.duration_since(at));
-            it.needs_session_check |= outage.is_some_and(|it| it >= join.location.hold);
-            it.cut_off_since = since(it.cut_off_since, view.is_cut_off);
             it.withheld.take_if(|(at, _)| *at <= now && !is_connected);
             let unconfirmed = it.unconfirmed_since.zip(timeout).map(|it| it.0 + it.1);
             (unconfirmed, it.withheld.as_ref().map(|(at, _)| *at))
@@ -158,20 +173,16 @@ impl Rooms {
             self.gates.open(join, Some(join.location.stream));
             self.replays.end(join);
         }
+        if view.is_settled && join.is_unsent_leave() {
+            self.check_unsent_leave(join, view, now);
+        }
         let next = (view.is_settled && join.phase != JoinPhase::Refused)
             .then(|| self.check_location(join, view, now))
             .flatten();
         let join = self.record.get(join.id)?.clone();
         let follow_up = match join.phase {
             JoinPhase::Replayed => self.check_replay(&join, now),
-            JoinPhase::Joined if is_connected && !view.is_cut_off => {
-                let needs_check =
-                    self.update_progress(join.id, |it| std::mem::take(&mut it.needs_session_check));
-                if needs_check && is_here {
-                    self.output.to_users.push(join.occupant.session_check());
-                }
-                self.check_query(&join, now)
-            }
+            JoinPhase::Joined if is_connected && !view.is_cut_off() => self.check_query(&join, now),
             _ => None,
         };
         deadline.into_iter().chain(next).chain(follow_up).min()
@@ -193,6 +204,7 @@ impl Rooms {
             .or_else(|| view.target_instance(&join.occupant));
         let deferred = self.update_progress(join.id, |it| it.deferred_since.take());
         match wanted.filter(|it| it.is_local) {
+            Some(member) if view.is_impaired && member.rejoin.is_none() => None,
             Some(member) if member.stream == join.location.stream => {
                 // A replay can be lost with the connection of a stream that resumes.
                 let is_followed = member.connection == join.location.connection
@@ -241,6 +253,7 @@ impl Rooms {
         let Some(hold) = member.rejoin else {
             // Without `rejoin`, the instance's traffic would not update the record.
             return match member.stream == join.location.stream {
+                _ if view.is_impaired => {}
                 true => self.end(join, now),
                 false => self.end_and_notify(join, now),
             };

@@ -15,7 +15,7 @@ use crate::instances::InstanceStreamId;
 
 /// At least this many ended joins are remembered, so that a node with an old copy cannot bring them
 /// back.
-const MIN_ENDED: usize = 64 * 1024;
+pub(super) const MIN_ENDED: usize = 64 * 1024;
 /// A record counts as full with less than this part of its limit free.
 const FULL_PART: usize = 100;
 
@@ -150,6 +150,13 @@ impl JoinRecord {
     pub(super) fn is_steady(&self, domain: &Domain, stream: InstanceStreamId) -> bool {
         let mut places = self.places.get(domain).into_iter().flat_map(HashMap::keys);
         places.all(|it| *it == Some(stream))
+    }
+
+    /// Whether a join of `domain` is being replayed.
+    pub(super) fn has_replays(&self, domain: &Domain) -> bool {
+        self.places
+            .get(domain)
+            .is_some_and(|places| places.contains_key(&None))
     }
 
     /// The id for a join at wall-clock `time`.

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -117,9 +118,9 @@ impl Rejoin {
             let due = self.with_rooms(router, |joins| {
                 self.reconcile(router, joins);
                 let removal = joins.rooms.resend_removals(Instant::now());
-                let departure = tell_departures(router, &mut joins.rooms);
+                let paced = send_paced(router, &mut joins.rooms);
                 let checks = joins.rooms.domains().filter_map(|(_, due)| due);
-                checks.chain(removal).chain(departure).min()
+                checks.chain(removal).chain(paced).min()
             });
             tokio::select! {
                 () = self.changes.changed(changes) => {}
@@ -150,6 +151,11 @@ impl Rejoin {
         let rooms = &self.state.lock().rooms;
         let domains = rooms.domains().filter(|_| rooms.is_full());
         domains.map(|it| it.0.clone()).collect()
+    }
+
+    /// See [`Rooms::overdue_replays`].
+    pub(crate) fn overdue_replays(&self, age: Duration) -> Vec<(Domain, usize)> {
+        self.state.lock().rooms.overdue_replays(age, Instant::now())
     }
 
     /// Runs `change` under the lock, and sends its output.
@@ -253,8 +259,8 @@ impl Rejoin {
     }
 }
 
-/// Calls [`Rooms::tell_departures`], and looks at each route once.
-fn tell_departures(router: &dyn RoomRouter, rooms: &mut Rooms) -> Option<Instant> {
+/// Sends departures and session checks, and looks at each route once. Returns when to continue.
+fn send_paced(router: &dyn RoomRouter, rooms: &mut Rooms) -> Option<Instant> {
     let mut routes = HashMap::new();
     let mut is_clear = |occupant: &Occupant| {
         let Ok(server) = jid::prepared_domain(occupant.user.as_bytes()) else {
@@ -263,7 +269,9 @@ fn tell_departures(router: &dyn RoomRouter, rooms: &mut Rooms) -> Option<Instant
         let route = routes.entry((occupant.domain.clone(), server));
         *route.or_insert_with_key(|(from, to)| router.is_clear(from, to))
     };
-    rooms.tell_departures(&mut is_clear, Instant::now())
+    let departure = rooms.tell_departures(&mut is_clear, Instant::now());
+    let check = rooms.check_sessions(&mut is_clear, Instant::now());
+    departure.into_iter().chain(check).min()
 }
 
 pub(super) fn concat<'a>(stanzas: impl ExactSizeIterator<Item = &'a Bytes>) -> (Bytes, u32) {

@@ -24,12 +24,14 @@ use super::{Join, JoinChange, JoinId, JoinLocation, JoinPhase, Occupant, Presenc
 use crate::instances::{InstanceStreamId, millis};
 
 /// Changes are added to a request until it reaches this size.
-const REQUEST_BYTES: usize = 128 * 1024;
+pub(super) const REQUEST_BYTES: usize = 128 * 1024;
 const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
 /// The most that the numbers and field headers of one change take.
 const FIELD_BYTES: usize = 192;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The same for a member without a lease.
+const ABSENT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Sends this node's changes to each other node, and merges theirs.
 #[derive(Clone)]
@@ -59,7 +61,8 @@ impl Replication {
         JoinsServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    /// Runs one sender for each other node.
+    /// Runs one sender for each other node. It continues for a member that has lost its lease, which
+    /// may still have instances and must learn that their joins have moved.
     pub(crate) async fn run(self) -> Infallible {
         let mut events = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
@@ -75,7 +78,6 @@ impl Replication {
                 }
                 NodeEvent::Gone { id, incarnation } => {
                     if senders.get(&id).is_some_and(|it| it.0 == incarnation) {
-                        senders.remove(&id);
                         self.copied.send_modify(|it| _ = it.remove(&id));
                     }
                 }
@@ -98,6 +100,15 @@ impl Replication {
         self.rejoin.state.lock().rooms.head()
     }
 
+    /// Waits for a change after `position`.
+    pub(super) async fn changed(&self, position: u64) {
+        while let seen = self.rejoin.changes.count()
+            && self.head() == position
+        {
+            self.rejoin.changes.changed(seen).await;
+        }
+    }
+
     pub(super) fn merge_all(&self, changes: Vec<proto::Change>) {
         let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
         self.rejoin.with_rooms(&*self.router, |joins| {
@@ -117,6 +128,11 @@ impl Replication {
                 self.rejoin.changes.changed(seen).await;
                 continue;
             }
+            let is_live = || self.registry.routes().node(id).is_some();
+            // The node can lose or regain its lease between two of these reads.
+            if !is_live() && !self.is_absent_member(id, &node) && !is_live() {
+                return;
+            }
             let request = MergeRequest {
                 node: self.registry.node_id().0,
                 changes,
@@ -131,13 +147,27 @@ impl Replication {
                     return self.copied.send_modify(|it| _ = it.remove(&id));
                 }
                 _ => {
-                    sleep(RETRY_INTERVAL).await;
+                    sleep(if is_live() {
+                        RETRY_INTERVAL
+                    } else {
+                        ABSENT_RETRY_INTERVAL
+                    })
+                    .await;
                     continue;
                 }
             };
             self.copied
                 .send_modify(|it| _ = it.entry(id).and_modify(|it| *it = copied));
         }
+    }
+
+    /// False for a removed node, also if a new member has its name.
+    fn is_absent_member(&self, id: NodeId, node: &NodeInfo) -> bool {
+        self.registry
+            .absent_members()
+            .iter()
+            .any(|name| **name == *node.name)
+            && self.registry.members().iter().any(|member| member.id == id)
     }
 
     /// The next request's changes, and the position of its last.

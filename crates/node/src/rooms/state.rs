@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::guards::attempts::Replays;
 use super::guards::gates::Gates;
+use super::guards::sessions::SessionChecks;
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
@@ -71,6 +72,9 @@ pub(super) struct DomainState {
     pub(super) members: Vec<RoomInstance>,
     pub(super) is_settled: bool,
     pub(super) is_cut_off: bool,
+    /// While this node is impaired: when to look again, since no route need change when that ends.
+    pub(super) impaired_until: Option<Instant>,
+    pub(super) sessions: SessionChecks,
     /// A stream that has sent status 201 for a room that was not locked.
     pub(super) creates_open_rooms: Option<InstanceStreamId>,
     /// The last streams that ended with suspects, and whether they left one without a response.
@@ -98,10 +102,8 @@ pub(super) struct JoinProgress {
     pub(super) orphaned_since: Option<Instant>,
     /// When this node first wanted to move it, but had no newer revision.
     pub(super) deferred_since: Option<Instant>,
-    /// When its domain lost its uplinks.
-    pub(super) cut_off_since: Option<Instant>,
-    /// Its user may have gone offline during an outage.
-    pub(super) needs_session_check: bool,
+    /// The cluster had no quorum or no uplink at `lost_at`.
+    pub(super) is_lost_in_outage: bool,
     /// When to ask its room for its features.
     pub(super) query_at: Option<Instant>,
     /// A new presence, which replaces the recorded one when the room accepts it.
@@ -151,7 +153,32 @@ impl Rooms {
     /// The domains that have joins, each with the time of its next check.
     pub(crate) fn domains(&self) -> impl Iterator<Item = (&Domain, Option<Instant>)> {
         let domains = self.domains.iter();
-        domains.map(|(domain, it)| (domain, it.due.first().map(|it| it.0)))
+        domains.map(|(domain, state)| {
+            let first = state.due.first().map(|(at, _)| *at);
+            (domain, first.into_iter().chain(state.impaired_until).min())
+        })
+    }
+
+    /// For each domain that has any, the number of replayed joins that have waited for `age`.
+    pub(crate) fn overdue_replays(&self, age: Duration, now: Instant) -> Vec<(Domain, usize)> {
+        let is_overdue = |(id, since): &(&JoinId, &Instant)| {
+            **since + age <= now
+                && self
+                    .record
+                    .get(**id)
+                    .is_some_and(|join| join.phase == JoinPhase::Replayed)
+        };
+        let domains = self
+            .domains
+            .iter()
+            .filter(|(domain, _)| self.record.has_replays(domain));
+        let counts = domains.map(|(domain, state)| {
+            (
+                domain.clone(),
+                state.joins.iter().filter(is_overdue).count(),
+            )
+        });
+        counts.filter(|(_, count)| *count > 0).collect()
     }
 
     /// The position of the latest change.
@@ -258,8 +285,6 @@ impl Rooms {
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,
-                        cut_off_since: it.cut_off_since,
-                        needs_session_check: it.needs_session_check,
                         ..JoinProgress::default()
                     };
                 });

@@ -220,6 +220,7 @@ impl Rooms {
         now: Instant,
     ) -> bool {
         match notice.kind {
+            _ if join.is_unsent_leave() => {}
             RoomNoticeKind::Error(error) => return self.refused(join, &notice, error, now),
             RoomNoticeKind::Present if !is_self => {
                 if let Some(replay) = self.replays.joins.get_mut(&join.id) {

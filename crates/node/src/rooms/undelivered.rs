@@ -4,11 +4,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::join::{JoinChange, JoinId, JoinPhase};
-use super::presence::{Occupant, RoomNotice, RoomNoticeKind, UserRequest};
+use super::join::{Exposure, Join, JoinChange, JoinId, JoinPhase};
+use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
+use super::view::DomainView;
 use crate::instances::InstanceStreamId;
 
 /// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
@@ -29,6 +31,34 @@ impl UncertainEnds {
 }
 
 impl Rooms {
+    /// The `leave` of `occupant` has ended its join, and then bounced. Nobody repeats it, so an
+    /// instance that resumes would keep the user in the room.
+    pub(super) fn keep_leave(&mut self, occupant: Arc<Occupant>, leave: &[u8], now: Instant) {
+        if self.record.find(&occupant).is_none()
+            && let Some((id, location)) = self.notices.last_join(&occupant)
+        {
+            let addresses_only = Presence::stored(Bytes::copy_from_slice(leave)).leave();
+            let unsent = Join {
+                id: id.of_unsent_leave(),
+                occupant,
+                edit: (0, self.own),
+                phase: JoinPhase::Refused,
+                exposure: Exposure::Unsent,
+                presence: Presence::stored(addresses_only),
+                location,
+            };
+            self.put(unsent, now);
+        }
+    }
+
+    /// Sends the unsent `leave` if its instance is here, and drops it if that has gone.
+    pub(super) fn check_unsent_leave(&mut self, leave: &Join, view: &DomainView<'_>, now: Instant) {
+        let instance = view.current_instance(&leave.location);
+        if instance.is_none_or(|instance| instance.is_local && instance.is_connected) {
+            self.merge(JoinChange::End(leave.id, NO_STREAM), now);
+        }
+    }
+
     /// A user has resent its join or leave as uncertain.
     pub(super) fn uncertain_request(
         &self,

@@ -19,10 +19,32 @@ pub(crate) struct DomainView<'a> {
     /// This node has a lease, and its table lists exactly its connections. Otherwise only traffic
     /// moves a join.
     pub(crate) is_settled: bool,
-    /// The domain has uplinks, and none is open.
-    pub(crate) is_cut_off: bool,
+    /// This node has a fault or no lease, or its file lacks the domain that the others declare. They
+    /// may be serving the joins, so its timers must end none.
+    pub(crate) is_impaired: bool,
+    /// The domain's uplinks, each `None` unless it is open.
+    pub(crate) uplinks: Vec<Option<OpenUplink>>,
+    /// Whether the node that received a join is reachable, and has had its lease ever since.
+    pub(crate) has_node_survived: &'a dyn Fn(&JoinLocation) -> bool,
     /// The number of live nodes with a lower id than this one.
     pub(crate) node_rank: u32,
+}
+
+/// The row of an open uplink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct OpenUplink {
+    pub(crate) connection: ConnectionKey,
+    /// A handover without a gap passes it on. Zero if the holder publishes none.
+    pub(crate) epoch: u32,
+}
+
+impl OpenUplink {
+    /// Whether the server had a working connection ever since `earlier`. A holder that reconnects
+    /// can keep its epoch despite a gap.
+    pub(super) fn continues(self, earlier: Self) -> bool {
+        let is_handover = self.connection.0 != earlier.connection.0;
+        self == earlier || is_handover && self.epoch != 0 && self.epoch == earlier.epoch
+    }
 }
 
 /// A connected or awaited instance.
@@ -47,6 +69,11 @@ impl RoomInstance {
 }
 
 impl DomainView<'_> {
+    /// Whether the domain has uplinks, and none is open.
+    pub(super) fn is_cut_off(&self) -> bool {
+        !self.uplinks.is_empty() && self.uplinks.iter().all(Option::is_none)
+    }
+
     pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&RoomInstance> {
         self.members.iter().find(|it| it.is_at(location))
     }

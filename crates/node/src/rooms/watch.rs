@@ -182,12 +182,20 @@ impl Rejoin {
             let notice = may_be_exit.then(|| RoomNotice::parse(bytes, stanza));
             let notice = notice.flatten();
             let notice = notice.filter(|it| it.1.bounces.is_none() || why.is_temporary());
-            let request = (self.recorded_joins() > 0).then(|| UserRequest::parse(bytes, stanza));
+            // A leave may have ended the last join.
+            let is_watched = self.recorded_joins() > 0 || stanza.type_in(bytes) == "unavailable";
+            let request = is_watched.then(|| UserRequest::parse(bytes, stanza));
             let rooms = || MutexGuard::map(self.state.lock(), |it| &mut it.rooms);
             match (notice, request.flatten()) {
                 (Some(it), _) => removals.extend(rooms().replace_lost_notice(it, rejoins, now)),
                 (_, Some((user, UserRequest::Join(_)))) => rooms().join_bounced(&user, now),
-                (_, Some((user, UserRequest::Leave))) => rooms().notices.left(&user, None),
+                (_, Some((user, UserRequest::Leave))) => {
+                    let mut rooms = rooms();
+                    rooms.notices.left(&user, None);
+                    if why.is_temporary() {
+                        rooms.keep_leave(user, stanza.span.of(bytes), now);
+                    }
+                }
                 _ => continue,
             }
             // Wakes [`Self::run`], which sends any output.

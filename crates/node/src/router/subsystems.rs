@@ -18,7 +18,9 @@ use super::switch::Switch;
 use crate::events::EventKind;
 use crate::instances::{InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
 use crate::peer::DeliveryOutcome;
-use crate::rooms::{DomainView, Occupant, PushOutcome, ReleasedDelivery, RoomInstance, RoomRouter};
+use crate::rooms::{
+    DomainView, Occupant, OpenUplink, PushOutcome, ReleasedDelivery, RoomInstance, RoomRouter,
+};
 use crate::stanzas::FramedDelivery;
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::{Uplink, UplinkRouter};
@@ -74,7 +76,17 @@ impl InstanceRouter for Switch {
 
 impl UplinkRouter for Switch {
     fn server_session(&self, meter: Arc<Meter>) -> RouterSession {
-        self.open_session(Sender::server(meter, false))
+        self.open_session(Sender::server(meter, false)).tracked()
+    }
+
+    fn has_outstanding(&self, session: &RouterSession) -> bool {
+        session.has_outstanding()
+    }
+
+    fn take_bounces(&self, session: &mut RouterSession, domain: &Domain) -> Vec<Delivery> {
+        let bounces = session.take_bounces();
+        let earlier = self.dispatcher.pending.recall_replies(domain).into_iter();
+        earlier.map(|batch| batch.delivery).chain(bounces).collect()
     }
 
     fn is_local(&self, domain: &Domain) -> bool {
@@ -147,9 +159,12 @@ impl RoomRouter for Arc<Dispatcher> {
             let found = targets.serving(domain, it.bare_user().as_bytes(), it.room.as_bytes())?;
             targets.components().position(|it| std::ptr::eq(it, found))
         };
-        let is_open = |it: &Arc<Uplink>| {
-            let rows = topology.lookup(it.name.domain.as_str());
-            rows.is_some_and(|rows| rows.iter().any(|row| !row.hidden))
+        let open_row = |uplink: &Arc<Uplink>| {
+            let rows = topology.lookup(uplink.name.domain.as_str())?;
+            rows.iter().find(|row| !row.hidden).map(|row| OpenUplink {
+                connection: (row.node, row.id),
+                epoch: row.hold_ms,
+            })
         };
         let uplinks = self.resolver.uplinks.group_of(domain);
         read(&DomainView {
@@ -158,7 +173,10 @@ impl RoomRouter for Arc<Dispatcher> {
             serving: &serving,
             revision,
             is_settled: topology.has_lease() && listed == connected && !is_closing,
-            is_cut_off: uplinks.is_some_and(|it| !it.all.iter().any(is_open)),
+            is_impaired: topology.is_impaired(domain),
+            uplinks: uplinks
+                .map_or_else(Vec::new, |group| group.all.iter().map(open_row).collect()),
+            has_node_survived: &|place| topology.has_survived(place.connection.0, place.revision),
             node_rank: topology.node_rank(),
         });
     }
@@ -179,6 +197,10 @@ impl RoomRouter for Arc<Dispatcher> {
     }
 
     fn release(&self, released: ReleasedDelivery, rejected: &mut Rejections) -> Option<Delivery> {
+        // Its copy has bounced, so the pending queue drops it.
+        if released.delivery.is_fenced() {
+            return Some(released.delivery);
+        }
         let (domain, stream) = (released.domain.clone(), released.stream);
         let targets = self.resolver.instances(&domain);
         let is_meant =

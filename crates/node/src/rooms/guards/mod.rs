@@ -7,10 +7,12 @@
 //! | `gates.rs` | the stanzas that wait for a join |
 //! | `logins.rs` | the users whose private messages must wait too |
 //! | `room_check.rs` | whether a room has kept its password or members-only setting |
+//! | `sessions.rs` | the users who may have gone offline in a gap of the uplink |
 //! | `suspects.rs` | the joins that may be crashing the instance |
 
 pub(super) mod attempts;
 pub(super) mod gates;
 pub(super) mod logins;
 pub(super) mod room_check;
+pub(super) mod sessions;
 pub(super) mod suspects;

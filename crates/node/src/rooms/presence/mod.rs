@@ -179,6 +179,22 @@ pub(super) fn is_own_response(buffer: &[u8], stanza: &Stanza) -> bool {
         && (has_id(buffer, stanza, OWN_ID) || has_id(buffer, stanza, FEATURES_ID))
 }
 
+/// Whether `stanza` bounces a session check without saying that its user has gone. A room would
+/// remove the user for it all the same.
+pub(super) fn is_inconclusive_check(buffer: &[u8], stanza: &Stanza) -> bool {
+    const GONE: [&str; 4] = [
+        "service-unavailable",
+        "recipient-unavailable",
+        "item-not-found",
+        "gone",
+    ];
+    stanza.kind == StanzaKind::Message
+        && has_id(buffer, stanza, OWN_ID)
+        && stanza.type_in(buffer) == "error"
+        && Tree::read(stanza.span.of(buffer))
+            .is_some_and(|tree| !GONE.iter().any(|name| has_condition(&tree, name)))
+}
+
 /// Whether `stanza` is a removal that a node has built.
 pub(super) fn is_own_removal(buffer: &[u8], stanza: &Stanza) -> bool {
     let id = stanza.id.map(|it| it.of(buffer));

@@ -26,13 +26,17 @@ impl Rooms {
         if previous.is_some_and(|instance| instance.is_connected && instance.is_active) {
             return Some(CrashCount::default());
         }
-        let lost_at = self
-            .progress
-            .get(&join.id)
-            .and_then(|progress| progress.lost_at);
+        let progress = self.progress.get(&join.id);
+        let lost_at = progress.and_then(|progress| progress.lost_at);
         let crashes = CrashCount::after_loss(join, self.age_of_phase(join, lost_at.unwrap_or(now)));
         if crashes == join.location.crashes {
             return Some(crashes);
+        }
+        // The cluster has failed the instance, which says nothing about the join.
+        let is_excused = progress.is_some_and(|progress| progress.is_lost_in_outage)
+            || !(view.has_node_survived)(&join.location);
+        if is_excused && crashes != CrashCount::default() {
+            return Some(join.location.crashes);
         }
         // This must look at the other suspects before the first of them ends.
         let has_excuse = join.location.crashes.is_suspect()

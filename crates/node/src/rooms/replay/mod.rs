@@ -84,6 +84,11 @@ impl Rooms {
                 is_progressing = is_queued && now < accepted.at + 2 * pause;
             }
         }
+        // Another node may have taken the join over, and this one may not have heard.
+        let domain = self.domains.get(&join.occupant.domain);
+        if domain.is_some_and(|domain| domain.impaired_until.is_some()) {
+            replay.deadline = replay.deadline.map(|at| at.max(now + PING_EXTENSION));
+        }
         if replay.is_reached {
             batch_time = Duration::ZERO;
         }

@@ -2,8 +2,17 @@
 //!
 //! A file misses the leaves that the cluster saw after it was written. If a majority of the voters
 //! has one, then every quorum has lost a member by the time of the newest, so that one is safe.
+//! Clocks cannot order files of the same revision, so those are merged.
+
+use std::collections::HashSet;
+use std::time::Duration;
 
 use switchyard_registry::NodeId;
+
+use crate::rooms::proto::{Change, OfferResponse, SavedRecord};
+
+/// After a longer stop the joins end, because many of their users have left unnoticed.
+const MAX_STOP: Duration = Duration::from_secs(3600);
 
 /// Orders saved records: the registry revision, then the wall clock in microseconds.
 pub(super) type SavePoint = (u64, u64);
@@ -13,7 +22,7 @@ pub(super) type SavePoint = (u64, u64);
 pub(super) enum Offer {
     /// It does not respond.
     Unknown,
-    /// It has crashed, is new, or runs an older release.
+    /// It has lost its file, is new, or runs an older release.
     Nothing,
     Saved(SavePoint),
     /// The record that is in force, with the position of its latest change.
@@ -59,9 +68,95 @@ pub(super) fn choose(own: NodeId, members: &[MemberOffer]) -> Source {
     }
 }
 
+/// Whether a majority of the voters has a file, or has yet to say so. A node that has joined can
+/// then expect a record, even if its peers are slow.
+pub(super) fn expects_record(members: &[MemberOffer]) -> bool {
+    let voters = || members.iter().filter(|member| member.is_voter);
+    let is_majority = |counts: fn(Offer) -> bool| {
+        voters().filter(|voter| counts(voter.offer)).count() * 2 > voters().count()
+    };
+    is_majority(|offer| matches!(offer, Offer::Saved(_) | Offer::Current(_)))
+        || !is_majority(|offer| offer != Offer::Unknown)
+}
+
+/// Whether the nodes with a file were all stopped too long before the wall clock `time`. The file of
+/// a crashed node may be old only because nobody has joined or left.
+pub(super) fn is_too_old<'a>(offers: impl Iterator<Item = &'a OfferResponse>, time: u64) -> bool {
+    let mut files = offers.filter(|offer| offer.time > 0);
+    files.all(|file| {
+        !file.was_running && Duration::from_micros(time.saturating_sub(file.time)) > MAX_STOP
+    })
+}
+
+/// Keeps only the last change of each join.
+pub(super) fn latest_changes(mut changes: Vec<Change>) -> Vec<Change> {
+    let mut seen = HashSet::new();
+    changes.reverse();
+    changes.retain(|change| seen.insert((change.time, change.first_node)));
+    changes.reverse();
+    changes
+}
+
+/// What `files` add to a record of `revision`. Of older ones, only the ends count. The newest file
+/// must be last, because a record remembers only the latest ends.
+pub(super) fn combine(files: Vec<SavedRecord>, revision: u64) -> impl Iterator<Item = Change> {
+    let changes = files.iter().flat_map(|file| &file.changes);
+    let ends = changes.filter(|change| change.join.is_none());
+    let ended: HashSet<_> = ends.map(|end| (end.time, end.first_node)).collect();
+    files.into_iter().flat_map(move |mut file| {
+        file.changes.retain(|change| {
+            change.join.is_none()
+                || file.revision >= revision && !ended.contains(&(change.time, change.first_node))
+        });
+        file.changes
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn contract_j4_only_a_graceful_stop_of_all_nodes_ages_the_record() {
+        const MINUTE: u64 = 60_000_000;
+        for (files, expected) in [
+            (&[(61, false), (500, false)][..], true),
+            (&[(59, false), (500, false)], false),
+            (&[(500, true)], false),
+            (&[(61, false), (500, true)], false),
+        ] {
+            let offers = Vec::from_iter(files.iter().map(|(age, was_running)| OfferResponse {
+                time: (1000 - age) * MINUTE,
+                was_running: *was_running,
+                ..OfferResponse::default()
+            }));
+            assert_eq!(
+                is_too_old(offers.iter(), 1000 * MINUTE),
+                expected,
+                "{files:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn contract_j4_any_file_ends_a_join_but_an_older_one_adds_none() {
+        let file = |revision, changes: &[(u64, bool)]| SavedRecord {
+            revision,
+            changes: Vec::from_iter(changes.iter().map(|(time, is_join)| Change {
+                time: *time,
+                join: is_join.then(Default::default),
+                ..Change::default()
+            })),
+            ..SavedRecord::default()
+        };
+        let files = vec![
+            file(6, &[(1, true), (2, false)]),
+            file(7, &[(3, true), (4, false), (5, true)]),
+            file(7, &[(2, true), (4, true), (5, false), (6, true)]),
+        ];
+        let joins = combine(files, 7).filter_map(|change| change.join.map(|_| change.time));
+        assert_eq!(Vec::from_iter(joins), [3, 6]);
+    }
 
     /// The choice of node 0. Nodes after the third are learners.
     fn choice(offers: &[Offer]) -> Source {

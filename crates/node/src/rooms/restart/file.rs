@@ -1,36 +1,87 @@
-//! The record in the data directory: a format line, a CRC-32 and a [`SavedRecord`].
+//! The formats of the record in the data directory.
+//!
+//! A stopped node leaves format 1, which release 0.3.0 reads too: a format line, a CRC-32 and a
+//! [`SavedRecord`]. A running node keeps format 2: a format line, and then frames of a marker, a
+//! length, a CRC-32 and a [`SavedRecord`]. Each frame adds changes, and replaces the other fields.
 
 use std::path::Path;
 use std::{fs, io};
 
+use memchr::memmem;
 use prost::Message;
 use switchyard_registry::internal::replace_private_file;
 
 use crate::rooms::proto::SavedRecord;
 
 pub(super) const NAME: &str = "joins";
-const FORMAT: &[u8] = b"switchyard joins 1\n";
+const STOPPED_FORMAT: &[u8] = b"switchyard joins 1\n";
+const RUNNING_FORMAT: &[u8] = b"switchyard joins 2\n";
+/// It is not valid UTF-8, so no stanza can imitate a frame.
+const MARKER: &[u8] = b"\xff\xfeJ\xff";
 
-pub(super) fn write(path: &Path, record: &SavedRecord) -> io::Result<()> {
-    let body = record.encode_to_vec();
+/// Replaces the file with one of format 1. `body` is an encoded [`SavedRecord`].
+pub(super) fn write_stopped(path: &Path, mut body: Vec<u8>) -> io::Result<()> {
     let checksum = crc32fast::hash(&body).to_le_bytes();
-    replace_private_file(path, &[FORMAT, &checksum, &body].concat())
+    body.splice(..0, [STOPPED_FORMAT, &checksum].concat());
+    replace_private_file(path, &body)
 }
 
-/// Reads and deletes the file, which is outdated as soon as the node runs.
-pub(super) fn take(path: &Path) -> io::Result<Option<SavedRecord>> {
+/// Replaces the file with one of format 2, to which a [`frame`] can be appended.
+pub(super) fn write_running(path: &Path, body: Vec<u8>) -> io::Result<()> {
+    let mut bytes = frame(body);
+    bytes.splice(..0, RUNNING_FORMAT.iter().copied());
+    replace_private_file(path, &bytes)
+}
+
+pub(super) fn frame(mut body: Vec<u8>) -> Vec<u8> {
+    let length = (body.len() as u64).to_le_bytes();
+    let checksum = crc32fast::hash(&body).to_le_bytes();
+    body.splice(..0, [MARKER, &length, &checksum].concat());
+    body
+}
+
+/// `None` if there is no file.
+pub(super) fn read(path: &Path) -> io::Result<Option<SavedRecord>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
-    fs::remove_file(path)?;
-    let rest = bytes.strip_prefix(FORMAT);
-    let rest = rest.ok_or_else(|| io::Error::other("its format is unknown"))?;
-    let (_, body) = rest
-        .split_first_chunk()
-        .filter(|(checksum, body)| u32::from_le_bytes(**checksum) == crc32fast::hash(body))
-        .ok_or_else(|| io::Error::other("it is damaged"))?;
-    Ok(Some(SavedRecord::decode(body)?))
+    let record = match bytes.split_at_checked(STOPPED_FORMAT.len()) {
+        Some((STOPPED_FORMAT, rest)) => decode_checked(rest),
+        Some((RUNNING_FORMAT, rest)) => decode_frames(rest),
+        _ => return Err(io::Error::other("its format is unknown")),
+    };
+    record
+        .map(Some)
+        .ok_or_else(|| io::Error::other("it is damaged"))
+}
+
+/// A crash can cut off only the last frame, because each is synced before the next. After other
+/// damage, the intact frames would bring ended joins back.
+fn decode_frames(bytes: &[u8]) -> Option<SavedRecord> {
+    let (mut record, mut rest) = first_frame(bytes)?;
+    while let Some((mut next, after)) = first_frame(rest) {
+        record.changes.append(&mut next.changes);
+        next.changes = record.changes;
+        (record, rest) = (next, after);
+    }
+    let is_last = memmem::find_iter(rest, MARKER).all(|at| first_frame(&rest[at..]).is_none());
+    is_last.then_some(record)
+}
+
+fn first_frame(bytes: &[u8]) -> Option<(SavedRecord, &[u8])> {
+    let (length, rest) = bytes.strip_prefix(MARKER)?.split_first_chunk()?;
+    let length = usize::try_from(u64::from_le_bytes(*length))
+        .ok()
+        .filter(|length| *length > 0)?;
+    let (checked, rest) = rest.split_at_checked(length.checked_add(size_of::<u32>())?)?;
+    Some((decode_checked(checked)?, rest))
+}
+
+fn decode_checked(bytes: &[u8]) -> Option<SavedRecord> {
+    let (checksum, body) = bytes.split_first_chunk()?;
+    (u32::from_le_bytes(*checksum) == crc32fast::hash(body))
+        .then(|| SavedRecord::decode(body).ok())?
 }
 
 #[cfg(test)]
@@ -45,7 +96,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, released) = (dir.path().join(NAME), golden::read(NAME, &[]));
         fs::write(&path, &released).unwrap();
-        let mut record = take(&path).unwrap().unwrap();
+        let mut record = read(&path).unwrap().unwrap();
         let changes = Vec::from_iter(record.changes.drain(..).filter_map(decode));
         let describe = |change: &JoinChange| match change {
             JoinChange::Put(join, _) => {
@@ -65,12 +116,12 @@ mod tests {
             ]
         );
         record.changes = changes.into_iter().map(encode).collect();
-        write(&path, &record).unwrap();
+        write_stopped(&path, record.encode_to_vec()).unwrap();
         assert_eq!(fs::read(&path).unwrap(), released);
     }
 
     #[test]
-    fn contract_j4_a_file_is_read_once_and_only_if_it_is_intact() {
+    fn contract_j4_a_file_is_read_only_if_it_is_intact() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(NAME);
         let record = SavedRecord {
@@ -78,16 +129,40 @@ mod tests {
             changes: vec![Default::default()],
             ..SavedRecord::default()
         };
-        write(&path, &record).unwrap();
+        write_stopped(&path, record.encode_to_vec()).unwrap();
         let intact = fs::read(&path).unwrap();
-        assert_eq!(take(&path).unwrap(), Some(record));
-        assert_eq!(take(&path).unwrap(), None);
+        assert_eq!(read(&path).unwrap(), Some(record));
         for at in 0..intact.len() {
             let mut flipped = intact.clone();
             flipped[at] ^= 1;
             for damaged in [&flipped[..], &intact[..at]] {
                 fs::write(&path, damaged).unwrap();
-                assert!(take(&path).is_err() && !path.exists(), "{at}");
+                assert!(read(&path).is_err(), "{at}");
+            }
+        }
+    }
+
+    #[test]
+    fn contract_j4_a_crash_during_a_write_loses_only_that_write() {
+        let record = |revision, count| SavedRecord {
+            revision,
+            changes: vec![Default::default(); count],
+            was_running: true,
+            ..SavedRecord::default()
+        };
+        let frames = [1, 2, 3].map(|revision| frame(record(revision, 2).encode_to_vec()));
+        let intact = frames.concat();
+        assert_eq!(decode_frames(&intact), Some(record(3, 6)));
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1;
+            if at < intact.len() - frames[2].len() {
+                assert_eq!(decode_frames(&flipped), None, "{at}");
+                continue;
+            }
+            let zeroed = [&intact[..at], &[0; 64]].concat();
+            for torn in [&intact[..at], &zeroed, &flipped] {
+                assert_eq!(decode_frames(torn), Some(record(2, 4)), "{at}");
             }
         }
     }

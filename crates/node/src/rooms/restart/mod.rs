@@ -1,47 +1,48 @@
-//! Keeps the record of room joins across a restart (contract J4).
+//! Keeps the record of room joins across a restart or crash (contract J4).
 //!
-//! A stopping node writes it to a file. A starting node asks the other members what they have,
-//! while it joins the cluster, and `choice.rs` picks the source.
+//! `saver.rs` and `writer.rs` keep it in a file. A starting node asks the other members what they
+//! have, while it joins the cluster, and `choice.rs` picks the source.
 
 mod choice;
 mod file;
+mod saver;
+mod writer;
 
 use std::convert::Infallible;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchyard_registry::internal::ClusterMember;
 use switchyard_registry::{Caller, NodeId, Registry};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
-use self::choice::{MemberOffer, Offer, SavePoint, Source, choose};
+use self::choice::{MemberOffer, Offer, Source, choose, combine, expects_record, is_too_old};
+use self::saver::{RecordSaver, wall_clock};
+use self::writer::ChangeSource;
 use super::join::{JoinChange, JoinPhase};
 use super::proto::records_client::RecordsClient;
 use super::proto::records_server::{Records, RecordsServer};
-use super::proto::{CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
-use super::replication::{REQUEST_TIMEOUT, Replication, decode, encode};
+use super::proto::{Change, CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
+use super::replication::{REQUEST_TIMEOUT, Replication, decode};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node that has joined waits for other members' files. Meanwhile it misses leaves.
 const MEMBER_WAIT: Duration = Duration::from_secs(3);
-/// The joins of an older file end, because many of their users have left unnoticed.
-const MAX_AGE: Duration = Duration::from_secs(3600);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same while a record is expected. A node that gives up outdates all files.
+const RECORD_WAIT: Duration = Duration::from_secs(30);
 
-/// Fills this node's record when it starts, and saves it when it stops.
+/// Fills this node's record when it starts, and saves it from then on.
 #[derive(Clone)]
 pub(crate) struct RecordKeeper {
     replication: Replication,
     registry: Registry,
-    path: PathBuf,
+    saver: Arc<RecordSaver>,
     phase: Arc<Mutex<RecordPhase>>,
 }
 
@@ -51,25 +52,27 @@ enum RecordPhase {
     Current,
 }
 
+/// Where a starting node has found the record.
+enum Origin {
+    /// It has copied the record of the member that made this offer.
+    Member(OfferResponse),
+    /// Its own file is the newest.
+    Files {
+        others: Vec<SavedRecord>,
+        is_too_old: bool,
+    },
+    Nowhere,
+}
+
 impl RecordKeeper {
-    /// Takes the file from `data_dir`. Call it before the node joins.
+    /// Reads the file in `data_dir`. Call it before the node joins.
     pub(crate) fn open(replication: Replication, registry: Registry, data_dir: &Path) -> Self {
-        let path = data_dir.join(file::NAME);
-        let mut saved = file::take(&path).unwrap_or_else(|error| {
-            warn_unused(&path, &error.to_string());
-            None
-        });
-        let owner = (cluster_of(&registry), registry.boot_at_start());
-        if let Some(stale) = saved.take_if(|it| (it.cluster, it.boot) != owner)
-            && has_joins(&stale)
-        {
-            warn_unused(&path, "the node has run or was recovered since");
-        }
+        let saver = RecordSaver::new(replication.clone(), registry.clone(), data_dir);
         Self {
             replication,
             registry,
-            path,
-            phase: Arc::new(Mutex::new(RecordPhase::Starting(saved))),
+            phase: Arc::new(Mutex::new(RecordPhase::Starting(saver.load()))),
+            saver: Arc::new(saver),
         }
     }
 
@@ -77,7 +80,7 @@ impl RecordKeeper {
         RecordsServer::new(self.clone())
     }
 
-    /// Fills the record, and runs its timers. Those wait until the node has joined, because
+    /// Fills and saves the record, and runs its timers. Those wait until the node has joined, because
     /// no instance can connect earlier.
     pub(crate) async fn run(self) -> Infallible {
         let timers = async {
@@ -89,181 +92,201 @@ impl RecordKeeper {
                 .is_err();
             self.replication.rejoin.run(&*self.replication.router).await
         };
-        tokio::join!(self.fill(), timers).1
+        let saving = async {
+            self.finish(self.find_record().await);
+            self.saver.run().await
+        };
+        tokio::select! {
+            never = saving => never,
+            never = timers => never,
+        }
     }
 
-    async fn fill(&self) {
+    async fn find_record(&self) -> Origin {
         let mut joined_at = None;
         loop {
             let has_joined = self.registry.incarnation().borrow().is_some();
             joined_at = joined_at.or_else(|| has_joined.then(Instant::now));
             let members = self.registry.members();
-            let offers = join_all(members.iter().map(|it| self.ask(it))).await;
+            let responses = join_all(members.iter().map(|member| self.ask(member))).await;
+            let asked = || members.iter().zip(responses.iter().copied());
+            let offers = Vec::from_iter(asked().map(member_offer));
+            let is_too_old = is_too_old(responses.iter().flatten(), wall_clock());
             match choose(self.registry.node_id(), &offers) {
+                // A member that is stopping without a quorum would never send its record unasked.
                 Source::Member(id, head) => {
-                    let member = members.iter().find(|it| it.id == id);
-                    if self.copy_from(member, head).await.is_some() {
-                        break;
+                    let merge = |changes| self.replication.merge_all(changes);
+                    if let Some((member, Some(offer))) = asked().find(|(member, _)| member.id == id)
+                        && self.copy_from(member, Some(head), merge).await.is_some()
+                    {
+                        return Origin::Member(offer);
                     }
                 }
                 // Notices need routes.
-                Source::OwnFile if has_joined || !self.is_file_too_old() => {
-                    self.finish(true);
-                    return;
+                Source::OwnFile if has_joined || !is_too_old => {
+                    let files =
+                        join_all(asked().map(|(member, offer)| self.file_of(member, offer))).await;
+                    let others = files.into_iter().flatten().collect();
+                    return Origin::Files { others, is_too_old };
                 }
-                Source::Nowhere if has_joined => break,
+                Source::Nowhere if has_joined => return Origin::Nowhere,
                 _ => {}
             }
-            if joined_at.is_some_and(|at| at.elapsed() >= MEMBER_WAIT) {
-                break;
+            let wait = if expects_record(&offers) {
+                RECORD_WAIT
+            } else {
+                MEMBER_WAIT
+            };
+            if joined_at.is_some_and(|at| at.elapsed() >= wait) {
+                return Origin::Nowhere;
             }
             sleep(POLL_INTERVAL).await;
         }
-        if self.finish(false) && self.replication.rejoin.recorded_joins() == 0 {
-            warn_unused(&self.path, "other nodes may have run after this one");
-        }
     }
 
-    fn own_offer(&self) -> Offer {
+    fn own_offer(&self) -> OfferResponse {
         match &*self.phase.lock() {
-            RecordPhase::Starting(None) => Offer::Nothing,
-            RecordPhase::Starting(Some(saved)) => Offer::Saved((saved.revision, saved.time)),
-            RecordPhase::Current => Offer::Current(self.replication.head()),
+            RecordPhase::Starting(None) => OfferResponse::default(),
+            RecordPhase::Starting(Some(saved)) => OfferResponse {
+                revision: saved.revision,
+                time: saved.time,
+                was_running: saved.was_running,
+                ..OfferResponse::default()
+            },
+            RecordPhase::Current => OfferResponse {
+                head: Some(self.replication.head()),
+                revision: self.saver.revision(),
+                lacks_lease: !self.registry.has_valid_lease(),
+                ..OfferResponse::default()
+            },
         }
     }
 
-    fn is_file_too_old(&self) -> bool {
-        let age = |(_, time): SavePoint| Duration::from_micros(wall_clock().saturating_sub(time));
-        matches!(self.own_offer(), Offer::Saved(point) if age(point) > MAX_AGE)
+    /// `None` if `member` does not respond.
+    async fn ask(&self, member: &ClusterMember) -> Option<OfferResponse> {
+        let node = self.registry.node_id();
+        if member.id == node {
+            return Some(self.own_offer());
+        }
+        let mut client = RecordsClient::new(member.channel.clone()?);
+        let response = timeout(OFFER_TIMEOUT, client.offer(OfferRequest { node: node.0 })).await;
+        match response.ok()? {
+            Ok(response) => Some(response.into_inner()),
+            Err(status) => (status.code() == Code::Unimplemented).then(OfferResponse::default),
+        }
     }
 
-    async fn ask(&self, member: &ClusterMember) -> MemberOffer {
-        let (id, is_voter, node) = (member.id, member.is_voter, self.registry.node_id());
-        let asked = async {
-            let Some(channel) = member.channel.clone() else {
-                return if id == node {
-                    self.own_offer()
-                } else {
-                    Offer::Unknown
-                };
-            };
-            let request = OfferRequest { node: node.0 };
-            let response = RecordsClient::new(channel).offer(request).await;
-            match response.map(Response::into_inner) {
-                Ok(OfferResponse {
-                    head: Some(head), ..
-                }) => Offer::Current(head),
-                Ok(it) if it.time > 0 => Offer::Saved((it.revision, it.time)),
-                Err(status) if status.code() != Code::Unimplemented => Offer::Unknown,
-                _ => Offer::Nothing,
-            }
+    /// The file that another member has offered.
+    async fn file_of(
+        &self,
+        member: &ClusterMember,
+        offer: Option<OfferResponse>,
+    ) -> Option<SavedRecord> {
+        let mut file = SavedRecord {
+            revision: offer.filter(|offer| offer.time > 0)?.revision,
+            ..SavedRecord::default()
         };
-        let offer = timeout(OFFER_TIMEOUT, asked)
-            .await
-            .unwrap_or(Offer::Unknown);
-        MemberOffer {
-            id,
-            is_voter,
-            offer,
-        }
+        self.copy_from(member, None, |changes| file.changes.extend(changes))
+            .await?;
+        Some(file)
     }
 
-    /// Merges the record of `member` up to position `head`. A member that is stopping without a
-    /// quorum would never send it.
-    async fn copy_from(&self, member: Option<&ClusterMember>, head: u64) -> Option<()> {
-        let mut client = RecordsClient::new(member?.channel.clone()?);
+    /// Gives `take` the record of `member` up to position `head`, or else its file.
+    async fn copy_from(
+        &self,
+        member: &ClusterMember,
+        head: Option<u64>,
+        mut take: impl FnMut(Vec<Change>),
+    ) -> Option<()> {
+        let mut client = RecordsClient::new(member.channel.clone()?);
         let (node, mut after) = (self.registry.node_id().0, 0);
-        while after < head {
+        while head.is_none_or(|head| after < head) {
             let response = timeout(REQUEST_TIMEOUT, client.copy(CopyRequest { node, after }));
-            let CopyResponse { position, changes } = response.await.ok()?.ok()?.into_inner();
+            let CopyResponse {
+                position,
+                changes,
+                saved,
+            } = response.await.ok()?.ok()?.into_inner();
+            if saved != head.is_none() {
+                return None;
+            }
             if changes.is_empty() {
                 break;
             }
-            self.replication.merge_all(changes);
+            take(changes);
             after = position;
         }
         Some(())
     }
 
-    /// Makes the record current. Unless it `restores` the file, it takes only the ends from it,
-    /// which this node may have seen alone. Returns whether the file had joins.
-    fn finish(&self, restores: bool) -> bool {
-        let is_too_old = self.is_file_too_old();
+    /// Merges what counts of the files, and makes the record current.
+    fn finish(&self, origin: Origin) {
         // Other nodes must not copy the record before it is complete.
         let mut phase = self.phase.lock();
-        let RecordPhase::Starting(Some(saved)) =
-            std::mem::replace(&mut *phase, RecordPhase::Current)
-        else {
-            return false;
+        let own = match std::mem::replace(&mut *phase, RecordPhase::Current) {
+            RecordPhase::Starting(Some(saved)) => saved,
+            _ => SavedRecord::default(),
         };
-        let had_joins = has_joins(&saved);
+        let (revision, is_full_restart) = match &origin {
+            // Release 0.3.0 does not state its revision.
+            Origin::Member(offer) => (
+                (offer.revision > 0).then_some(offer.revision),
+                offer.lacks_lease,
+            ),
+            Origin::Files { .. } => (Some(own.revision), true),
+            Origin::Nowhere => (None, false),
+        };
+        self.saver.start_at(own.revision.max(revision.unwrap_or(0)));
+        let (restores, had_joins) = (matches!(origin, Origin::Files { .. }), own.has_joins());
+        let (mut files, is_too_old) = match origin {
+            Origin::Files { others, is_too_old } => (others, is_too_old),
+            _ => (Vec::new(), false),
+        };
+        let revision = revision.unwrap_or(u64::MAX);
+        let is_outdated = own.revision < revision;
+        files.push(own);
         let Replication { rejoin, router, .. } = &self.replication;
         rejoin.with_rooms(&**router, |joins| {
             let (rooms, now) = (&mut joins.rooms, Instant::now());
-            for change in saved.changes.into_iter().filter_map(decode) {
+            for change in combine(files, revision).filter_map(decode) {
                 match change {
                     JoinChange::Put(join, _) if is_too_old && join.phase == JoinPhase::Refused => {}
-                    JoinChange::Put(join, _) if is_too_old && restores => {
+                    JoinChange::Put(join, _) if is_too_old => {
                         rooms.put(join.clone(), now);
-                        rooms.end_and_notify(&join, now);
+                        // Several files can have it.
+                        if rooms.record.get(join.id).is_some() {
+                            rooms.end_and_notify(&join, now);
+                        }
                     }
-                    JoinChange::End(id, _) if rooms.record.get(id).is_some() => {
-                        rooms.merge(change, now);
-                    }
-                    _ if restores => rooms.merge(change, now),
-                    _ => {}
+                    // It would displace a more recent end.
+                    JoinChange::End(id, _) if is_outdated && rooms.record.get(id).is_none() => {}
+                    _ => rooms.merge(change, now),
                 }
             }
+            rooms.note_start(is_full_restart);
+            joins.checked = None;
         });
-        if restores && had_joins {
+        rejoin.changes.raise();
+        if had_joins && !restores && rejoin.recorded_joins() == 0 {
+            self.saver
+                .warn_unused("other nodes may have run after this one");
+        } else if had_joins && restores {
             tracing::info!(
                 event = "room_record_restored",
                 joins = rejoin.recorded_joins(),
                 "Restored the saved room joins"
             );
         }
-        had_joins
     }
 
-    /// Writes the file. An empty record is saved too, because it outdates the other nodes' files.
+    /// Writes the file of a stopped node. It waits for the disk for a bounded time.
     pub(crate) async fn save(&self) {
-        let written = timeout(WRITE_TIMEOUT, self.write()).await;
-        if let Err(error) = written.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            tracing::warn!(
-                event = "room_record_save_failed",
-                path = %self.path.display(), %error,
-                "Cannot save the room joins"
-            );
-        }
-    }
-
-    async fn write(&self) -> io::Result<()> {
-        let Some(mut record) = self.snapshot().filter(|_| !self.registry.was_removed()) else {
-            return Ok(());
+        let unused = match &*self.phase.lock() {
+            RecordPhase::Starting(None) => return,
+            RecordPhase::Starting(unused) => unused.clone(),
+            RecordPhase::Current => None,
         };
-        record.cluster = cluster_of(&self.registry);
-        record.boot = self.registry.latest_boot().await?;
-        let path = self.path.clone();
-        spawn_blocking(move || file::write(&path, &record)).await?
-    }
-
-    /// `None` if this node has had no record since its start.
-    fn snapshot(&self) -> Option<SavedRecord> {
-        match &*self.phase.lock() {
-            RecordPhase::Starting(Some(unused)) => return Some(unused.clone()),
-            RecordPhase::Starting(None) if self.replication.head() == 0 => return None,
-            _ => {}
-        }
-        let (revision, state) = (
-            self.registry.revision(),
-            self.replication.rejoin.state.lock(),
-        );
-        Some(SavedRecord {
-            revision,
-            time: wall_clock(),
-            changes: state.rooms.since(0).map(|it| encode(it.1)).collect(),
-            ..SavedRecord::default()
-        })
+        self.saver.close(unused).await;
     }
 
     fn check_caller<T>(&self, request: &Request<T>, node: u64) -> Result<(), Status> {
@@ -279,41 +302,38 @@ impl Records for RecordKeeper {
         request: Request<OfferRequest>,
     ) -> Result<Response<OfferResponse>, Status> {
         self.check_caller(&request, request.get_ref().node)?;
-        let mut response = OfferResponse::default();
-        match self.own_offer() {
-            Offer::Current(head) => response.head = Some(head),
-            Offer::Saved(point) => (response.revision, response.time) = point,
-            Offer::Unknown | Offer::Nothing => {}
-        }
-        Ok(Response::new(response))
+        Ok(Response::new(self.own_offer()))
     }
 
     async fn copy(&self, request: Request<CopyRequest>) -> Result<Response<CopyResponse>, Status> {
-        self.check_caller(&request, request.get_ref().node)?;
-        let after = request.get_ref().after.min(self.replication.head());
-        let (position, changes) = self.replication.changes_since(after);
-        Ok(Response::new(CopyResponse { position, changes }))
+        let CopyRequest { node, after } = *request.get_ref();
+        self.check_caller(&request, node)?;
+        let (saved, (position, changes)) = match &*self.phase.lock() {
+            RecordPhase::Starting(Some(file)) => (true, file.after(after)),
+            _ => (
+                false,
+                self.replication.after(after.min(self.replication.head())),
+            ),
+        };
+        Ok(Response::new(CopyResponse {
+            position,
+            changes,
+            saved,
+        }))
     }
 }
 
-fn has_joins(saved: &SavedRecord) -> bool {
-    saved.changes.iter().any(|it| it.join.is_some())
-}
-
-fn cluster_of(registry: &Registry) -> u64 {
-    registry.cluster_id().map_or(0, |it| it.0)
-}
-
-/// Microseconds since 1970.
-fn wall_clock() -> u64 {
-    let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn warn_unused(path: &Path, reason: &str) {
-    tracing::warn!(
-        event = "room_record_unused",
-        path = %path.display(), reason,
-        "Ignoring the saved room joins"
-    );
+const fn member_offer((member, response): (&ClusterMember, Option<OfferResponse>)) -> MemberOffer {
+    MemberOffer {
+        id: member.id,
+        is_voter: member.is_voter,
+        offer: match response {
+            None => Offer::Unknown,
+            Some(OfferResponse {
+                head: Some(head), ..
+            }) => Offer::Current(head),
+            Some(OfferResponse { time: 0, .. }) => Offer::Nothing,
+            Some(file) => Offer::Saved((file.revision, file.time)),
+        },
+    }
 }

@@ -106,6 +106,14 @@ impl Topology for Cluster {
         false
     }
 
+    fn has_survived(&self, _node: NodeId, _revision: u64) -> bool {
+        true
+    }
+
+    fn is_impaired(&self, _domain: &Domain) -> bool {
+        !self.has_lease()
+    }
+
     fn has_lease(&self) -> bool {
         !self.has_no_quorum.load(Ordering::Relaxed)
     }

@@ -1,6 +1,7 @@
 //! Takeovers on one node, with simulated time and a gateway that behaves like biboumi 9.0.
 
 mod crashes;
+mod outages;
 mod protection;
 mod scale;
 
@@ -15,7 +16,7 @@ use crate::instances::InstanceStreamId;
 use crate::rooms::presence::{RoomReport, is_own_response};
 use crate::rooms::replication::{decode, encode};
 use crate::rooms::{
-    CrashCount, DomainView, JoinLocation, RoomInstance, RoomNotice, Rooms, UserRequest,
+    CrashCount, DomainView, JoinLocation, OpenUplink, RoomInstance, RoomNotice, Rooms, UserRequest,
 };
 use crate::stanzas::stanzas_in;
 
@@ -41,7 +42,10 @@ struct Takeover {
     now: Instant,
     stream: Option<u64>,
     runs_command: bool,
-    is_cut_off: bool,
+    uplink: Option<OpenUplink>,
+    is_impaired: bool,
+    /// Each instance ends with its node.
+    loses_nodes: bool,
     /// The route to the users has no backlog.
     is_clear: bool,
     /// What the instance has yet to handle, what users have got, and what has bounced.
@@ -51,6 +55,13 @@ struct Takeover {
     /// When the gateway's IRC connection opened.
     connected: Option<Instant>,
     connections: u32,
+}
+
+const fn uplink(node: u64, row: u64, epoch: u32) -> OpenUplink {
+    OpenUplink {
+        connection: (NodeId(node), RegistrationId(row)),
+        epoch,
+    }
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -89,7 +100,9 @@ impl Takeover {
             now: Instant::now(),
             stream: Some(1),
             runs_command: false,
-            is_cut_off: false,
+            uplink: Some(uplink(0, 1, 1)),
+            is_impaired: false,
+            loses_nodes: false,
             is_clear: true,
             inbox: Vec::new(),
             to_users: Vec::new(),
@@ -191,13 +204,16 @@ impl Takeover {
             serving: &|_| Some(0),
             revision: self.stream.unwrap_or(1),
             is_settled: true,
-            is_cut_off: self.is_cut_off,
+            is_impaired: self.is_impaired,
+            uplinks: vec![self.uplink],
+            has_node_survived: &|_| !self.loses_nodes,
             node_rank: 0,
         };
         let rooms = &mut self.rooms;
         rooms.reconcile(&Domain::prepare("muc.test").unwrap(), &view, self.now);
         rooms.resend_removals(self.now);
         rooms.tell_departures(&mut |_| self.is_clear, self.now);
+        rooms.check_sessions(&mut |_| self.is_clear, self.now);
         rooms.trim(self.now);
         let (inbox, gates) = (&mut self.inbox, &mut rooms.gates);
         self.bounced
@@ -395,9 +411,9 @@ fn contract_j6_a_created_room_is_withdrawn_unless_it_admits_another_user() {
 fn contract_j3_joins_outlast_an_outage_of_the_uplink_and_then_get_their_hold() {
     for (delay, is_back) in [(14, true), (16, false)] {
         let mut it = Takeover::of(&["amy"], "");
-        it.is_cut_off = true;
+        it.uplink = None;
         it.wait(900);
-        it.is_cut_off = false;
+        it.uplink = Some(uplink(0, 2, 2));
         it.wait(delay);
         assert_eq!(it.presence("amy").is_empty(), is_back);
         it = it.started();

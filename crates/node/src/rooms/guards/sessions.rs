@@ -1,0 +1,133 @@
+//! Decides when a domain's occupants get a session check (contract J3). No I/O.
+//!
+//! A server does not repeat a leave that it has bounced or lost in a gap of the uplink. Every node
+//! follows the gaps and goes through the joins, but only the uplink's holder sends the checks, so
+//! that they continue after a handover.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::Duration;
+
+use switchyard_registry::NodeId;
+use tokio::time::Instant;
+
+use crate::rooms::join::JoinId;
+use crate::rooms::view::OpenUplink;
+
+/// How long an uplink must stay open before the checks start.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const STEP_SIZE: usize = 200;
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+/// A flapping uplink causes one pass in this time, after a burst of so many more.
+const PASS_INTERVAL: Duration = Duration::from_secs(30);
+const EXTRA_PASSES: u32 = 3;
+
+#[derive(Default)]
+pub(crate) struct SessionChecks {
+    /// What this node last saw of each uplink.
+    seen: Vec<Seen>,
+    /// The node has yet to see the uplinks since its start, and whether all nodes were down.
+    after_start: Option<bool>,
+    sender: CheckSender,
+    /// The joins that need a check, the longest waiting first.
+    waiting: VecDeque<JoinId>,
+    next_step: Option<Instant>,
+    is_new_pass: bool,
+    /// Each pass moves this on by [`PASS_INTERVAL`].
+    busy_until: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+enum Seen {
+    Nothing,
+    NeverOpen,
+    Open(OpenUplink),
+}
+
+/// The node that sends a domain's checks.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum CheckSender {
+    /// The checks wait for an uplink or a lease.
+    #[default]
+    Nobody,
+    Holder(NodeId),
+    /// The domain has no uplink.
+    InstanceNode,
+}
+
+impl SessionChecks {
+    /// The joins are older than this process.
+    pub(crate) const fn note_start(&mut self, is_full_restart: bool) {
+        self.after_start = Some(is_full_restart);
+    }
+
+    /// True if a gap has just ended. `uplinks` is `None` while the table may be out of date.
+    pub(crate) fn observe(&mut self, own: NodeId, uplinks: Option<&[Option<OpenUplink>]>) -> bool {
+        let Some(uplinks) = uplinks else {
+            self.sender = CheckSender::Nobody;
+            return false;
+        };
+        self.sender = match uplinks.iter().flatten().next() {
+            Some(open) => CheckSender::Holder(open.connection.0),
+            None if uplinks.is_empty() => CheckSender::InstanceNode,
+            None => CheckSender::Nobody,
+        };
+        let is_holder = self.sender == CheckSender::Holder(own);
+        let mut is_gap = self
+            .after_start
+            .take()
+            .is_some_and(|is_full_restart| is_full_restart || is_holder);
+        self.seen.resize(uplinks.len(), Seen::Nothing);
+        for (seen, uplink) in self.seen.iter_mut().zip(uplinks) {
+            match (*seen, *uplink) {
+                (Seen::Nothing, None) => *seen = Seen::NeverOpen,
+                (Seen::NeverOpen, Some(_)) => is_gap = true,
+                (Seen::Open(last), Some(open)) => is_gap |= !open.continues(last),
+                _ => {}
+            }
+            *seen = uplink.map_or(*seen, Seen::Open);
+        }
+        is_gap
+    }
+
+    /// Schedules a check of `joins`.
+    pub(crate) fn request(&mut self, joins: impl Iterator<Item = JoinId>, now: Instant) {
+        let waiting: HashSet<_> = self.waiting.iter().copied().collect();
+        self.waiting
+            .extend(joins.filter(|id| !waiting.contains(id)));
+        let debt = self.busy_until.map_or(Duration::ZERO, |until| until - now);
+        let pause = debt.saturating_sub(EXTRA_PASSES * PASS_INTERVAL);
+        (self.next_step, self.is_new_pass) = (Some(now + pause.max(SETTLE_TIME)), true);
+    }
+
+    /// Gives some waiting joins to `check`, which returns false if one must wait longer. Returns
+    /// when to continue.
+    pub(crate) fn step(
+        &mut self,
+        mut check: impl FnMut(JoinId, CheckSender) -> bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        if self
+            .next_step
+            .filter(|_| self.sender != CheckSender::Nobody)?
+            > now
+        {
+            return self.next_step;
+        }
+        if std::mem::take(&mut self.is_new_pass) {
+            self.busy_until =
+                Some(self.busy_until.map_or(now, |until| until.max(now)) + PASS_INTERVAL);
+        }
+        for _ in 0..self.waiting.len().min(STEP_SIZE) {
+            let postponed = self
+                .waiting
+                .pop_front()
+                .filter(|id| !check(*id, self.sender));
+            self.waiting.extend(postponed);
+        }
+        self.next_step = Some(now + STEP_INTERVAL);
+        if self.waiting.is_empty() {
+            (self.waiting, self.next_step) = (VecDeque::new(), None);
+        }
+        self.next_step
+    }
+}

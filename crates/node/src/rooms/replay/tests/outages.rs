@@ -1,0 +1,107 @@
+//! Gaps of the uplink, and nodes that are lost or impaired.
+
+use super::{Takeover, join, present, uplink};
+
+/// A running instance with so many users in its room.
+fn room_of(users: usize) -> Takeover {
+    let mut room = Takeover::of(&[], "").started();
+    for user in (0..users).map(|number| format!("user{number}")) {
+        room.user_sends(&join(&user, ""));
+        room.room_sends(&present(&user, ""));
+    }
+    room.wait(5);
+    assert_eq!(take_checks(&mut room), 0);
+    room
+}
+
+fn take_checks(room: &mut Takeover) -> usize {
+    room.to_users
+        .drain(..)
+        .filter(|stanza| stanza.contains("'groupchat'"))
+        .count()
+}
+
+#[test]
+fn contract_j3_the_holder_checks_sessions_after_each_gap_and_only_then() {
+    for sees_gap in [false, true] {
+        let mut room = room_of(1);
+        for (open, checks, case) in [
+            (uplink(0, 2, 2), 1, "the server restarts"),
+            (uplink(1, 1, 2), 0, "a handover to another node"),
+            (uplink(0, 3, 2), 0, "a handover without a gap"),
+            (uplink(0, 4, 2), 1, "a reconnect that keeps the epoch"),
+            (uplink(1, 2, 3), 0, "another node checks"),
+            (uplink(0, 5, 4), 1, "the holder dies"),
+        ] {
+            room.uplink.take_if(|_| sees_gap);
+            room.step();
+            room.uplink = Some(open);
+            room.wait(10);
+            assert_eq!(
+                (take_checks(&mut room), room.rooms.len()),
+                (checks, 1),
+                "{case}"
+            );
+        }
+    }
+}
+
+#[test]
+fn contract_j3_session_checks_are_paced_and_bounded_while_the_uplink_flaps() {
+    let mut room = room_of(500);
+    let mut total = 0;
+    for epoch in 2..102 {
+        room.uplink = Some(uplink(0, epoch.into(), epoch));
+        for _ in 0..12 {
+            room.step();
+            let checks = take_checks(&mut room);
+            assert!(checks <= 200);
+            total += checks;
+        }
+    }
+    assert!((500..=14 * 500).contains(&total), "{total} in five minutes");
+    // The last gap gets its checks too, once the route has no backlog.
+    (room.uplink, room.is_clear) = (Some(uplink(0, 200, 200)), false);
+    room.wait(31);
+    assert_eq!(take_checks(&mut room), 0);
+    room.is_clear = true;
+    room.wait(60);
+    assert_eq!(take_checks(&mut room), 500);
+}
+
+#[test]
+fn contract_j3_the_timers_of_an_impaired_node_end_no_join() {
+    let mut requested = room_of(0);
+    requested.user_sends(&join("amy", ""));
+    let orphaned = || Takeover::of(&["amy"], "");
+    for mut room in [requested, orphaned(), orphaned().started()] {
+        let head = room.rooms.head();
+        room.is_impaired = true;
+        room.wait(900);
+        room.is_impaired = false;
+        // The other nodes' changes get time to arrive.
+        room.wait(5);
+        assert!(room.rooms.head() == head && room.to_users.is_empty());
+        room.wait(900);
+        assert_eq!(room.rooms.len(), 0);
+    }
+}
+
+#[test]
+fn contract_j7_an_instance_that_ends_with_its_node_quorum_or_uplink_does_not_count() {
+    for lost in ["node", "quorum", "uplink"] {
+        let mut room = Takeover::of(&["amy"], "").started();
+        room.loses_nodes = lost == "node";
+        for round in 0..12 {
+            let (stream, open) = (room.stream.take(), room.uplink);
+            room.is_impaired = lost == "quorum";
+            room.uplink.take_if(|_| lost == "uplink");
+            room.step();
+            (room.stream, room.uplink, room.is_impaired) = (stream, open, false);
+            room.replace();
+            assert!(room.inbox.concat().contains("<presence"), "{lost}, {round}");
+        }
+        room.room_sends(&present("amy", ""));
+        assert_eq!(room.presence("amy"), ["present"], "{lost}");
+    }
+}

@@ -1,0 +1,251 @@
+//! Decides when the record is written, and keeps the disk away from the node's tasks.
+//!
+//! One write runs at a time, on a thread of its own. It reads the changes from the record, so nothing
+//! queues up behind a stalled disk, and the runtime does not wait for it when the node stops.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, SystemTime};
+use std::{fs, io, thread};
+
+use prost::Message;
+use switchyard_registry::Registry;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::choice::latest_changes;
+use super::file;
+use super::writer::{ChangeSource, RecordWriter};
+use crate::rooms::proto::{Change, SavedRecord};
+use crate::rooms::replication::{REQUEST_BYTES, Replication};
+
+/// The pause after a write.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node that starts or stops waits for the file.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct RecordSaver {
+    replication: Replication,
+    registry: Registry,
+    path: PathBuf,
+    writer: Arc<Mutex<RecordWriter>>,
+    /// The revision of the record that this node started with. Its own table can be behind that.
+    first_revision: AtomicU64,
+}
+
+impl RecordSaver {
+    pub(super) fn new(replication: Replication, registry: Registry, data_dir: &Path) -> Self {
+        let path = data_dir.join(file::NAME);
+        Self {
+            replication,
+            registry,
+            writer: Arc::new(Mutex::new(RecordWriter::new(path.clone()))),
+            path,
+            first_revision: AtomicU64::new(0),
+        }
+    }
+
+    /// Reads the file, and keeps it valid for the incarnation that this node is about to begin.
+    pub(super) fn load(&self) -> Option<SavedRecord> {
+        let mut saved = file::read(&self.path).unwrap_or_else(|error| {
+            self.warn_unused(&error.to_string());
+            None
+        });
+        let boot = self.registry.boot_at_start();
+        let stale = saved.take_if(|file| file.cluster != self.cluster() || file.boot < boot);
+        if stale.is_some_and(|file| file.has_joins()) {
+            self.warn_unused("the node has run or was recovered since");
+        }
+        let Some(mut saved) = saved else {
+            let _missing = fs::remove_file(&self.path);
+            return None;
+        };
+        (saved.boot, saved.changes) = (boot + 1, latest_changes(saved.changes));
+        self.report(self.renew(saved.encode_to_vec()));
+        Some(saved)
+    }
+
+    fn renew(&self, body: Vec<u8>) -> io::Result<()> {
+        let turn = Arc::clone(&self.writer)
+            .try_lock_owned()
+            .map_err(io::Error::other)?;
+        let (path, (done, result)) = (self.path.clone(), mpsc::channel());
+        spawn(move || {
+            let _timed_out = done.send(file::write_running(&path, body));
+            drop(turn);
+        })?;
+        result
+            .recv_timeout(WRITE_TIMEOUT)
+            .map_err(io::Error::other)?
+    }
+
+    pub(super) fn start_at(&self, revision: u64) {
+        self.first_revision.store(revision, Ordering::Relaxed);
+    }
+
+    /// The revision that the record in memory has reached.
+    pub(super) fn revision(&self) -> u64 {
+        self.registry
+            .revision()
+            .max(self.first_revision.load(Ordering::Relaxed))
+    }
+
+    /// Saves each change of the record. An empty record is saved too, because it outdates the other
+    /// nodes' files and counts towards their majority.
+    pub(super) async fn run(&self) -> Infallible {
+        let mut incarnation = self.registry.incarnation();
+        let (mut head, mut header) = (self.replication.head(), self.header(true));
+        loop {
+            // Without a lease, the node may begin its next incarnation at any time.
+            let may_rejoin = incarnation.borrow_and_update().is_none();
+            let (mut stamped, source) = (header.clone(), self.replication.clone());
+            let updated = async {
+                stamped.boot = self.registry.latest_boot().await? + u64::from(may_rejoin);
+                self.write(move |writer| writer.update(&stamped, &source, Instant::now()))
+                    .await
+            };
+            self.report(updated.await);
+            let due = self.writer.lock().await.due();
+            let work = async {
+                sleep(WRITE_INTERVAL).await;
+                tokio::select! {
+                    () = self.replication.changed(head) => {}
+                    () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                }
+            };
+            tokio::select! {
+                () = work => {}
+                Ok(()) = incarnation.changed() => {}
+            }
+            if head != self.replication.head() {
+                (head, header) = (self.replication.head(), self.header(true));
+            }
+        }
+    }
+
+    /// Writes the file of a stopped node: the record, or the `unused` file that it started with.
+    pub(super) async fn close(&self, unused: Option<SavedRecord>) {
+        let closed = async {
+            if self.registry.was_removed() {
+                return self
+                    .write(|writer| {
+                        writer.discard();
+                        Ok(())
+                    })
+                    .await;
+            }
+            let boot = self.registry.latest_boot().await?;
+            let (header, source) = (
+                SavedRecord {
+                    boot,
+                    ..self.header(false)
+                },
+                self.replication.clone(),
+            );
+            self.write(move |writer| match unused {
+                Some(file) => writer.close(
+                    &SavedRecord {
+                        boot,
+                        changes: Vec::new(),
+                        ..file
+                    },
+                    &file,
+                ),
+                None => {
+                    // A full disk may still take the last changes.
+                    let updated = writer.update(&header, &source, Instant::now());
+                    writer.close(&header, &source).and(updated)
+                }
+            })
+            .await
+        };
+        let closed = timeout(WRITE_TIMEOUT, closed).await;
+        self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
+    }
+
+    async fn write(
+        &self,
+        job: impl FnOnce(&mut RecordWriter) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let mut writer = Arc::clone(&self.writer).lock_owned().await;
+        let (done, result) = oneshot::channel();
+        spawn(move || drop(done.send(job(&mut writer))))?;
+        result.await.map_err(io::Error::other)?
+    }
+
+    fn header(&self, was_running: bool) -> SavedRecord {
+        SavedRecord {
+            cluster: self.cluster(),
+            revision: self.revision(),
+            time: wall_clock(),
+            was_running,
+            ..SavedRecord::default()
+        }
+    }
+
+    fn cluster(&self) -> u64 {
+        self.registry.cluster_id().map_or(0, |id| id.0)
+    }
+
+    fn report(&self, written: io::Result<()>) {
+        if let Err(error) = written {
+            tracing::warn!(
+                event = "room_record_save_failed",
+                path = %self.path.display(), %error,
+                "Cannot save the room joins"
+            );
+        }
+    }
+
+    pub(super) fn warn_unused(&self, reason: &str) {
+        tracing::warn!(
+            event = "room_record_unused",
+            path = %self.path.display(), reason,
+            "Ignoring the saved room joins"
+        );
+    }
+}
+
+impl SavedRecord {
+    pub(super) fn has_joins(&self) -> bool {
+        self.changes.iter().any(|change| change.join.is_some())
+    }
+}
+
+impl ChangeSource for SavedRecord {
+    fn after(&self, position: u64) -> (u64, Vec<Change>) {
+        let rest = self
+            .changes
+            .iter()
+            .skip(usize::try_from(position).unwrap_or(usize::MAX));
+        let mut bytes = 0;
+        let part = rest.take_while(|change| {
+            let has_room = bytes < REQUEST_BYTES;
+            bytes += change.encoded_len();
+            has_room
+        });
+        let changes = Vec::from_iter(part.cloned());
+        (position + changes.len() as u64, changes)
+    }
+}
+
+impl ChangeSource for Replication {
+    fn after(&self, position: u64) -> (u64, Vec<Change>) {
+        self.changes_since(position)
+    }
+}
+
+fn spawn(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    thread::Builder::new()
+        .name(file::NAME.to_owned())
+        .spawn(job)
+        .map(drop)
+}
+
+/// Microseconds since 1970.
+pub(super) fn wall_clock() -> u64 {
+    let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}

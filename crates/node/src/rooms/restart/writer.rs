@@ -1,0 +1,299 @@
+//! Keeps the file up to date with the record. Its methods block, and time is an input.
+//!
+//! Changes are appended. A rewrite drops the outdated ones, and the passwords of ended joins.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use prost::Message;
+use tokio::time::Instant;
+
+use super::file;
+use crate::rooms::proto::{Change, SavedRecord};
+use crate::rooms::record::MIN_ENDED;
+
+/// An ended join stays in the file for a second per so many bytes of it.
+const REWRITE_BYTES_PER_SECOND: usize = 32 * 1024;
+const MAX_REWRITE_DELAY: Duration = Duration::from_secs(600);
+/// The file is also rewritten when it has doubled, and grown by this much.
+const MIN_GROWTH: usize = 1024 * 1024;
+/// The bounds of the pause after a failed rewrite.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// A record that can be read in parts, so that routing need not wait for the whole of it.
+pub(super) trait ChangeSource {
+    /// Some of the changes after `position`, and the position of the last. Empty at the end.
+    fn after(&self, position: u64) -> (u64, Vec<Change>);
+}
+
+pub(super) struct RecordWriter {
+    path: PathBuf,
+    /// `None` if the file lacks a change up to `position`.
+    file: Option<File>,
+    position: u64,
+    /// The size of the last rewrite, and of the changes since then.
+    rewritten: usize,
+    appended: usize,
+    rewrite_at: Option<Instant>,
+    /// Replaces `rewrite_at` after a failed rewrite.
+    retry_at: Option<Instant>,
+    is_closed: bool,
+}
+
+/// An encoded [`SavedRecord`] with the changes up to `position`.
+struct Encoded {
+    body: Vec<u8>,
+    position: u64,
+    has_ends: bool,
+}
+
+impl RecordWriter {
+    pub(super) const fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            file: None,
+            position: 0,
+            rewritten: 0,
+            appended: 0,
+            rewrite_at: None,
+            retry_at: None,
+            is_closed: false,
+        }
+    }
+
+    /// When [`Self::update`] has work even without a change.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.retry_at.or(self.rewrite_at)
+    }
+
+    /// Saves `header` and the new changes. Of successive failures, only the first is returned.
+    pub(super) fn update(
+        &mut self,
+        header: &SavedRecord,
+        source: &dyn ChangeSource,
+        now: Instant,
+    ) -> io::Result<()> {
+        if self.is_closed {
+            return Ok(());
+        }
+        let Encoded {
+            body,
+            position,
+            has_ends,
+        } = encode(header, source, self.position);
+        // After so many changes, the record may have forgotten an end that the file needs.
+        let is_complete = position - self.position <= MIN_ENDED as u64;
+        (self.position, self.appended) = (position, self.appended + body.len());
+        let file = self.file.take().filter(|_| is_complete);
+        self.file = file.and_then(|file| append(file, body));
+        if self.file.is_none() || self.appended > self.rewritten.max(MIN_GROWTH) {
+            self.rewrite_at = Some(now);
+        } else if has_ends && self.rewrite_at.is_none() {
+            self.rewrite_at = Some(now + self.rewrite_delay());
+        }
+        let (had_failed, mut result) = (self.retry_at.is_some(), Ok(()));
+        if self.due().is_some_and(|at| at <= now) {
+            result = self.rewrite(header, source);
+            let delay = self.rewrite_delay().clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+            self.retry_at = result.is_err().then_some(now + delay);
+        }
+        // A file that has missed an end would put its user back into the room.
+        if self.file.is_none() && has_ends {
+            let _missing = fs::remove_file(&self.path);
+        }
+        if had_failed { Ok(()) } else { result }
+    }
+
+    /// Writes the file of a stopped node. Later updates do nothing.
+    pub(super) fn close(
+        &mut self,
+        header: &SavedRecord,
+        source: &dyn ChangeSource,
+    ) -> io::Result<()> {
+        self.is_closed = true;
+        file::write_stopped(&self.path, encode(header, source, 0).body)
+    }
+
+    /// Deletes the file. Later updates do nothing.
+    pub(super) fn discard(&mut self) {
+        self.is_closed = true;
+        let _missing = fs::remove_file(&self.path);
+    }
+
+    /// Changes that arrive meanwhile are appended again, so that an end causes the next rewrite.
+    fn rewrite(&mut self, header: &SavedRecord, source: &dyn ChangeSource) -> io::Result<()> {
+        let body = encode(header, source, 0).body;
+        (self.rewritten, self.appended) = (body.len(), 0);
+        file::write_running(&self.path, body)?;
+        self.file = Some(OpenOptions::new().append(true).open(&self.path)?);
+        self.rewrite_at = None;
+        Ok(())
+    }
+
+    fn rewrite_delay(&self) -> Duration {
+        let seconds = (self.rewritten + self.appended) / REWRITE_BYTES_PER_SECOND;
+        Duration::from_secs(seconds as u64).min(MAX_REWRITE_DELAY)
+    }
+}
+
+/// `None` after a failure, which may leave part of a frame, and if `file` was deleted or replaced.
+fn append(mut file: File, body: Vec<u8>) -> Option<File> {
+    file.write_all(&file::frame(body)).ok()?;
+    file.sync_data().ok()?;
+    (file.metadata().ok()?.nlink() > 0).then_some(file)
+}
+
+/// Protobuf reads concatenated messages as one.
+fn encode(header: &SavedRecord, source: &dyn ChangeSource, position: u64) -> Encoded {
+    let mut encoded = Encoded {
+        body: header.encode_to_vec(),
+        position,
+        has_ends: false,
+    };
+    while let (position, changes) = source.after(encoded.position)
+        && !changes.is_empty()
+    {
+        encoded.position = position;
+        encoded.has_ends |= changes.iter().any(|change| change.join.is_none());
+        let part = SavedRecord {
+            changes,
+            ..SavedRecord::default()
+        };
+        encoded.body.append(&mut part.encode_to_vec());
+    }
+    encoded
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use super::*;
+    use crate::rooms::proto::Join;
+    use crate::rooms::restart::choice::latest_changes;
+
+    /// Joins, numbered from 0, that end in the order of their arrival.
+    struct Churn {
+        /// A join's entry is emptied when it ends.
+        log: Vec<Option<(u64, bool)>>,
+        /// Where each join is in `log`.
+        joins: Vec<usize>,
+        ended: usize,
+        now: Instant,
+    }
+
+    impl ChangeSource for Churn {
+        fn after(&self, position: u64) -> (u64, Vec<Change>) {
+            let entries = self.log[position as usize..].iter().flatten();
+            let changes = entries.map(|(time, is_join)| Change {
+                time: *time,
+                join: is_join.then(|| Join {
+                    presence: vec![b'x'; 200],
+                    ..Join::default()
+                }),
+                ..Change::default()
+            });
+            (self.log.len() as u64, changes.collect())
+        }
+    }
+
+    impl Churn {
+        fn start(dir: &Path) -> (Self, RecordWriter) {
+            let churn = Self {
+                log: Vec::new(),
+                joins: Vec::new(),
+                ended: 0,
+                now: Instant::now(),
+            };
+            (churn, RecordWriter::new(dir.join(file::NAME)))
+        }
+
+        /// Ten seconds pass.
+        fn step(
+            &mut self,
+            writer: &mut RecordWriter,
+            joins: usize,
+            leaves: usize,
+        ) -> io::Result<()> {
+            for _ in 0..joins {
+                self.log.push(Some((self.joins.len() as u64, true)));
+                self.joins.push(self.log.len() - 1);
+            }
+            for _ in 0..leaves {
+                self.log[self.joins[self.ended]] = None;
+                self.log.push(Some((self.ended as u64, false)));
+                self.ended += 1;
+            }
+            self.now += Duration::from_secs(10);
+            let header = SavedRecord {
+                time: 1,
+                ..SavedRecord::default()
+            };
+            writer.update(&header, self, self.now)
+        }
+
+        /// Checks that the file restores the joins in force. Returns how many others it still has.
+        fn check(&self, writer: &RecordWriter) -> usize {
+            let joins = |changes: &[Change]| {
+                BTreeSet::from_iter(
+                    changes
+                        .iter()
+                        .filter(|change| change.join.is_some())
+                        .map(|change| change.time as usize),
+                )
+            };
+            let changes = file::read(&writer.path).unwrap().unwrap().changes;
+            let lingering = joins(&changes).range(..self.ended).count();
+            assert!(
+                joins(&latest_changes(changes))
+                    .into_iter()
+                    .eq(self.ended..self.joins.len())
+            );
+            lingering
+        }
+    }
+
+    #[test]
+    fn contract_j4_a_large_record_with_churn_is_rewritten_once_in_ten_minutes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut churn, mut writer) = Churn::start(dir.path());
+        churn.step(&mut writer, 100_000, 0).unwrap();
+        assert_eq!(writer.due(), None);
+        let first = fs::metadata(&writer.path).unwrap();
+        for round in 1..=60 {
+            churn.step(&mut writer, 100, 100).unwrap();
+            let file = fs::metadata(&writer.path).unwrap();
+            assert!(file.ino() == first.ino() && file.len() < first.len() + round * 100 * 250);
+        }
+        assert_eq!(churn.check(&writer), 6000);
+        churn.step(&mut writer, 0, 0).unwrap();
+        assert_eq!((churn.check(&writer), writer.due()), (0, None));
+    }
+
+    #[test]
+    fn contract_j4_a_failing_disk_never_leaves_an_ended_join_to_restore() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut churn, mut writer) = Churn::start(dir.path());
+        churn.step(&mut writer, 5, 0).unwrap();
+        // Rewrites fail, but appends work.
+        let obstacle = writer.path.with_extension("new");
+        fs::create_dir(&obstacle).unwrap();
+        assert!(churn.step(&mut writer, 1, 1).is_err());
+        assert_eq!(churn.check(&writer), 1);
+        // Appends fail too.
+        writer.file = Some(File::open(&writer.path).unwrap());
+        churn.step(&mut writer, 1, 0).unwrap();
+        assert!(writer.path.exists());
+        churn.step(&mut writer, 0, 1).unwrap();
+        assert!(!writer.path.exists() && writer.due().is_some());
+
+        fs::remove_dir(&obstacle).unwrap();
+        churn.step(&mut writer, 0, 0).unwrap();
+        assert_eq!((churn.check(&writer), writer.due()), (0, None));
+    }
+}

@@ -1,0 +1,123 @@
+//! The record across a crash of all nodes (contract J4).
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use switchyard_tests::{Component, Host, Node, TIMEOUT, eventually};
+
+use super::gaps::expect_checks;
+use super::restarts::{expect_only, file, wait_for_uplink};
+use super::{ROOMS, connect, join, presence, start, start_nodes, wait_for_record};
+
+/// Waits until the file names exactly these of Amy and Bob.
+fn wait_until_saved(node: &Node, users: &[&str]) -> Result<()> {
+    eventually("the file", TIMEOUT, || {
+        let text = String::from_utf8_lossy(&fs::read(file(node))?).into_owned();
+        for user in ["amy", "bob"] {
+            ensure!(
+                text.contains(&format!("{user}@")) == users.contains(&user),
+                "{user}"
+            );
+        }
+        ensure!(fs::metadata(file(node))?.permissions().mode() & 0o777 == 0o600);
+        Ok(())
+    })
+}
+
+fn leave(host: &Host, service: &mut Component, user: &str) -> Result<()> {
+    host.send(
+        ROOMS,
+        &presence(user, &format!("room/{user}"), "type='unavailable'/>"),
+    )?;
+    service.receive().map(drop)
+}
+
+#[test]
+fn contract_j4_joins_and_leaves_survive_although_a_node_has_died_earlier() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "local", 600_000)?.run(|cluster| {
+        // This leaves the uplink to the other two.
+        cluster[0].terminate()?;
+        wait_for_uplink(&host)?;
+        cluster.start_all()?;
+        let mut service = connect(cluster, 2)?;
+        join(&host, &mut service, "bob", "room/bob")?;
+        wait_until_saved(&cluster[0], &["bob"])?;
+        cluster[0].kill();
+        join(&host, &mut service, "amy", "room/amy")?;
+        leave(&host, &mut service, "bob")?;
+        wait_until_saved(&cluster[2], &["amy"])?;
+        cluster[1].kill();
+        cluster[2].kill();
+        // A second crash, before any quorum.
+        let starts = cluster[2].log().matches("Waiting for").count();
+        cluster[2].start()?;
+        eventually("the start", TIMEOUT, || {
+            ensure!(cluster[2].log().matches("Waiting for").count() > starts);
+            Ok(())
+        })?;
+        cluster[2].kill();
+        cluster[0].start()?;
+        cluster[2].start()?;
+        cluster[0].wait_ready()?;
+        wait_until_saved(&cluster[0], &["amy"])?;
+        cluster.start_all()?;
+        wait_for_record(cluster, 1)?;
+        expect_only(&host, cluster, "amy")
+    })
+}
+
+#[test]
+fn contract_j4_j7_the_only_node_crashes_repeatedly_and_chat_writes_nothing() -> Result<()> {
+    let host = Host::start("")?;
+    start_nodes(1, &host, "local", 600_000)?.run(|cluster| {
+        let (mut service, path) = (connect(cluster, 0)?, file(&cluster[0]));
+        join(&host, &mut service, "amy", "room/amy")?;
+        wait_until_saved(&cluster[0], &["amy"])?;
+        for _ in 0..4 {
+            cluster[0].kill();
+            cluster.start_all()?;
+            service = connect(cluster, 0)?;
+            let replayed = service.receive()?;
+            service.send(&super::notice(&replayed, "", ""))?;
+            ensure!(host.receive()?.attribute("type").is_empty());
+            expect_checks(&host, &["amy"])?;
+        }
+        // Two probes take longer than the pause between two writes.
+        eventually("chat without a write", 2 * TIMEOUT, || {
+            let before = fs::metadata(&path)?.modified()?;
+            for _ in 0..2 {
+                host.send_message("amy@host.test/r", &format!("room@{ROOMS}"), "chat")?;
+                service.receive()?;
+                host.wait_for_probes()?;
+            }
+            ensure!(fs::metadata(&path)?.modified()? == before);
+            Ok(())
+        })?;
+        service.close()?;
+        cluster[0].terminate()?;
+        ensure!(fs::read(&path)?.starts_with(b"switchyard joins 1\n"));
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_j4_a_write_that_never_returns_blocks_neither_joins_nor_the_stop() -> Result<()> {
+    let host = Host::start("")?;
+    start_nodes(1, &host, "local", 600_000)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        join(&host, &mut service, "bob", "room/bob")?;
+        wait_until_saved(&cluster[0], &["bob"])?;
+        // Opening a pipe blocks until it has a reader.
+        let pipe = file(&cluster[0]).with_extension("new");
+        ensure!(Command::new("mkfifo").arg(pipe).status()?.success());
+        leave(&host, &mut service, "bob")?;
+        host.wait_for_probes()?;
+        join(&host, &mut service, "amy", "room/amy")?;
+        service.close()?;
+        ensure!(cluster[0].terminate()?.success());
+        cluster[0].wait_for_log("Cannot save the room joins")
+    })
+}

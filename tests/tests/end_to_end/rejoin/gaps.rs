@@ -1,0 +1,107 @@
+//! Sessions are checked after a gap of the uplink (contract J3).
+
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Cluster, Host, SecondConnection, TIMEOUT, eventually};
+
+use super::restarts::wait_for_uplink;
+use super::{
+    ROOMS, connect, expect_replay, join, presence, resumable_room, start, start_nodes,
+    wait_for_record,
+};
+use crate::events;
+
+/// Waits for one session check for each of `users`.
+pub(super) fn expect_checks(host: &Host, users: &[&str]) -> Result<()> {
+    let mut checked = Vec::new();
+    eventually("the session checks", TIMEOUT, || {
+        let checks = host.take_session_checks();
+        checked.extend(
+            checks
+                .iter()
+                .map(|check| check.attribute("to").replace("@host.test/r", "")),
+        );
+        ensure!(checked == users, "{checked:?}");
+        Ok(())
+    })
+}
+
+/// The node that has opened the uplink for the `times`th time.
+fn holder(cluster: &Cluster, times: usize) -> Result<usize> {
+    let opened = events::expect(&cluster[0], "uplink_up", &vec!["is open"; times])?;
+    cluster
+        .iter()
+        .position(|node| opened[times - 1]["node"] == node.name())
+        .context("no holder")
+}
+
+#[test]
+fn contract_j3_after_a_short_gap_only_the_user_who_has_gone_leaves_the_room() -> Result<()> {
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        let users = ["amy", "remote", "gone"];
+        for user in users {
+            join(&host, &mut service, user, &format!("room/{user}"))?;
+        }
+        host.hang_up()?;
+        expect_checks(&host, &users)?;
+        for (user, condition) in [("remote", "remote-server-timeout"), ("gone", "service-unavailable")] {
+            let bounce = format!(
+                "<message type='error' id='switchyard-rejoin' from='{user}@host.test/r' to='room@{ROOMS}'>\
+                 <error type='cancel'><{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></message>"
+            );
+            host.send(ROOMS, &bounce)?;
+        }
+        let received = [service.receive()?, service.receive()?];
+        ensure!(received.iter().all(|stanza| stanza.attribute("from") == "gone@host.test/r"), "{received:?}");
+        ensure!(received.iter().any(|stanza| stanza.attribute("type") == "unavailable"));
+        wait_for_record(cluster, 2)?;
+        expect_replay(&host, &mut service, &[])
+    })
+}
+
+#[test]
+fn contract_j3_sessions_are_checked_when_the_holder_dies_but_not_after_its_handover() -> Result<()>
+{
+    let host = Host::start_with("", SecondConnection::KickOld)?;
+    start(&host, "local", 600_000)?.run(|cluster| {
+        let first = holder(cluster, 1)?;
+        let (second, other) = ((first + 1) % 3, (first + 2) % 3);
+        let mut service = connect(cluster, other)?;
+        join(&host, &mut service, "amy", "room/amy")?;
+        wait_for_record(cluster, 1)?;
+        cluster[first].terminate()?;
+        cluster.start_all()?;
+        let successor = holder(cluster, 2)?;
+        host.wait_for_probes()?;
+        ensure!(host.gaps() == 0 && host.take_session_checks().is_empty());
+        cluster[successor].kill();
+        if successor == other {
+            service = eventually("a quorum", TIMEOUT, || connect(cluster, second))?;
+            host.wait_for(ROOMS, 3)?;
+            let replayed = eventually("the replay", 2 * TIMEOUT, || service.receive())?;
+            service.send(&super::notice(&replayed, "", ""))?;
+        }
+        expect_checks(&host, &["amy"])
+    })
+}
+
+#[test]
+fn contract_j1_a_leave_that_stopping_nodes_bounce_reaches_the_resumed_instance() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let (mut service, _) = resumable_room(&host, cluster, &["amy"])?;
+        cluster[0].terminate()?;
+        wait_for_uplink(&host)?;
+        host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
+        wait_for_record(cluster, 0)?;
+        cluster[1].terminate()?;
+        cluster[2].terminate()?;
+        cluster.start_all()?;
+        service.resume(cluster[0].config().spare, &[])?;
+        let leave = service.receive()?;
+        let found = ["type", "from"].map(|name| leave.attribute(name));
+        ensure!(found == ["unavailable", "amy@host.test/r"], "{leave:?}");
+        wait_for_record(cluster, 0)
+    })
+}
