@@ -6,8 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Host, HostFailure, Node, SECRET, SHORT_LEASE, TIMEOUT, eventually,
+    Cluster, Host, HostFailure, Listener, Node, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT,
+    eventually,
 };
+
+use crate::resumable::Resumable;
 
 fn list(node: &Node, options: &[&str]) -> Result<Vec<Value>> {
     let listed = node.query(&[&["events"], options].concat())?;
@@ -75,6 +78,51 @@ fn contract_a8_events_outlast_a_lost_machine_a_crash_of_all_nodes_and_a_damaged_
             ensure!(expect(node, "disconnected", &causes)?[..2] == disconnects[..2]);
         }
         Ok(())
+    })
+}
+
+#[test]
+fn contract_a8_the_last_event_of_each_connection_is_true_after_its_node_was_paused() -> Result<()> {
+    let (host, mut cluster) = (
+        Host::start_with("", SecondConnection::KickOld)?,
+        Cluster::prepare(3)?,
+    );
+    for node in &mut cluster[..] {
+        node.configure(|config| config.cluster_keys = SHORT_LEASE.to_owned())?;
+        node.edit(|text| text + &host.uplink("gw.test"))?;
+    }
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let up = expect(&cluster[0], "uplink_up", &["is open"])?;
+        let holder = cluster.iter().position(|node| up[0]["node"] == node.name());
+        let holder = holder.context("no holder")?;
+        let (paused, other) = (&cluster[holder], &cluster[(holder + 1) % 3]);
+        let expect_last = |node: &Node, domain: &str, kind: &str| {
+            eventually(&format!("{domain} {kind}"), 2 * TIMEOUT, || {
+                let events = list(node, &["--domain", domain])?;
+                ensure!(
+                    events.last().is_some_and(|last| last["kind"] == kind),
+                    "{events:#?}"
+                );
+                Ok(())
+            })
+        };
+        let (stays, dies) = (paused.connect("stays.test")?, paused.connect("dies.test")?);
+        let mut moves = Resumable::connect(paused.listener(Listener::Disconnect), "moves.test")?;
+        paused.pause()?;
+        drop(dies);
+        moves.resume(other.listener(Listener::Disconnect), &[])?;
+        expect_last(other, "stays.test", "disconnected")?;
+        host.wait_for("gw.test", 2)?;
+        paused.resume()?;
+        for node in cluster.iter() {
+            expect_last(node, "stays.test", "connected")?;
+            expect_last(node, "dies.test", "disconnected")?;
+            expect_last(node, "moves.test", "resumed")?;
+            expect_last(node, "gw.test", "uplink_up")?;
+        }
+        stays.close()?;
+        expect_last(other, "stays.test", "disconnected")
     })
 }
 

@@ -5,13 +5,17 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
-use switchyard_registry::{Incarnation, RegistrationId, Registry};
+use parking_lot::{Mutex, MutexGuard};
+use switchyard_registry::{Incarnation, NodeId, RegistrationId, Registry};
 
+use super::contacts::Contacts;
 use super::event::{EventKind, WHOLE_NODE};
 use super::proto::Event;
 use super::timeline::Timeline;
 use crate::signal::Signal;
+
+/// How many incarnations of this process are remembered.
+const MAX_INCARNATIONS: usize = 16;
 
 /// This node's copy of the cluster's events. Clones share it, and no method waits for I/O.
 #[derive(Clone, Default)]
@@ -20,8 +24,11 @@ pub(crate) struct EventLog(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     timeline: Mutex<Timeline>,
+    contacts: Mutex<Contacts>,
     changes: Signal,
     registry: OnceLock<Registry>,
+    /// Those of this process, the newest first.
+    incarnations: Mutex<Vec<Incarnation>>,
     takeovers: Mutex<TakeoverCounts>,
 }
 
@@ -62,10 +69,12 @@ impl EventLog {
             return;
         };
         let id = registry.node_id();
-        let incarnation = registry.routes().node(id).map(|it| it.incarnation);
+        let incarnation = self.note_incarnation();
         if incarnation.is_none() && kind == EventKind::NodeLeft {
             return;
         }
+        // A node that was paused or cut off reports late what the others have derived from its loss.
+        let incarnation = self.last_listed(id, of.registration).or(incarnation);
         let subject = (id, incarnation.unwrap_or(Incarnation(0)), of.registration);
         let fields = Event {
             domain: of.domain.clone(),
@@ -76,6 +85,29 @@ impl EventLog {
             ..Event::default()
         };
         self.insert(kind.event(subject, at, fields));
+    }
+
+    /// Returns the incarnation that the table lists for this node, and remembers it.
+    pub(super) fn note_incarnation(&self) -> Option<Incarnation> {
+        let registry = self.0.registry.get()?;
+        let current = registry.routes().node(registry.node_id())?.incarnation;
+        let mut known = self.0.incarnations.lock();
+        if known.first() < Some(&current) {
+            known.insert(0, current);
+            known.truncate(MAX_INCARNATIONS);
+        }
+        Some(current)
+    }
+
+    /// The latest incarnation in which a connection of this node has an event.
+    fn last_listed(&self, node: NodeId, row: RegistrationId) -> Option<Incarnation> {
+        let (known, timeline) = (self.0.incarnations.lock(), self.0.timeline.lock());
+        let has_event = |incarnation: &Incarnation| {
+            let mut kinds = [EventKind::Connected, EventKind::Disconnected].into_iter();
+            row != WHOLE_NODE
+                && kinds.any(|kind| timeline.get(&kind.id((node, *incarnation, row))).is_some())
+        };
+        known.iter().copied().find(has_event)
     }
 
     /// Records what has happened to this node.
@@ -94,8 +126,27 @@ impl EventLog {
         self.record(kind, &node, cause, SystemTime::now());
     }
 
+    /// The link to `peer` has opened, or has ended after its last response at `lost_at`.
+    pub(crate) fn note_contact(&self, peer: Incarnation, lost_at: Option<SystemTime>) {
+        self.contacts().note(peer, lost_at);
+    }
+
+    pub(super) fn contacts(&self) -> MutexGuard<'_, Contacts> {
+        self.0.contacts.lock()
+    }
+
     /// False if a better report of the same happening is known.
-    pub(super) fn insert(&self, event: Event) -> bool {
+    pub(super) fn insert(&self, mut event: Event) -> bool {
+        // A backdated end must not precede its start.
+        if event.is(EventKind::UplinkDown)
+            && let Some(start) = self
+                .0
+                .timeline
+                .lock()
+                .get(&event.id.replace("/end", "/start"))
+        {
+            event.time_ms = event.time_ms.max(start.time_ms + 1);
+        }
         let is_new = self.0.timeline.lock().insert(event);
         if is_new {
             self.0.changes.raise();
@@ -145,7 +196,7 @@ impl EventLog {
     }
 
     pub(super) fn cause_of(&self, id: &str) -> Option<String> {
-        Some(self.0.timeline.lock().get(id)?.cause.clone())
+        Some(self.0.timeline.lock().get(id)?.cause.clone()).filter(|cause| !cause.is_empty())
     }
 
     pub(super) fn position(&self) -> u64 {

@@ -7,6 +7,7 @@
 //!
 //! Calls only the registry, so that every subsystem can record here. Start at `timeline.rs`.
 
+mod contacts;
 mod copies;
 mod event;
 mod file;

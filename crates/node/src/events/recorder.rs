@@ -7,10 +7,11 @@ use switchyard_registry::Registry;
 use switchyard_registry::internal::{TableFeed, TableUpdate};
 use tokio::time::{Instant, sleep_until};
 
+use super::contacts::Observer;
 use super::event::EventKind;
 use super::log::EventLog;
 use super::proto::Event;
-use super::table_events::{RoleTracker, Takeover};
+use super::table_events::{ReturnTracker, RoleTracker, Takeover};
 
 /// How long a takeover waits for its cause before it is recorded without one.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,14 +23,22 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the registry ends. `feed` must start before the node joins.
 pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: TableFeed) {
+    let last_event_ms = log.recent(None, 1).pop().map(|event| event.time_ms);
     // Entries before this node's first incarnation are replayed, so their time is unknown.
     let mut incarnation = registry.incarnation();
     let Ok(Some(first)) = incarnation.wait_for(Option::is_some).await.map(|it| *it) else {
         return;
     };
+    let lease = registry.view(|view| view.timings.lease);
+    let observer = Observer {
+        first,
+        last_event_ms,
+        lease,
+    };
     let (mut roles, mut takeovers) = (RoleTracker::default(), PendingTakeovers::default());
-    let mut losses = LineLimit::default();
+    let (mut returns, mut losses) = (ReturnTracker::default(), LineLimit::default());
     loop {
+        log.note_incarnation();
         let position = log.position();
         takeovers.explain(&log);
         let deadline = takeovers.waiting.front().map(|(_, until)| *until);
@@ -43,8 +52,11 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
             Some(TableUpdate::Whole(table)) => roles = RoleTracker::new(&table),
             Some(TableUpdate::Entry(delta)) => {
                 let found = roles.apply(&delta, SystemTime::now());
+                let returned = returns.apply(&delta, SystemTime::now());
                 if delta.revision >= first.0 {
-                    for event in found.events {
+                    log.merge(returned);
+                    for mut event in found.events {
+                        log.contacts().backdate(&mut event, &delta, &observer);
                         record(&log, &event, &mut losses);
                     }
                     for takeover in found.takeovers {

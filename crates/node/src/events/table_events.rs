@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
 
 use switchyard_registry::internal::{Delta, FullRow, IncarnationEnd, TableChange};
-use switchyard_registry::{Incarnation, InstanceRole, Name, NodeId, Policy, Registration};
+use switchyard_registry::{
+    Incarnation, InstanceRole, Name, NodeId, Policy, Registration, RegistrationId,
+};
 
 use super::event::{EventKind, Subject, WHOLE_NODE};
 use super::proto::Event;
@@ -145,6 +147,44 @@ impl RoleTracker {
         if roles.has_active_left && roles.standbys.is_empty() {
             self.0.remove(name);
         }
+    }
+}
+
+/// Follows the connections that outlast the lease of their node. That node registers them again,
+/// without a handshake to report.
+#[derive(Debug, Default)]
+pub(super) struct ReturnTracker {
+    /// The highest row that each node has lost. Its later connections have higher ids.
+    lost: HashMap<NodeId, RegistrationId>,
+}
+
+impl ReturnTracker {
+    pub(super) fn apply(&mut self, delta: &Delta, now: SystemTime) -> Vec<Event> {
+        let gone = Vec::from_iter(delta.changes.iter().filter_map(|change| match change {
+            TableChange::NodeGone { id, .. } => Some(*id),
+            _ => None,
+        }));
+        let mut events = Vec::new();
+        for change in &delta.changes {
+            let (kind, row) = match change {
+                TableChange::Added(row) => (EventKind::Connected, row),
+                // The connection may have ended before its node saw the row return.
+                TableChange::Removed(row) => (EventKind::Disconnected, row),
+                _ => continue,
+            };
+            let Registration { name, node, id, .. } = &row.registration;
+            if kind == EventKind::Disconnected && gone.contains(node) {
+                let highest = self.lost.entry(*node).or_insert(*id);
+                *highest = (*highest).max(*id);
+            } else if name.domain.is_domain() && self.lost.get(node) >= Some(id) {
+                let mut fields = instance_fields(row);
+                if kind == EventKind::Connected {
+                    fields.cause = format!("{} is back", row.node_name);
+                }
+                events.push(kind.event(subject(&row.registration), now, fields));
+            }
+        }
+        events
     }
 }
 
