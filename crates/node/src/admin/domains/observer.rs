@@ -29,6 +29,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 const START_REPORT: Duration = Duration::from_secs(1);
 /// How long users may wait before that is a symptom. All nodes then know within 20 seconds.
 const MAX_WAIT: Duration = Duration::from_secs(15);
+/// An instance keeps its symptoms for this long after its end, because tables may still list it.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// Owns this node's report.
 pub(super) struct Observer {
@@ -42,6 +44,8 @@ pub(super) struct Observer {
 #[derive(Default)]
 struct Memory {
     newest_resumable: u64,
+    /// By registration id, each with the time at which its instance was last seen.
+    instances: BTreeMap<u64, (InstanceSymptoms, Instant)>,
     /// The instances that have open requests, and about which pings show nothing.
     quiet: HashMap<RegistrationId, Quiet>,
 }
@@ -140,7 +144,12 @@ impl Observer {
         if !instance.runs_command {
             return CommandState::Connected;
         }
-        match instance.outbox.meter().command_progress() {
+        let (outbox, meter) = (&instance.outbox, instance.outbox.meter());
+        // A connector that gives up on its command replaces the report of the start by the failure.
+        if outbox.explanation().is_some() && meter.unfitness().is_some() {
+            return CommandState::Starting;
+        }
+        match meter.command_progress() {
             CommandProgress::Waiting => CommandState::Idle,
             CommandProgress::Permitted(at) if at.elapsed() < START_REPORT && !has_resumed() => {
                 CommandState::Starting
@@ -155,7 +164,7 @@ impl Observer {
         let slow = slow.iter().map(|(meter, rate)| (Arc::as_ptr(meter), *rate));
         let (slow, earlier): (HashMap<_, _>, _) =
             (slow.collect(), std::mem::take(&mut memory.quiet));
-        let mut instances = BTreeMap::new();
+        memory.instances.retain(|_, (_, seen)| now - *seen < LINGER);
         for instance in self.instances() {
             let (id, meter) = (instance.registration, instance.outbox.meter());
             if instance.token.is_some() {
@@ -181,11 +190,16 @@ impl Observer {
             };
             if symptoms != InstanceSymptoms::default() {
                 symptoms.machine = machine_of(&instance);
-                instances.insert(id.0, symptoms);
+                memory.instances.insert(id.0, (symptoms, now));
+            } else {
+                memory.instances.remove(&id.0);
             }
         }
+        let instances = memory.instances.iter();
         NodeSymptoms {
-            instances,
+            instances: instances
+                .map(|(id, (symptoms, _))| (*id, symptoms.clone()))
+                .collect(),
             domains: BTreeMap::new(),
             newest_resumable: memory.newest_resumable,
         }

@@ -134,11 +134,13 @@ impl<'a> Verdict<'a> {
         });
         let mut faults: Vec<_> = instances.chain(connectors).collect();
         faults.sort_by_key(|(is_outage, _)| !is_outage);
-        let (mut shown, mut more) = (Vec::new(), 0);
-        for (is_outage, fault) in faults {
+        let (mut shown, mut more) = (Vec::<String>::new(), 0);
+        for (is_outage, mut fault) in faults {
             // Different faults can read the same, for example those of two copies on one machine.
+            let is_repeated = shown.contains(&fault.describe(""));
+            fault.shorten(&shown);
             let text = fault.describe("");
-            if shown.contains(&text) {
+            if is_repeated || shown.contains(&text) {
                 continue;
             }
             if shown.len() < MAX_INSTANCE_FAULTS {

@@ -109,6 +109,18 @@ impl<'a> InstanceFault<'a> {
 }
 
 impl Fault<'_> {
+    /// Leaves out a connector's report that one of the `shown` reasons already quotes.
+    pub(super) fn shorten(&mut self, shown: &[String]) {
+        if let Self::Instance {
+            fault: InstanceFault::Unfit(why) | InstanceFault::Starting(Some(why)),
+            ..
+        } = self
+            && shown.iter().any(|text| text.contains(*why))
+        {
+            *why = "the connector reports the same";
+        }
+    }
+
     pub(crate) fn describe(&self, domain: &str) -> String {
         match self {
             Self::NoQuorum => "this node has no quorum".to_owned(),
