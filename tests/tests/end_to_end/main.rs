@@ -48,6 +48,7 @@ mod steering;
 mod unwritten;
 mod upgrade;
 mod uplink_failover;
+mod uplink_holders;
 mod uplink_outages;
 mod uplink_sessions;
 mod uplinks;

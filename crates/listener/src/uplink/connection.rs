@@ -1,37 +1,37 @@
 //! An uplink's connection: opens the stream, runs its reader and writer, and closes it.
 
-use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
 use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::{HostHandshake, is_switchyard};
-use super::probes::{ProbeId, Probes};
+use super::host_router::{HostRouter, UplinkHandler};
+use super::last_bounces::write_last_bounces;
+use super::probes::Probes;
 use super::server_type::ServerType;
 use super::silence::{self, Silence};
-use crate::component::{RouteSession, Router, bounce_unacknowledged, return_undelivered};
+use crate::component::{Router, bounce_unacknowledged, return_undelivered};
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
     AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
-    Flush, Initiator, LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper,
-    StreamHandler, Transport, WriteHalf, Writer, WriterTask, close_stream, note_stream_error,
-    with_tcp,
+    Flush, Initiator, LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper, Transport,
+    WriteHalf, Writer, WriterTask, close_stream, with_tcp,
 };
-use crate::xmpp::xml::{Framer, Limits};
-use crate::xmpp::{CloseFrame, Domain, SenderRule, Stanza, Tree, jid};
+use crate::xmpp::xml::Limits;
+use crate::xmpp::{CloseFrame, SenderRule};
 
 /// Whitespace is written after this long without output.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -100,19 +100,27 @@ impl HostStream {
     ///
     /// When the server does not accept the connection.
     pub async fn connect(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
-        Self::connect_checked(socket, dial, async { Ok(()) }).await
+        let header_by = dial.deadline;
+        Self::connect_checked(socket, dial, header_by, async { Ok(()) }).await
     }
 
-    /// Like [`Self::connect`]. If Switchyard responds, `check` must succeed before the handshake.
+    /// Like [`Self::connect`], with an earlier deadline for the server's header. If Switchyard
+    /// responds, `check` must succeed before the handshake.
     #[doc(hidden)]
     pub async fn connect_checked(
         socket: TcpStream,
         dial: HostDial,
+        header_by: Instant,
         check: impl Future<Output = Result<(), HostError>>,
     ) -> Result<Self, HostError> {
         let joining = dial.joining.clone();
-        let mut conversation = Self::open_stream(socket, dial).await?;
-        let (bytes, header) = conversation.header_and_bytes().await?;
+        let opening = timeout_at(header_by, async {
+            let mut conversation = Self::open_stream(socket, dial).await?;
+            let header = conversation.header_and_bytes().await?;
+            Ok((conversation, header))
+        });
+        let (mut conversation, (bytes, header)) =
+            opening.await.unwrap_or(Err(DialError::TimedOut))?;
         if is_switchyard(&bytes, &header) {
             check.await?;
         }
@@ -357,6 +365,11 @@ impl HostStream {
             bounce(unacknowledged).await;
             return reason;
         }
+        let bounces = match end {
+            ReadEnd::Stopped => write_last_bounces(&mut reader, &mut finished.socket).await,
+            _ => Vec::new(),
+        };
+        let is_confirmable = finished.socket.is_some();
         let close_frame = CloseFrame {
             bytes: CLOSING_TAG.into(),
             error: None,
@@ -371,12 +384,12 @@ impl HostStream {
             count_timeout: async { sleep(FINAL_COUNT_TIMEOUT).await },
             tcp_timeout: sleep(FINAL_ACK_TIMEOUT),
         };
-        let is_confirmable = finished.socket.is_some();
         close_stream(
             finished,
             ClosingInput {
                 reader,
                 is_confirmable,
+                bounces,
             },
             close,
             bounce,
@@ -415,24 +428,32 @@ struct ClosingInput<S> {
     reader: Box<Reader<UplinkHandler<S>>>,
     /// The server gets a closing tag.
     is_confirmable: bool,
+    /// They precede that tag, and are routed again unless the server responds to it.
+    bounces: Vec<Delivery>,
 }
 
 impl<S: HostRouter> ClosingReader for ClosingInput<S> {
     /// A server responds to the closing tag after it has handled the rest. A proxy may close the
     /// connection on its own.
     async fn read_until(&mut self, stop: &CancellationToken) {
-        let has_ended = matches!(self.reader.read(stop).await, ReadEnd::Ended);
+        let has_ended =
+            !self.reader.has_ended() && matches!(self.reader.read(stop).await, ReadEnd::Ended);
         let UplinkHandler {
             probes,
             stream_error,
+            session,
             ..
         } = &self.reader.handler;
-        if let Some(probes) = probes
-            && self.is_confirmable
+        let is_overdue = probes.as_deref().is_some_and(Probes::is_overdue);
+        let is_confirmed = self.is_confirmable
             && has_ended
             && stream_error.is_none()
-            && !(self.reader.is_cut_off() && probes.is_overdue())
-        {
+            && !(self.reader.is_cut_off() && is_overdue);
+        if !is_confirmed {
+            self.bounces
+                .drain(..)
+                .for_each(|bounce| session.reply(bounce));
+        } else if let Some(probes) = probes {
             probes.acknowledge_all();
         }
     }
@@ -456,80 +477,4 @@ fn reason<S>(handler: &UplinkHandler<S>, end: &ReadEnd) -> HostEnd {
         }
     };
     HostEnd::new(HostFault::Closed, reason)
-}
-
-/// Routes the stanzas that an uplink's server sends.
-pub trait HostRouter: RouteSession {
-    /// Routes an error reply to one of the server's stanzas. It may leave by this connection or by
-    /// another route.
-    fn reply(&self, reply: Delivery);
-
-    /// Takes a probe of `domain` that another connection sent, and that the server returned on this
-    /// one.
-    fn pass_probe(&self, _domain: &Domain, _probe: Bytes) {}
-
-    /// The connection was given up as silent. Stanzas may still arrive on it, but they are old.
-    #[doc(hidden)]
-    fn replaced(&mut self) {}
-}
-
-/// The reader's handler for an uplink. The server sends for its own users and for those of the
-/// servers that it federates with.
-struct UplinkHandler<S> {
-    rule: SenderRule,
-    session: S,
-    /// The error with which the server has ended the stream.
-    stream_error: Option<HostEnd>,
-    probes: Option<Arc<Probes>>,
-}
-
-impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
-    // One user's invalid stanza must not end the connection for all others.
-    const SKIPS_OVERSIZED: bool = true;
-
-    fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
-        element.is_stream_error()
-            || self
-                .probes
-                .as_ref()
-                .is_some_and(|it| it.recognises(buffer, element))
-    }
-
-    fn handle_element(
-        &mut self,
-        framer: &Framer,
-        buffer: &[u8],
-        element: &Stanza,
-    ) -> ControlFlow<ReadEnd> {
-        let mut standalone = BytesMut::new();
-        framer.rewrite(buffer, element, &mut standalone);
-        if !element.is_stream_error() {
-            let probe = self.probes.as_ref().zip(ProbeId::of(buffer, element));
-            if !probe.is_some_and(|(probes, id)| probes.receive(id))
-                && let Ok(domain) = jid::prepared_domain(element.recipient_in(buffer))
-            {
-                self.session.pass_probe(&domain, standalone.freeze());
-            }
-            return ControlFlow::Continue(());
-        }
-        note_stream_error(buffer, element);
-        self.stream_error = Tree::read(&standalone).map(|error| {
-            let reason = format!("the server ended the stream: {}", error.error_summary());
-            HostEnd::new(HostFault::of(&error), reason)
-        });
-        ControlFlow::Break(ReadEnd::Ended)
-    }
-
-    fn rule(&self) -> &SenderRule {
-        &self.rule
-    }
-
-    fn session(&mut self) -> &mut impl RouteSession {
-        &mut self.session
-    }
-
-    fn send_bounce(&self, reply: Delivery) -> bool {
-        self.session.reply(reply);
-        true
-    }
 }

@@ -8,15 +8,18 @@
 mod connection;
 mod fault;
 mod handshake;
+mod host_router;
+mod last_bounces;
 mod probe_address;
 mod probe_policy;
 mod probes;
 mod server_type;
 mod silence;
 
-pub use connection::{HostDial, HostRouter, HostStream};
+pub use connection::{HostDial, HostStream};
 pub use fault::{HostEnd, HostError, HostFault};
 pub use handshake::HostHandshake;
+pub use host_router::HostRouter;
 pub use probe_policy::ProbeReport;
 pub use probes::{ProbeId, Probes};
 pub use server_type::ServerType;

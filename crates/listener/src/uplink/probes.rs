@@ -9,7 +9,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::probe_address::ProbeAddresses;
@@ -20,6 +20,8 @@ use crate::ping::{PingSource, Position};
 use crate::xmpp::{Stanza, jid};
 
 const ID_PREFIX: &str = "switchyard-probe-";
+/// The number of [`Probes::closing_probe`].
+const CLOSING: u64 = u64::MAX;
 /// A probe goes in front of more bytes than this, so that a slow server returns it before it starts
 /// on them.
 const BURST: usize = 4096;
@@ -57,6 +59,8 @@ pub struct Probes {
     unconfirmed: Arc<Unconfirmed>,
     reports: watch::Sender<ProbeReport>,
     is_ignored: watch::Sender<bool>,
+    /// Notified when a [`Self::closing_probe`] returns.
+    pub(super) caught_up: Notify,
 }
 
 struct State {
@@ -82,6 +86,7 @@ impl Probes {
             unconfirmed: Arc::new(Unconfirmed::new(account)),
             reports: watch::Sender::default(),
             is_ignored: watch::Sender::default(),
+            caught_up: Notify::new(),
         })
     }
 
@@ -132,6 +137,10 @@ impl Probes {
     pub fn receive(&self, id: ProbeId) -> bool {
         if id.connection != self.connection {
             return false;
+        }
+        if id.number == CLOSING {
+            self.caught_up.notify_waiters();
+            return true;
         }
         let (mut state, now) = (self.state.lock(), Instant::now());
         if let Some(stanzas) = state.policy.receive(id.number, now) {
@@ -186,6 +195,20 @@ impl Probes {
         self.is_ignored.send_if_modified(update);
     }
 
+    /// A probe for a stream whose writer has finished.
+    pub(super) fn closing_probe(&self) -> String {
+        self.stanzas(&self.state.lock().addresses, CLOSING)
+    }
+
+    fn stanzas(&self, addresses: &ProbeAddresses, number: u64) -> String {
+        let id = format!("{ID_PREFIX}{:x}-{number}", self.connection);
+        let mut probe = String::new();
+        for jid in addresses.of(number) {
+            probe += &format!("<message type='headline' id='{id}' from='{jid}' to='{jid}'/>");
+        }
+        probe
+    }
+
     /// Queues a probe in `ledger`, of which nothing is written yet.
     fn send(&self, state: &mut State, ledger: &mut Ledger, now: Instant) {
         let policy = &mut state.policy;
@@ -203,11 +226,7 @@ impl Probes {
             position.bytes += ledger.unwritten_bytes() as u64;
         }
         let number = policy.scheduler.send(position, now);
-        let id = format!("{ID_PREFIX}{:x}-{number}", self.connection);
-        let mut probe = " ".repeat(padding);
-        for jid in state.addresses.of(number) {
-            probe += &format!("<message type='headline' id='{id}' from='{jid}' to='{jid}'/>");
-        }
+        let probe = " ".repeat(padding) + &self.stanzas(&state.addresses, number);
         match is_first {
             true => ledger.interject(probe.into()),
             false => ledger.push(Delivery::reply(probe.into(), 0)),

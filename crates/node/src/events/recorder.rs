@@ -11,6 +11,7 @@ use super::contacts::Observer;
 use super::event::EventKind;
 use super::log::EventLog;
 use super::proto::Event;
+use super::silences::Silences;
 use super::table_events::{ReturnTracker, RoleTracker, Takeover};
 
 /// How long a takeover waits for its cause before it is recorded without one.
@@ -35,6 +36,7 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
         last_event_ms,
         lease,
     };
+    let mut silences = Silences::default();
     let (mut roles, mut takeovers) = (RoleTracker::default(), PendingTakeovers::default());
     let (mut returns, mut losses) = (ReturnTracker::default(), LineLimit::default());
     loop {
@@ -49,13 +51,17 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
         };
         match update {
             None => return,
-            Some(TableUpdate::Whole(table)) => roles = RoleTracker::new(&table),
+            Some(TableUpdate::Whole(table)) => {
+                (roles, silences) = (RoleTracker::new(&table), Silences::default());
+                silences.apply(&table, Vec::new(), SystemTime::now());
+            }
             Some(TableUpdate::Entry(delta)) => {
                 let found = roles.apply(&delta, SystemTime::now());
                 let returned = returns.apply(&delta, SystemTime::now());
+                let events = silences.apply(&delta, found.events, SystemTime::now());
                 if delta.revision >= first.0 {
                     log.merge(returned);
-                    for mut event in found.events {
+                    for mut event in events {
                         log.contacts().backdate(&mut event, &delta, &observer);
                         record(&log, &event, &mut losses);
                     }

@@ -376,6 +376,14 @@ impl Dispatcher {
         self.send_replies(replies);
     }
 
+    /// Like [`Self::bounce`], but leaves it to the caller to send the errors.
+    pub(super) fn errors_for(&self, delivery: &Delivery, why: Undeliverable) -> Vec<Delivery> {
+        let mut replies = VecDeque::new();
+        self.build_errors(delivery, None, why, &mut replies);
+        let errors = replies.into_iter().map(|(_, errors)| errors);
+        errors.filter(|errors| errors.count > 0).collect()
+    }
+
     /// Like [`Self::bounce`].
     pub(super) fn bounce_framed(self: &Arc<Self>, delivery: &FramedDelivery, why: Undeliverable) {
         let mut replies = VecDeque::new();

@@ -29,6 +29,10 @@ use crate::undeliverable::Undeliverable;
 const MIN_DEBOUNCE: Duration = Duration::from_millis(1);
 const MAX_DEBOUNCE: Duration = Duration::from_millis(32);
 
+/// How long replies wait for an uplink that the table lists but this node cannot use, as without a
+/// quorum. They include the bounces that came too late for its last connection (contract U13).
+const UPLINK_REPLY_HOLD: Duration = Duration::from_secs(900);
+
 /// A dispatcher that starts a worker task for each queue.
 pub(super) fn start(
     resolver: Resolver,
@@ -296,10 +300,10 @@ impl Worker {
                 Undeliverable::PeerUnreachable,
             ),
             SendRefusal::Blocked(Blocked::Gone) => {
-                let hold = if delivery.is_reply() {
-                    REPLY_HOLD.max(targets.hold)
-                } else {
-                    targets.hold
+                let hold = match &targets.all[index] {
+                    _ if !delivery.is_reply() => targets.hold,
+                    RouteTarget::Uplink { .. } => UPLINK_REPLY_HOLD,
+                    _ => REPLY_HOLD.max(targets.hold),
                 };
                 match self.timers.on_unreachable(hold, Instant::now()) {
                     Some(until) => self.wait(

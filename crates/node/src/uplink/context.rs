@@ -30,6 +30,13 @@ pub(crate) trait UplinkRouter: Router {
     /// Starts routing for a server's connection.
     fn server_session(&self, meter: Arc<Meter>) -> Self::Session;
 
+    /// Whether any stanza of `session` has neither arrived nor bounced.
+    fn has_outstanding(&self, session: &Self::Session) -> bool;
+
+    /// Stops delivering those stanzas. Returns their bounces, after the replies that wait for an
+    /// uplink of `domain`.
+    fn take_bounces(&self, session: &mut Self::Session, domain: &Domain) -> Vec<Delivery>;
+
     /// Whether `domain` is a served host, or a component has it or is expected to.
     fn is_local(&self, domain: &Domain) -> bool;
 
@@ -211,10 +218,22 @@ impl UplinkContext {
         }
     }
 
+    /// Whether a reachable node keeps the connection to a silent server (contract U7).
+    fn is_kept(&self, uplink: &Uplink) -> bool {
+        let topology = &self.cluster.topology;
+        let rows = topology.lookup(uplink.silent_name().domain.as_str());
+        let is_reachable = |row: &Registration| {
+            row.node == topology.own_node()
+                || topology.link(row).is_some_and(|link| !link.is_down())
+        };
+        rows.is_some_and(|rows| rows.iter().any(is_reachable)) && self.incarnation().is_some()
+    }
+
     /// Updates and returns the outage of `group`.
     pub(super) fn observe_uplinks(&self, group: &UplinkGroup, now: Instant) -> Outage {
         let mut outage = group.outage.lock();
-        outage.observe(group.all.iter().any(|it| self.is_open(it)), now);
+        let is_connected = |uplink: &Arc<Uplink>| self.is_open(uplink) || self.is_kept(uplink);
+        outage.observe(group.all.iter().any(is_connected), now);
         *outage
     }
 }

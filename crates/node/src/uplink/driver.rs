@@ -13,7 +13,7 @@ use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use switchyard_listener::{
     ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
-    ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, ServerType,
+    ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
 };
 use switchyard_registry::{Claim, NodeId, Registry};
 use tokio::net::TcpStream;
@@ -41,6 +41,9 @@ use crate::telemetry::meters::ConnectionKind;
 const FLAG_RETRY: Duration = Duration::from_secs(1);
 /// The time limit from dialling until the server has accepted the handshake.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for the server's header while another node may have a better route. It leaves
+/// time for a second successor within a handover.
+const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before another TCP connection is tried in parallel with a pending one.
 const STAGGER: Duration = Duration::from_secs(1);
 /// The delay before each check of a peer port. It lets a link reconnect through a relay if a
@@ -112,11 +115,18 @@ impl UplinkDriver {
             DriverResources::default(),
         );
         let mut incarnation = rows.cx.registry.incarnation();
+        let mut quorum = rows.cx.registry.quorum_lost();
+        let mut secrets = self.settings.secrets.clone();
         let (mut event, mut is_stopping) = (None, false);
         let mut gaps = GapRecorder::default();
         loop {
             let seen = cluster.generation();
             incarnation.mark_unchanged();
+            quorum.mark_unchanged();
+            if self.update_secrets(&mut secrets) {
+                machine.forget_refusal();
+            }
+            event.iter().for_each(|event| gaps.note(event));
             match event {
                 Some(event) => machine.handle(event, rows, Instant::now()),
                 None => machine.poll(rows, Instant::now()),
@@ -158,8 +168,19 @@ impl UplinkDriver {
                 Some(()) = async { sleep_until(machine.deadline()?).map(Some).await } => None,
                 () = cluster.changed(seen) => None,
                 Ok(()) = incarnation.changed() => None,
+                Ok(()) = quorum.changed() => None,
             };
         }
+    }
+
+    /// True if a reload has changed the secrets since they were `known`.
+    fn update_secrets(&self, known: &mut SecretSet) -> bool {
+        let latest = &self.latest.lock().value.secrets;
+        let has_changed = !latest.secrets().eq(known.secrets());
+        if has_changed {
+            known.clone_from(latest);
+        }
+        has_changed
     }
 
     fn execute(
@@ -212,12 +233,17 @@ impl UplinkDriver {
                     ..DriverResources::default()
                 };
             }
-            UplinkCommand::Dial => {
+            UplinkCommand::Dial { is_quick } => {
                 self.tracker.connecting();
                 let cx = cx.clone();
-                let dialling = self.dial(move |socket, dial| {
+                let limit = if is_quick {
+                    QUICK_TIMEOUT
+                } else {
+                    NEGOTIATION_TIMEOUT
+                };
+                let dialling = self.dial(limit, move |socket, dial, header_by| {
                     let cx = cx.clone();
-                    async move { loop_check::log_in(&cx, socket, dial).await }
+                    async move { loop_check::log_in(&cx, socket, dial, header_by).await }
                 });
                 resources.operation = Some(Box::pin(dialling.map(|outcome| match outcome {
                     Ok(stream) => OperationResult::Accepted(Box::new(stream)),
@@ -225,7 +251,9 @@ impl UplinkDriver {
                 })));
             }
             UplinkCommand::Check(pause) => {
-                let checking = self.dial(HostStream::check);
+                let checking = self.dial(NEGOTIATION_TIMEOUT, |socket, dial, _| {
+                    HostStream::check(socket, dial)
+                });
                 resources.check = Some(Box::pin(
                     sleep(pause).then(|()| checking).map(UplinkEvent::Checked),
                 ));
@@ -243,6 +271,11 @@ impl UplinkDriver {
                 .task
                 .iter()
                 .for_each(|it| it.overlap.started.cancel()),
+            UplinkCommand::ExpectGap => {
+                if let Some(task) = &resources.task {
+                    task.overlap.has_no_successor.cancel();
+                }
+            }
             UplinkCommand::Close { flushes } => {
                 resources.task.iter().for_each(|it| it.close(flushes))
             }
@@ -274,8 +307,13 @@ impl UplinkDriver {
             UplinkCommand::Notify(StatusChange::Resumed) => {
                 if let Some(task) = &resources.task {
                     task.overlap.is_suspended.send_replace(false);
+                }
+            }
+            UplinkCommand::Notify(StatusChange::Responding) => {
+                if let Some(task) = resources.task.as_ref().filter(|_| !self.tracker.is_open()) {
                     self.tracker
                         .opened(uplink, task.server, Arc::clone(&task.outbox));
+                    self.tracker.watch_probes(uplink, &task.probes);
                 }
             }
             UplinkCommand::Notify(change) => {
@@ -317,14 +355,15 @@ impl UplinkDriver {
     }
 
     /// Connects to the server, and runs `negotiate` on the socket, with each secret until one is
-    /// not refused.
+    /// not refused. It gets the time at which `header_timeout` ends.
     fn dial<T, F, N>(
         &self,
+        header_timeout: Duration,
         negotiate: N,
     ) -> impl Future<Output = Result<T, HostError>> + use<T, F, N>
     where
         F: Future<Output = Result<T, HostError>>,
-        N: Fn(TcpStream, HostDial) -> F,
+        N: Fn(TcpStream, HostDial, Instant) -> F,
     {
         let (domain, latest) = (self.rows.uplink.spelling.clone(), Arc::clone(&self.latest));
         async move {
@@ -334,7 +373,8 @@ impl UplinkDriver {
             let mut refusal = HostError::from(DialError::TimedOut);
             for secret in secrets {
                 let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
-                let socket = timeout_at(deadline, connect(&address)).await;
+                let header_by = Instant::now() + header_timeout;
+                let socket = timeout_at(header_by, connect(&address)).await;
                 let socket = socket.map_err(|_| DialError::TimedOut)?;
                 let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
                 let domain = domain.clone();
@@ -343,7 +383,7 @@ impl UplinkDriver {
                     tls: settings.tls.clone(),
                     deadline,
                 };
-                match negotiate(socket, dial).await {
+                match negotiate(socket, dial, header_by).await {
                     Err(error) if error.fault == HostFault::Credentials => refusal = error,
                     done => return done,
                 }

@@ -291,6 +291,16 @@ impl<R: UplinkRouter> HostSession<R> {
             && !self.router.has_backlog(domain)
     }
 
+    /// ejabberd accepts each domain that it routes to a connection. Prosody ends the stream for any
+    /// but its own.
+    fn with_accepted_senders(&self, stanzas: &Bytes) -> Bytes {
+        let sender = |from: &[u8]| {
+            canonical_sender(from, &self.uplink.spelling)
+                .filter(|_| !self.server.accepts_routed_domains())
+        };
+        rewrite_addresses(stanzas, sender, |_| None)
+    }
+
     /// Bounces a stanza on this connection. Routing the bounce by its addresses would not reach the
     /// server.
     fn refuse(&self, bytes: &[u8], stanza: &Stanza, condition: StanzaCondition, text: &str) {
@@ -319,13 +329,7 @@ impl<R: UplinkRouter> HostSession<R> {
         }
         let mut bounce = BytesMut::new();
         error_reply(bytes, stanza, condition, Some(text), &mut bounce);
-        // ejabberd accepts each domain that it routes to a connection. Prosody ends the stream for
-        // any but its own.
-        let sender = |from: &[u8]| {
-            canonical_sender(from, &self.uplink.spelling)
-                .filter(|_| !self.server.accepts_routed_domains())
-        };
-        let bounce = rewrite_addresses(&bounce.freeze(), sender, |_| None);
+        let bounce = self.with_accepted_senders(&bounce.freeze());
         if (1..=self.uplink.max_stanza_size).contains(&bounce.len())
             && self.outbox.push_reply(Delivery::reply(bounce, 1)).is_ok()
         {
@@ -408,6 +412,32 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
     fn pass_probe(&self, domain: &Domain, probe: Bytes) {
         self.warn_if_mixed(domain);
         self.cx.pass_probe(&*self.router, domain, probe);
+    }
+
+    fn is_last_route(&self) -> bool {
+        let group = self.cx.table.group_of(&self.uplink.domain);
+        let is_configured =
+            group.is_some_and(|group| group.all.iter().any(|uplink| uplink.is_configured));
+        !is_configured
+            || self.cx.incarnation().is_none()
+            || self.overlap.has_no_successor.is_cancelled()
+    }
+
+    fn has_outstanding(&self) -> bool {
+        self.router.has_outstanding(&self.session)
+    }
+
+    fn take_bounces(&mut self) -> Vec<Delivery> {
+        let mut bounces = self
+            .router
+            .take_bounces(&mut self.session, &self.uplink.domain);
+        for bounce in &mut bounces {
+            bounce.bytes = self.with_accepted_senders(&bounce.bytes);
+            if let Some(oversized) = bounce.take_longer(self.uplink.max_stanza_size) {
+                (0..oversized.count).for_each(|_| self.router.count_refused(None));
+            }
+        }
+        bounces
     }
 
     fn replaced(&mut self) {

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use switchyard_listener::internal::{OWN_CLUSTER_TEXT, uplink_check_name};
 use switchyard_listener::{DialError, HostDial, HostError, HostFault, HostStream};
 use tokio::net::TcpStream;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::context::UplinkContext;
 
@@ -24,6 +24,7 @@ pub(super) async fn log_in(
     cx: &UplinkContext,
     socket: TcpStream,
     dial: HostDial,
+    header_by: Instant,
 ) -> Result<HostStream, HostError> {
     let (address, mut may_loop) = (socket.peer_addr().map_err(lost)?, false);
     let check = async {
@@ -36,7 +37,7 @@ pub(super) async fn log_in(
         may_loop = verdict.is_none();
         Ok(())
     };
-    let mut outcome = HostStream::connect_checked(socket, dial.clone(), check).await;
+    let mut outcome = HostStream::connect_checked(socket, dial.clone(), header_by, check).await;
     if let Err(refusal) = &mut outcome
         && let DialError::Refused(text) = &mut refusal.error
         && may_loop

@@ -11,11 +11,10 @@ use tokio_util::task::TaskTracker;
 
 use super::context::{UplinkContext, UplinkRouter};
 use super::driver::{LatestSettings, UplinkDriver};
-use super::reset;
-use super::restart;
 use super::rows::UplinkRows;
 use super::status::StatusTracker;
 use super::table::Uplink;
+use super::{lease, listed, reset, restart};
 use crate::config::{self, FromFiles};
 use crate::task::spawn;
 use crate::telemetry::meters::StreamStatus;
@@ -52,6 +51,8 @@ impl UplinkManager {
         let (reset_domains, watched) = watch::channel(Vec::new());
         spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
         spawn(reset::watch_outages(cx.clone()));
+        spawn(lease::watch_lease(cx.clone()));
+        spawn(listed::watch_table(cx.clone()));
         spawn(restart::watch_losses(cx.clone()));
         Arc::new(Self {
             cx,
@@ -87,10 +88,10 @@ impl UplinkManager {
                 None => self.spawn_driver(settings, domain, spelling),
             });
         }
+        self.publish(&handles);
         for gone in former {
             gone.stop.cancel();
         }
-        self.publish(&handles);
     }
 
     /// Replaces each of `old` by its counterpart in `new`, which differs only in its TLS files.

@@ -32,6 +32,8 @@ pub(super) struct ConnectionOverlap {
     pub(super) privileged: CancellationToken,
     /// The server must repeat its delegation queries (contract U5).
     pub(super) reconnect: CancellationToken,
+    /// This node is stopping, and no other has taken the uplink.
+    pub(super) has_no_successor: CancellationToken,
     /// The server was silent, and the registry does not list the connection as open.
     pub(super) is_suspended: watch::Sender<bool>,
     captured: Mutex<BytesMut>,

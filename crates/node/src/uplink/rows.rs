@@ -26,6 +26,7 @@ fn encode(uplink: &Uplink, record: UplinkRecord) -> (Name, bool, Option<Epoch>) 
         UplinkRecord::Ready => (uplink.successor_name(), false, None),
         UplinkRecord::Privileged => (uplink.privileged_name(), true, None),
         UplinkRecord::Lossy => (uplink.lossy_name(), true, None),
+        UplinkRecord::Silent => (uplink.silent_name(), true, None),
         UplinkRecord::Unreachable => (uplink.unreachable_name(), true, None),
     }
 }
@@ -138,7 +139,20 @@ impl UplinkRows {
 
 impl UplinkView for UplinkRows {
     fn incarnation(&self) -> Option<Incarnation> {
-        *self.cx.registry.incarnation().borrow()
+        self.cx.incarnation()
+    }
+
+    fn has_quorum(&self) -> bool {
+        !*self.cx.registry.quorum_lost().borrow()
+    }
+
+    fn is_open_at_other_address(&self) -> bool {
+        let is_open = |other: &Arc<Uplink>| {
+            let row = find(&self.cx, &other.name).filter(|_| !other.is_configured);
+            row.is_some_and(|row| !row.hidden && self.cx.cluster.is_connected(&row))
+        };
+        let group = self.cx.table.group_of(&self.uplink.domain);
+        group.is_some_and(|group| group.all.iter().any(is_open))
     }
 
     fn is_joined(&self, (node, incarnation): RecordOwner) -> bool {

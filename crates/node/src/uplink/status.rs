@@ -27,11 +27,6 @@ const SILENT_MESSAGE: &str =
 /// How often an unchanged failure is logged.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Whether the `failure` of an open uplink is about its present connection.
-pub(crate) fn is_open_failure(failure: &str) -> bool {
-    [LOSSY_MESSAGE, UNPROBED_MESSAGE].contains(&failure)
-}
-
 #[derive(Debug)]
 pub(super) struct StatusTracker(Mutex<State>);
 
@@ -69,6 +64,10 @@ impl StatusTracker {
         self.0.lock().enter(StreamPhase::Connecting);
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.0.lock().phase == StreamPhase::Open
+    }
+
     pub(super) fn opened(&self, uplink: &Uplink, server_type: ServerType, outbox: Arc<Outbox>) {
         let Uplink { server, domain, .. } = uplink;
         tracing::info!(event = "uplink_connected", %server, %domain, %server_type, "Uplink is open");
@@ -86,7 +85,7 @@ impl StatusTracker {
     pub(super) fn apply(&self, uplink: &Uplink, change: StatusChange) {
         let (Uplink { server, domain, .. }, mut state) = (uplink, self.0.lock());
         match change {
-            StatusChange::Opened | StatusChange::Resumed => {}
+            StatusChange::Opened | StatusChange::Resumed | StatusChange::Responding => {}
             StatusChange::Silent => {
                 tracing::warn!(event = "uplink_silent", %server, %domain, reason = SILENT_MESSAGE, "Uplink is silent");
                 state.enter(StreamPhase::Failed);

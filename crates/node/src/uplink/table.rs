@@ -1,6 +1,7 @@
 //! The configured uplinks, and the state that their connections share with the router.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,6 +22,15 @@ use crate::stanzas::stanzas_in;
 /// The name to which a node sends the probes of another node's connection.
 pub(crate) const PROBES: &str = "probes/uplink";
 
+/// See [`Uplink::silent_name`].
+pub(super) const SILENT_PREFIX: &str = "silent/";
+
+/// The settings that are assumed for an uplink which is not in this node's file.
+pub(super) const DEFAULT_HOLD: Duration = Duration::from_secs(30);
+const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
+/// The shortest time between two looks of a queue at a silent connection.
+const MIN_RECHECK: Duration = Duration::from_millis(250);
+
 /// Further names without an uplink share one limit for their warnings.
 const MAX_WARNED_NAMES: usize = 64;
 
@@ -39,11 +49,13 @@ pub(crate) struct Uplink {
     pub(crate) hold: Duration,
     /// Whether the domain's components need the connection (contract U8).
     pub(crate) required: bool,
+    /// False if this node knows it only from the table, and never connects it (contract U14).
+    pub(crate) is_configured: bool,
     /// The name of the connection in the component table.
     pub(crate) name: Name,
 }
 
-/// The uplinks of one domain, in the order of the configuration.
+/// The uplinks of one domain in the order of the configuration, and then those of other nodes.
 pub(crate) struct UplinkGroup {
     pub(crate) all: Vec<Arc<Uplink>>,
     /// The connection that this node last sent on.
@@ -51,10 +63,22 @@ pub(crate) struct UplinkGroup {
     pub(crate) outage: Arc<Mutex<Outage>>,
 }
 
+/// What the groups are built from.
+#[derive(Default)]
+struct UplinkSources {
+    configured: Vec<Arc<Uplink>>,
+    configured_names: HashSet<Name>,
+    /// The uplinks that some node has, or recently had, a connection for.
+    listed: HashSet<Name>,
+}
+
 /// The configured uplinks, and what their servers announced to this node.
 #[derive(Default)]
 pub(crate) struct Uplinks {
     groups: ArcSwap<HashMap<Domain, Arc<UplinkGroup>>>,
+    sources: Mutex<UplinkSources>,
+    /// See `lease.rs`.
+    pub(super) is_lease_ending: AtomicBool,
     announced: DashMap<Domain, Vec<Arc<Announcements>>>,
     /// The handovers in which this node waits for the previous holder, by
     /// [`Uplink::successor_name`].
@@ -80,8 +104,31 @@ impl Uplink {
             check_from: settings.check_from,
             hold: settings.hold,
             required: settings.required,
+            is_configured: true,
             name,
         }
+    }
+
+    /// The uplink of `domain` that another node has registered as `name`. It gets the settings of
+    /// the `configured` one, if there is any.
+    fn of_other_node(name: &Name, domain: Domain, configured: Option<&Arc<Self>>) -> Self {
+        let server = name.domain.as_str().split('/').nth(1).unwrap_or_default();
+        Self {
+            spelling: configured.map_or_else(|| domain.to_string(), |own| own.spelling.clone()),
+            domain,
+            server: server.to_owned(),
+            max_stanza_size: configured.map_or(DEFAULT_MAX_STANZA_SIZE, |own| own.max_stanza_size),
+            check_from: configured.is_none_or(|own| own.check_from),
+            hold: configured.map_or(DEFAULT_HOLD, |own| own.hold),
+            required: false,
+            is_configured: false,
+            name: name.clone(),
+        }
+    }
+
+    /// The name that the holder registers while it keeps the connection to a silent server.
+    pub(crate) fn silent_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("{SILENT_PREFIX}{}", self.name)))
     }
 
     /// The name that the holder registers while its connection is being replaced.
@@ -134,12 +181,45 @@ impl UplinkGroup {
 impl Uplinks {
     /// Replaces the configured uplinks.
     pub(crate) fn set(&self, uplinks: &[Arc<Uplink>]) {
+        let mut sources = self.sources.lock();
+        sources.configured = uplinks.to_vec();
+        sources.configured_names = uplinks.iter().map(|uplink| uplink.name.clone()).collect();
+        self.rebuild(&sources);
+    }
+
+    pub(super) fn listed(&self) -> HashSet<Name> {
+        self.sources.lock().listed.clone()
+    }
+
+    /// Adds and removes uplinks that the table lists. True if that has changed a group.
+    pub(super) fn update_listed(&self, connected: Vec<Name>, gone: &[Name]) -> bool {
+        let (mut sources, mut has_changed) = (self.sources.lock(), false);
+        for name in gone {
+            has_changed |= sources.listed.remove(name) && !sources.configured_names.contains(name);
+        }
+        for name in connected {
+            let is_configured = sources.configured_names.contains(&name);
+            has_changed |= sources.listed.insert(name) && !is_configured;
+        }
+        if has_changed {
+            self.rebuild(&sources);
+        }
+        has_changed
+    }
+
+    fn rebuild(&self, sources: &UplinkSources) {
         let mut by_domain = HashMap::<_, Vec<_>>::new();
-        for uplink in uplinks {
+        for uplink in &sources.configured {
             by_domain
                 .entry(uplink.domain.clone())
                 .or_default()
                 .push(Arc::clone(uplink));
+        }
+        for name in sources.listed.difference(&sources.configured_names) {
+            if let Some(Ok(domain)) = Uplink::domain_in(name).map(Domain::prepare) {
+                let all = by_domain.entry(domain.clone()).or_default();
+                all.push(Arc::new(Uplink::of_other_node(name, domain, all.first())));
+            }
         }
         let groups = by_domain.into_iter().map(|(domain, all)| {
             let former = self.group_of(&domain);
@@ -262,8 +342,8 @@ impl Uplinks {
     }
 }
 
-/// When a domain's uplinks were open, as this node saw it. Decides whether a domain that requires
-/// one may have components (contract U8).
+/// When a domain's uplinks had a connection, open or silent, as this node saw it. Decides how long
+/// stanzas wait, and whether a domain that requires an uplink may have components (contract U8).
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Outage {
     /// When an uplink last opened while none was open.
@@ -283,6 +363,12 @@ impl Outage {
     /// When the connected components must leave.
     pub(crate) fn deadline(&self, hold: Duration) -> Option<Instant> {
         self.down_since.map(|since| since + hold)
+    }
+
+    /// Until when stanzas wait, at least. The hold starts when the last connection ends.
+    pub(crate) fn waits_until(&self, hold: Duration, now: Instant) -> Option<Instant> {
+        let while_connected = self.opened_at.map(|_| now + hold.max(MIN_RECHECK));
+        self.deadline(hold).or(while_connected)
     }
 
     /// An instance that resumes has seen an uplink before this node started.

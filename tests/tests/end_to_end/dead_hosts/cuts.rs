@@ -95,3 +95,9 @@ fn contract_u7_no_users_message_is_lost_in_a_cut_of_85_seconds() -> Result<()> {
 fn contract_u7_nobody_notices_a_cut_by_the_nodes_own_firewall() -> Result<()> {
     in_namespace(|| check_cut(50, "output", true))
 }
+
+#[test]
+#[ignore = "takes two minutes, and needs nft"]
+fn contract_u8_a_required_uplinks_component_loses_nothing_in_a_cut_of_85_seconds() -> Result<()> {
+    in_namespace(|| check_cut(85, "input", true))
+}

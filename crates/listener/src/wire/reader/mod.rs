@@ -164,7 +164,7 @@ impl<H: StreamHandler> Reader<H> {
         end
     }
 
-    pub(super) const fn has_ended(&self) -> bool {
+    pub(crate) const fn has_ended(&self) -> bool {
         self.has_ended
     }
 

@@ -2,10 +2,12 @@
 //! it.
 
 use std::error::Error;
+use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::SystemTime;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::future::BoxFuture;
@@ -73,12 +75,27 @@ impl LinkDriver {
             .with_jitter();
         let mut backoff = delays.build();
         let mut has_warned = false;
+        let mut ended_at = None;
         let (mut via, mut relay_attempts) = (None, 0);
         loop {
             let (error, was_open) = match self.connect_within_grace(via.clone()).await {
-                Ok(connection) => (self.serve(connection, via.as_deref()).await, true),
+                Ok(connection) => {
+                    self.note_contact(None);
+                    (self.serve(connection, via.as_deref()).await, true)
+                }
                 Err(error) => (error, false),
             };
+            // A keepalive timeout looks like a reset. The next attempt tells them apart.
+            if was_open {
+                let (interval, timeout) = timings.keepalive;
+                self.note_contact(
+                    ended_at
+                        .insert(SystemTime::now())
+                        .checked_sub(interval + timeout),
+                );
+            } else if let Some(at) = ended_at.take().filter(|_| error.has_response()) {
+                self.note_contact(Some(at));
+            }
             self.link.on_disconnect(timings.grace);
             let peer = self.link.peer();
             debug!(peer = peer.name, node = %peer.node, %error, "Link is down");
@@ -112,6 +129,11 @@ impl LinkDriver {
             self.within_grace(sleep(delay.unwrap_or(timings.backoff_max)))
                 .await;
         }
+    }
+
+    fn note_contact(&self, lost_at: Option<SystemTime>) {
+        let events = self.config.meters.events();
+        events.note_contact(self.link.peer().incarnation, lost_at);
     }
 
     fn warn_once(&self, has_warned: &mut bool, error: &LinkError) {
@@ -387,6 +409,19 @@ impl LinkError {
             // A transport error has a source; a status sent by the peer has none.
             Self::Status(status) => status.source().is_some(),
             _ => false,
+        }
+    }
+
+    /// Whether the peer's host has responded, if only with a refusal.
+    fn has_response(&self) -> bool {
+        match self {
+            Self::Connect(error) => {
+                let mut causes = error
+                    .chain()
+                    .filter_map(|cause| cause.downcast_ref::<io::Error>());
+                causes.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
+            }
+            _ => !self.is_path_failure(),
         }
     }
 

@@ -133,6 +133,7 @@ impl World {
             check_from: true,
             hold: Duration::from_secs(30),
             required: false,
+            is_configured: true,
             name: Name::of_domain(DomainKey::prepared(UPLINK)),
         })]);
         let dispatcher = worker::start(

@@ -319,6 +319,22 @@ impl PendingQueues {
         batches
     }
 
+    /// Takes the router's own replies from `source` to remote domains out of all queues.
+    pub(crate) fn recall_replies(&self, source: &Domain) -> Vec<RouteBatch> {
+        let (mut inner, mut recalled) = (self.inner.lock(), Vec::new());
+        for queue in inner.queues.values_mut() {
+            for batch in queue.take_lane(None) {
+                match batch.envelope.from.as_ref() == Some(source) {
+                    true => recalled.push(batch),
+                    false => queue.add(batch, SenderLane::push),
+                }
+            }
+        }
+        recalled.iter().for_each(|batch| inner.discount(batch));
+        self.room.notify_waiters();
+        recalled
+    }
+
     /// Ends the queue of a slow instance and moves its batches to the queue of the domain.
     pub(crate) fn dissolve(&self, key: &QueueKey) {
         let mut inner = self.inner.lock();

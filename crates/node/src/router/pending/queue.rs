@@ -164,6 +164,15 @@ fn number_of(batch: &RouteBatch) -> u64 {
         .map_or(0, |origin| origin.number)
 }
 
+/// Whether an uplink's session would take the merging of two of its batches for an outcome. A
+/// server's sender has a closed outbox.
+fn is_tracked_apart(first: &RouteBatch, second: &RouteBatch) -> bool {
+    let senders = first.sender().zip(second.sender());
+    senders.is_some_and(|(first, second)| {
+        !std::ptr::eq(first, second) && first.outbox.close_reason().is_some()
+    })
+}
+
 /// Copies the stanzas, because a slice keeps its whole read buffer alive and the budget counts only
 /// the slice.
 fn detach(mut batch: RouteBatch) -> RouteBatch {
@@ -180,6 +189,7 @@ impl SenderLane {
             && fits
             && last.envelope.from == batch.envelope.from
             && last.envelope.stream == batch.envelope.stream
+            && !is_tracked_apart(last, &batch)
         {
             last.envelope.ticket = last.envelope.ticket.max(batch.envelope.ticket);
             last.envelope.needs_inspection |= batch.envelope.needs_inspection;

@@ -16,6 +16,9 @@ use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
 /// How long stanzas wait for an s2s stream.
 const S2S_HOLD: Duration = Duration::from_secs(30);
+/// How long a configured uplink gets to move or reconnect before its stanzas take one that only
+/// another node has configured. That node may be the one with the wrong `server`.
+const FALLBACK_DELAY: Duration = Duration::from_secs(3);
 
 /// How a batch leaves the cluster.
 pub(super) enum Exit {
@@ -105,16 +108,24 @@ pub(super) fn through_uplinks(
         ))
     };
     let mut open: Vec<_> = group.all.iter().filter_map(listed).collect();
+    let left_at = |uplink: &Arc<Uplink>| topology.left_at(uplink.name.domain.as_str());
     if open.is_empty() {
-        let until = group
-            .all
-            .iter()
-            .map(|it| topology.left_at(it.name.domain.as_str()) + it.hold)
-            .max();
+        let holds = group.all.iter().map(|uplink| left_at(uplink) + uplink.hold);
+        let until = holds
+            .max()
+            .max(group.outage.lock().waits_until(group.hold(), now));
         return match until.filter(|until| now < *until) {
             Some(until) => Route::Queue(Wait::Absent(until)),
             None => Route::Bounce(Undeliverable::UplinkDown),
         };
+    }
+    let configured = group.all.iter().filter(|uplink| uplink.is_configured);
+    if open.iter().any(|(uplink, _)| uplink.is_configured) {
+        open.retain(|(uplink, _)| uplink.is_configured);
+    } else if let Some(closed_at) = configured.map(left_at).max()
+        && now < closed_at + FALLBACK_DELAY
+    {
+        return Route::Queue(Wait::Absent(closed_at + FALLBACK_DELAY));
     }
     open.retain(|(_, row)| !ended.contains(&connection(row)));
     let in_use = *group.in_use.lock();

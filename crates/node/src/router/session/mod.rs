@@ -9,6 +9,7 @@ mod cache;
 mod context;
 mod entity;
 mod epochs;
+mod outstanding;
 mod source;
 
 use std::sync::atomic::Ordering;
@@ -30,6 +31,7 @@ use self::backpressure::{
 use self::cache::{RouteCache, StanzaRun};
 pub(crate) use self::context::SessionContext;
 use self::epochs::Epochs;
+use self::outstanding::Outstanding;
 use self::source::IqSource;
 use super::batch::RouteBatch;
 use super::dispatcher::SendRefusal;
@@ -69,6 +71,8 @@ pub(crate) struct RouterSession {
     iq_source: Option<Box<IqSource>>,
     presence: PresenceSource,
     epochs: Epochs,
+    /// Only for an uplink.
+    outstanding: Option<Box<Outstanding>>,
     backpressure: Backpressure,
     /// The number of the last batch, see [`Origin`].
     sent: u64,
@@ -95,6 +99,7 @@ impl RouterSession {
             iq_source: None,
             presence: context.dispatcher.rejoin.source(outbox),
             epochs: Epochs::default(),
+            outstanding: None,
             context,
             sender,
             traffic: TrafficTracker::default(),
@@ -106,6 +111,40 @@ impl RouterSession {
             dirty: Vec::new(),
             buffered: 0,
         }
+    }
+
+    /// Makes the session keep track of its stanzas until they have their outcome.
+    pub(super) fn tracked(mut self) -> Self {
+        self.outstanding = Some(Box::default());
+        self
+    }
+
+    pub(super) fn has_outstanding(&self) -> bool {
+        self.outstanding
+            .as_deref()
+            .is_some_and(Outstanding::has_any)
+    }
+
+    /// Stops delivering the stanzas that have no outcome, and returns their bounces (contract U13).
+    pub(super) fn take_bounces(&mut self) -> Vec<Delivery> {
+        let dispatcher = Arc::clone(&self.context.dispatcher);
+        let queued = dispatcher.pending.recall(&self.sender).into_iter();
+        let queued =
+            queued.flat_map(|batch| dispatcher.errors_for(&batch.delivery, Undeliverable::Away));
+        let queued = Vec::from_iter(queued);
+        let sent = self
+            .outstanding
+            .as_deref_mut()
+            .map(Outstanding::take)
+            .unwrap_or_default();
+        if !sent.is_empty() {
+            self.sender.outbox.fence();
+            self.sender = Sender::server(Arc::clone(&self.sender.meter), false);
+        }
+        let sent = sent.into_iter().flat_map(|(bytes, count)| {
+            dispatcher.errors_for(&self.delivery(bytes.into(), count), Undeliverable::PeerGone)
+        });
+        sent.chain(queued).collect()
     }
 
     /// The cache entry with a valid route for `stanza`.
@@ -167,7 +206,10 @@ impl RouterSession {
     fn delivery(&mut self, bytes: Bytes, count: u32) -> Delivery {
         self.sent += Origin::STEP;
         let origin = Some(Origin {
-            sender: Arc::clone(&self.sender),
+            sender: match &mut self.outstanding {
+                Some(outstanding) => outstanding.track(&self.sender, &bytes, count),
+                None => Arc::clone(&self.sender),
+            },
             number: self.sent,
         });
         Delivery {
@@ -314,6 +356,9 @@ impl RouterSession {
                 Some(batch)
             };
             if let Some(batch) = unsent {
+                if let Some(outstanding) = &mut self.outstanding {
+                    outstanding.is_queueing = true;
+                }
                 let key = QueueKey {
                     domain: batch.envelope.to.clone(),
                     kind,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::{HostFault, ServerType};
+use switchyard_listener::{HostError, HostFault, ServerType};
 use switchyard_registry::Claim;
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ impl UplinkMachine {
                     if view.holder().is_some_and(|it| !it.is_own) {
                         self.fail(RowError::Taken.into(), now);
                     } else if is_due {
-                        self.dial(Acquiring::Dialling);
+                        self.dial(Acquiring::Dialling, view);
                     }
                 }
             }
@@ -74,7 +74,7 @@ impl UplinkMachine {
             && !holder.is_own
         {
             (self.last_holder, self.suspects_stale) = (Some(holder.owner), false);
-            self.refused_at = None;
+            (self.refusal, self.has_checked) = (None, false);
             self.notify(StatusChange::Standby);
             if step == Acquiring::AwaitingServer {
                 self.command(UplinkCommand::Cancel);
@@ -96,7 +96,14 @@ impl UplinkMachine {
                     self.command(UplinkCommand::WaitUntilRefused(holder.0));
                     self.step(Acquiring::Watching(Some(holder)));
                 }
-                Some(Availability::CutOff(_)) if self.refused_at.is_some() => {}
+                // Two addresses of one server would displace each other for ever.
+                Some(Availability::Free)
+                    if self.is_displaced && view.is_open_at_other_address() => {}
+                Some(Availability::CutOff(_))
+                    if self
+                        .refusal
+                        .as_ref()
+                        .is_some_and(|last| !last.may_take_turn) => {}
                 Some(Availability::CutOff(holder)) => {
                     self.commands
                         .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);
@@ -120,6 +127,11 @@ impl UplinkMachine {
         view: &impl UplinkView,
         now: Instant,
     ) {
+        if let UplinkEvent::Checked(outcome) = &event {
+            self.has_checked = !outcome
+                .as_ref()
+                .is_err_and(|error| error.fault == HostFault::Unreachable);
+        }
         match (step, event) {
             (Acquiring::Watching(Some(holder)), UplinkEvent::PortRefused) => {
                 self.delay_claim(Availability::Orphaned(holder), now);
@@ -145,13 +157,16 @@ impl UplinkMachine {
                 }
                 match availability {
                     Availability::Offered(_, Some(epoch)) => {
-                        self.dial(Acquiring::DiallingEarly(predecessor, epoch));
+                        self.dial(Acquiring::DiallingEarly(predecessor, epoch), view);
                     }
                     Availability::Offered(_, None) => self.request_close(predecessor, None),
                     Availability::CutOff(_) if view.unreachable().is_none() => {
                         self.fail(RowError::Taken.into(), now);
                     }
                     Availability::CutOff(_) => {
+                        if let Some(refusal) = &mut self.refusal {
+                            refusal.may_take_turn = false;
+                        }
                         self.suspects_stale |= self.last_holder == Some(predecessor);
                         self.claim(Claim::TakeOver);
                     }
@@ -163,7 +178,7 @@ impl UplinkMachine {
                 self.request_close(predecessor, Some(epoch));
             }
             (Acquiring::DiallingEarly(predecessor, _), UplinkEvent::Dialled(Err(error)))
-                if error.fault != HostFault::Unreachable =>
+                if !matches!(error.fault, HostFault::Unreachable | HostFault::Credentials) =>
             {
                 self.request_close(predecessor, None);
             }
@@ -186,12 +201,11 @@ impl UplinkMachine {
                 self.command(UplinkCommand::Release(UplinkRecord::Ready));
                 match self.dialled {
                     Some(_) => self.publish(),
-                    None => self.dial(Acquiring::Dialling),
+                    None => self.dial(Acquiring::Dialling, view),
                 }
             }
             (Acquiring::Dialling, UplinkEvent::Dialled(Err(error)))
-                if error.fault != HostFault::Unreachable
-                    && self.refused_at.is_some_and(|at| now < at + REFUSED_TURN) =>
+                if self.keeps_turn_after(&error, now) =>
             {
                 self.command(UplinkCommand::Flag(UplinkRecord::Unreachable));
                 self.pause_in(Acquiring::Refused, error.into(), now);
@@ -212,6 +226,20 @@ impl UplinkMachine {
             (_, UplinkEvent::Dialled(Err(error))) => self.fail(error.into(), now),
             _ => {}
         }
+    }
+
+    /// Whether `error` repeats a recent refusal. A new objection to this node's credentials shows
+    /// that the server has changed, and may accept another node.
+    fn keeps_turn_after(&self, error: &HostError, now: Instant) -> bool {
+        let recent = self
+            .refusal
+            .as_ref()
+            .filter(|last| now < last.at + REFUSED_TURN);
+        recent.is_some_and(|last| match error.fault {
+            HostFault::Unreachable => false,
+            HostFault::Credentials => last.error == *error,
+            _ => true,
+        })
     }
 
     fn step(&mut self, step: Acquiring) {
@@ -248,8 +276,9 @@ impl UplinkMachine {
         }
     }
 
-    fn dial(&mut self, step: Acquiring) {
-        self.command(UplinkCommand::Dial);
+    fn dial(&mut self, step: Acquiring, view: &impl UplinkView) {
+        let is_quick = !self.has_checked && !view.is_last_node();
+        self.command(UplinkCommand::Dial { is_quick });
         self.step(step);
     }
 
@@ -279,7 +308,7 @@ impl UplinkMachine {
         view: &impl UplinkView,
     ) {
         let Some(dialled) = &mut self.dialled else {
-            return self.dial(Acquiring::DiallingLate(predecessor));
+            return self.dial(Acquiring::DiallingLate(predecessor), view);
         };
         if let Some(epoch) = continued {
             (dialled.epoch, dialled.inherits) = (epoch, true);
@@ -325,6 +354,7 @@ impl UplinkMachine {
             needs_queries: false,
             silent: None,
             listing: Listing::Open,
+            is_kept: false,
             is_unreachable: false,
             end: None,
         });
@@ -338,7 +368,7 @@ impl UplinkMachine {
         self.suspects_stale &= self
             .dialled
             .is_some_and(|it| it.server.shares_connections());
-        self.refused_at = None;
+        (self.refusal, self.has_checked, self.is_displaced) = (None, false, false);
         self.start(now);
         if self.suspects_stale {
             self.command(UplinkCommand::Verify);
@@ -355,7 +385,7 @@ fn has_turn(view: &impl UplinkView, owner: RecordOwner) -> bool {
 /// The holder's peer port must still confirm [`Availability::Orphaned`], and checks of the server
 /// [`Availability::CutOff`].
 fn availability(view: &impl UplinkView) -> Option<Availability> {
-    view.incarnation()?;
+    view.incarnation().filter(|_| view.has_quorum())?;
     let successor = view.successor();
     let Some(holder) = view.holder() else {
         let is_claimed = successor.is_some_and(|it| it.is_reachable);

@@ -41,11 +41,17 @@ impl UplinkMachine {
             Some(true) if is_listed && view.supports_handover() && !view.is_last_node() => {
                 return self.replace(ReplaceReason::HandOver, view, now);
             }
+            Some(true) if view.is_last_node() => {
+                self.command(UplinkCommand::ExpectGap);
+                UplinkFailure::Stopped
+            }
             Some(_) => UplinkFailure::Stopped,
             None if is_superseded => UplinkFailure::Expired,
             None if view.holder().is_some_and(|it| !it.is_own) => RowError::Taken.into(),
             // A second connection would discard what a silent server has written to this one.
-            None if !is_listed || connection.silent.is_some() => return self.poll_silence(now),
+            None if connection.is_kept || connection.silent.is_some() => {
+                return self.poll_silence(now);
+            }
             None if connection.needs_queries => {
                 return self.replace(ReplaceReason::RepeatQueries, view, now);
             }
@@ -125,6 +131,8 @@ impl UplinkMachine {
         // From here on, stanzas for the server queue on their senders' nodes.
         self.command(UplinkCommand::Release(UplinkRecord::Open(None)));
         self.command(UplinkCommand::Release(UplinkRecord::Lossy));
+        self.command(UplinkCommand::Release(UplinkRecord::Silent));
+        self.command(UplinkCommand::Release(UplinkRecord::Unreachable));
         match reason {
             ReplaceReason::HandOver => {
                 self.command(UplinkCommand::StopWriting);
@@ -212,8 +220,10 @@ impl UplinkMachine {
                 self.withdraw_offer()
             }
             (_, Replacing::Offering, UplinkEvent::Registered(Ok(()))) => {
-                self.commands
-                    .extend([UplinkCommand::StopWriting, UplinkCommand::Dial]);
+                self.commands.extend([
+                    UplinkCommand::StopWriting,
+                    UplinkCommand::Dial { is_quick: false },
+                ]);
                 self.enter(State::Replacing(reason, Replacing::DiallingEarly), None);
             }
             (_, Replacing::Offering, UplinkEvent::Registered(Err(_)))
@@ -301,7 +311,7 @@ impl UplinkMachine {
                 if self.dialled.is_some() {
                     return self.reopen();
                 }
-                self.command(UplinkCommand::Dial);
+                self.command(UplinkCommand::Dial { is_quick: false });
                 self.enter(State::Replacing(reason, Replacing::DiallingLate), None);
             }
             (_, Replacing::DiallingLate) => {
@@ -324,6 +334,7 @@ impl UplinkMachine {
         self.commands.extend([
             UplinkCommand::Cancel,
             UplinkCommand::Release(UplinkRecord::Offer(None)),
+            UplinkCommand::ExpectGap,
         ]);
         self.close(UplinkFailure::Stopped);
     }

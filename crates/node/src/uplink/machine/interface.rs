@@ -34,6 +34,8 @@ pub(crate) enum UplinkRecord {
     Privileged,
     /// The server sends part of the domain's stanzas to a connection that nobody reads.
     Lossy,
+    /// The holder keeps the connection to a silent server. Stanzas and components wait for it.
+    Silent,
     /// The holder cannot reach its silent server, or is refused. A node that has better prospects
     /// may take the turn.
     Unreachable,
@@ -51,8 +53,12 @@ pub(crate) struct ListedRecord {
 
 /// This node's knowledge of the cluster. No method blocks or changes anything.
 pub(crate) trait UplinkView {
-    /// `None` without a lease.
+    /// `None` without a lease, and just before that ends.
     fn incarnation(&self) -> Option<Incarnation>;
+    /// Without a quorum, this node might not learn that it has won the turn.
+    fn has_quorum(&self) -> bool;
+    /// Whether the domain has an open uplink to a `server` that is not in this node's file.
+    fn is_open_at_other_address(&self) -> bool;
     /// Whether `owner` has neither left nor lost its lease.
     fn is_joined(&self, owner: RecordOwner) -> bool;
     /// Whether this node has an instance of the domain to deliver to without a lease (contract R6).
@@ -92,8 +98,11 @@ pub(crate) enum UplinkCommand {
     Release(UplinkRecord),
     /// Withdraws all records, and drops a dialled connection that has not started.
     ReleaseAll,
-    /// Results in [`UplinkEvent::Dialled`].
-    Dial,
+    /// Results in [`UplinkEvent::Dialled`]. If it `is_quick`, the server gets little time for its
+    /// header.
+    Dial {
+        is_quick: bool,
+    },
     /// After this pause, opens a stream without a handshake. Results in [`UplinkEvent::Checked`].
     Check(Duration),
     /// Withdraws [`UplinkRecord::Open`], but keeps the connection and its outbox.
@@ -114,6 +123,8 @@ pub(crate) enum UplinkCommand {
     /// Flushes the outbox and continues to read. Results in [`UplinkEvent::Flushed`] if the server
     /// confirms.
     StopWriting,
+    /// No node takes the uplink, so `Close` must first bounce what has not arrived (contract U13).
+    ExpectGap,
     /// Results in [`UplinkEvent::Ended`]. Unless it `flushes`, unwritten stanzas return to the
     /// router.
     Close {
@@ -130,7 +141,10 @@ pub(crate) enum StatusChange {
     Standby,
     Opened,
     Silent,
+    /// The connection takes stanzas again, though the server may not respond yet.
     Resumed,
+    /// A silence of any length has ended.
+    Responding,
     /// This node closed the connection, for the given reason.
     Closed(String),
     Failed {

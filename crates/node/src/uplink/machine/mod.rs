@@ -20,7 +20,7 @@ mod silent_server;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use switchyard_listener::{HostEnd, HostFault, ServerType};
+use switchyard_listener::{HostEnd, HostError, HostFault, ServerType};
 use switchyard_registry::Incarnation;
 use tokio::time::Instant;
 
@@ -58,9 +58,21 @@ pub(super) struct UplinkMachine {
     last_holder: Option<RecordOwner>,
     /// An earlier connection ended without the server's knowledge, so the server may still use it.
     suspects_stale: bool,
-    /// When this node last released the turn after a refusal, unless a node has connected since.
-    refused_at: Option<Instant>,
+    /// The refusal after which this node last released the turn, unless a node has connected since.
+    refusal: Option<Refusal>,
+    /// A check has succeeded since the uplink was last open, so a slow dial is worth the wait.
+    has_checked: bool,
+    /// The server preferred another connection to this node's last one.
+    is_displaced: bool,
     pause: Duration,
+}
+
+#[derive(Debug)]
+struct Refusal {
+    at: Instant,
+    error: HostError,
+    /// The node's secret was not at fault, so it takes the turn once from another refused node.
+    may_take_turn: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,6 +177,8 @@ struct StartedConnection {
     needs_queries: bool,
     silent: Option<SilentServer>,
     listing: Listing,
+    /// [`UplinkRecord::Silent`] is flagged.
+    is_kept: bool,
     /// [`UplinkRecord::Unreachable`] is flagged.
     is_unreachable: bool,
     end: Option<HostEnd>,
@@ -191,7 +205,9 @@ impl UplinkMachine {
             connection: None,
             last_holder: None,
             suspects_stale: false,
-            refused_at: None,
+            refusal: None,
+            has_checked: false,
+            is_displaced: false,
             pause: Duration::ZERO,
         }
     }
@@ -236,6 +252,11 @@ impl UplinkMachine {
                 return;
             }
         }
+    }
+
+    /// The node has another secret now.
+    pub(super) fn forget_refusal(&mut self) {
+        self.refusal = None;
     }
 
     pub(super) fn next_command(&mut self) -> Option<UplinkCommand> {
@@ -300,7 +321,17 @@ impl UplinkMachine {
             UplinkFailure::Dial(error) if error.fault == HostFault::Unreachable => {
                 return self.await_server(failure);
             }
-            UplinkFailure::Dial(_) => self.refused_at = Some(now),
+            UplinkFailure::Dial(error) => {
+                self.is_displaced = error.fault == HostFault::Conflict;
+                self.refusal = Some(Refusal {
+                    at: now,
+                    error: error.clone(),
+                    may_take_turn: error.fault != HostFault::Credentials,
+                });
+            }
+            UplinkFailure::Ended { end, .. } => {
+                self.is_displaced = end.fault == HostFault::Conflict
+            }
             _ => {}
         }
         self.pause_in(Acquiring::Paused, failure, now);

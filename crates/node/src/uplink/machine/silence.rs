@@ -60,12 +60,30 @@ impl UplinkMachine {
         };
         self.deadline.take_if(|at| *at <= now);
         let down = connection.silent.as_ref().filter(|it| it.is_down(now));
-        let is_unreachable = down.is_some_and(|it| !it.is_reachable());
-        if std::mem::replace(&mut connection.is_unreachable, is_unreachable) != is_unreachable {
-            self.commands.push_back(match is_unreachable {
-                true => UplinkCommand::Flag(UplinkRecord::Unreachable),
-                false => UplinkCommand::Release(UplinkRecord::Unreachable),
-            });
+        // Both precede the suspension: other nodes never see an end, and can take over early.
+        let is_kept = connection.silent.is_some() || connection.listing != Listing::Open;
+        let is_unreachable = connection
+            .silent
+            .as_ref()
+            .is_some_and(|silent| silent.is_cut_off(now));
+        if connection.is_kept && !is_kept {
+            self.commands
+                .push_back(UplinkCommand::Notify(StatusChange::Responding));
+        }
+        for (record, is_flagged, is_wanted) in [
+            (UplinkRecord::Silent, &mut connection.is_kept, is_kept),
+            (
+                UplinkRecord::Unreachable,
+                &mut connection.is_unreachable,
+                is_unreachable,
+            ),
+        ] {
+            if std::mem::replace(is_flagged, is_wanted) != is_wanted {
+                self.commands.push_back(match is_wanted {
+                    true => UplinkCommand::Flag(record),
+                    false => UplinkCommand::Release(record),
+                });
+            }
         }
         match (connection.listing, down) {
             (Listing::Open, Some(_)) => {

@@ -54,6 +54,12 @@ impl SilentServer {
         self.reachable_since.is_some()
     }
 
+    /// Whether a node that reaches the server should take over. Unless packets are being lost, the
+    /// server may only be busy.
+    pub(super) fn is_cut_off(&self, now: Instant) -> bool {
+        !self.is_reachable() && (self.report.unacknowledged.is_some() || self.is_down(now))
+    }
+
     /// The pause before the next check.
     pub(super) fn pause(&self, now: Instant) -> Duration {
         match self.is_reachable() && (!self.report.is_overdue || now < self.recovers_by) {

@@ -1,6 +1,7 @@
 //! Temporary conditions that must not end a gateway (contract C7, U8).
 
 use std::net::TcpStream;
+use std::time::Duration;
 use std::{fs, io};
 
 use anyhow::{Result, ensure};
@@ -9,6 +10,9 @@ use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, TIMEOUT};
 
 use super::super::fixture::{Connector, replicas, start, wait_for};
 use super::{BOT, Copy};
+use crate::events::expect;
+use crate::uplink_holders::{down_since, now_ms};
+use crate::uplinks::holder;
 
 const USER: &str = "romeo@host.test";
 
@@ -103,7 +107,7 @@ fn contract_u8_the_servers_first_stanzas_wait_for_a_component_that_the_outage_ha
     );
     start(1, &keys)?.run(|cluster| {
         let (port, mut other) = (cluster[0].config().spare, cluster[0].connect("other.test")?);
-        crate::uplinks::holder(cluster)?;
+        holder(cluster)?;
         let mut bot = Component::connect(port, BOT)?;
         host.fail(HostFailure::Down);
         host.hang_up()?;
@@ -115,7 +119,7 @@ fn contract_u8_the_servers_first_stanzas_wait_for_a_component_that_the_outage_ha
         host.fail(HostFailure::None);
         host.wait_for(BOT, 2)?;
         host.send_message(USER, BOT, "written during the outage")?;
-        crate::uplinks::holder(cluster)?;
+        holder(cluster)?;
         let mut bot = Component::connect(port, BOT)?;
         bot.receive_message("written during the outage").map(drop)
     })
@@ -146,7 +150,7 @@ fn contract_s12_nodes_that_stop_together_deliver_or_bounce_what_the_server_has_s
     for count in [3, 5] {
         let host = Host::start("")?;
         start_with_uplink(count, &host, 60_000)?.run(|cluster| {
-            crate::uplinks::holder(cluster)?;
+            holder(cluster)?;
             let mut bot = Component::connect(cluster[0].config().spare, BOT)?;
             talk(&host, &mut bot, "before")?;
             bot.close()?;
@@ -163,4 +167,56 @@ fn contract_s12_nodes_that_stop_together_deliver_or_bounce_what_the_server_has_s
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn contract_u7_u8_a_command_runs_and_its_stanzas_wait_while_a_silent_connection_is_kept()
+-> Result<()> {
+    const HOLD: u32 = 1000;
+    let host = Host::start("")?;
+    start_with_uplink(3, &host, HOLD)?.run(|cluster| {
+        let holder = holder(cluster)?;
+        let others = [1, 2].map(|step| (holder + step) % 3);
+        let mut copy = Copy::start(cluster, &others)?;
+        let mut bot = copy.activated()?;
+        talk(&host, &mut bot, "before")?;
+        host.wait_for_probes()?;
+        host.fail(HostFailure::Frozen);
+        let (frozen_at, mut sent) = (now_ms()?, 0);
+        let mut send_more = |bot: &mut Component| {
+            sent += 20;
+            (sent - 20..sent)
+                .try_for_each(|number: u32| bot.send_message(USER, &number.to_string()))
+        };
+        send_more(&mut bot)?;
+        expect(&cluster[holder], "uplink_down", &["stopped responding"])?;
+        ensure!(down_since(&cluster[holder])? < frozen_at + 10_000);
+        // The connector moves at least once, and ends on a node that has never seen the uplink open.
+        for node in others {
+            send_more(&mut bot)?;
+            let early = bot.receive_within(Duration::from_millis(HOLD.into()) * 2)?;
+            ensure!(early.is_none(), "{early:?}");
+            cluster[node].terminate()?;
+            cluster[node].start()?;
+            cluster[node].wait_ready()?;
+        }
+        send_more(&mut bot)?;
+        let status = cluster[others[0]].switchyard(&["status"])?;
+        ensure!(
+            status.code == 1 && status.stdout.contains("down"),
+            "{status:?}"
+        );
+        host.fail(HostFailure::None);
+        for number in 0..sent {
+            let message = host.receive()?;
+            ensure!(
+                message.body() == number.to_string(),
+                "{number}: {message:?}"
+            );
+        }
+        talk(&host, &mut bot, "after")?;
+        host.wait_for(BOT, 1)?;
+        expect(&cluster[holder], "uplink_up", &["open", "open"])?;
+        copy.has_not_started_again()
+    })
 }

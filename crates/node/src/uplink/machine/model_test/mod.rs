@@ -1,5 +1,7 @@
 //! Three machines against a model of the registry and the server, with random delays and faults.
 
+mod sick_nodes;
+
 use std::collections::{BTreeMap, HashSet};
 use std::mem::discriminant;
 
@@ -15,6 +17,7 @@ const TICK: Duration = Duration::from_millis(20);
 const SECOND: u64 = 50;
 const LEASE: u64 = 6 * SECOND;
 const DIAL_TIMEOUT: u64 = 10 * SECOND;
+const QUICK_TIMEOUT: u64 = 2 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Server {
@@ -34,6 +37,7 @@ fn name(record: UplinkRecord) -> u8 {
         UplinkRecord::Privileged => 3,
         UplinkRecord::Lossy => 4,
         UplinkRecord::Unreachable => 5,
+        UplinkRecord::Silent => 6,
     }
 }
 
@@ -113,6 +117,13 @@ struct World {
     paths: [Path; NODES],
     has_wrong_secret: [bool; NODES],
     writes: u32,
+    /// The server does not have the component.
+    is_undeclared: bool,
+    /// A node outside the model is connected to the server by another address.
+    has_alias: bool,
+    /// The node whose disk has stalled: its table is frozen, and its writes do not complete.
+    stalled: Option<usize>,
+    expects_gap: bool,
 }
 
 struct Seen<'a>(&'a World, usize);
@@ -133,7 +144,14 @@ impl Seen<'_> {
 
 impl UplinkView for Seen<'_> {
     fn incarnation(&self) -> Option<Incarnation> {
-        Some(self.0.nodes[self.1].owner.1)
+        let own = &self.0.nodes[self.1];
+        (self.0.now + SECOND / 2 < own.expires_at).then_some(own.owner.1)
+    }
+    fn has_quorum(&self) -> bool {
+        self.0.stalled != Some(self.1)
+    }
+    fn is_open_at_other_address(&self) -> bool {
+        self.0.has_alias
     }
     fn is_joined(&self, owner: RecordOwner) -> bool {
         let matches = |it: &Node| it.owner == owner && self.0.now < it.expires_at;
@@ -195,6 +213,10 @@ impl World {
             paths: [Path::Working; NODES],
             has_wrong_secret: [false; NODES],
             writes: 0,
+            is_undeclared: false,
+            has_alias: false,
+            stalled: None,
+            expects_gap: false,
         };
         world.nodes = (0..NODES).map(|index| world.boot(index)).collect();
         world
@@ -249,6 +271,10 @@ impl World {
         let old = self.connections.first().copied();
         match self.server {
             _ if !self.is_up || self.is_cut(index) => return refusal(HostFault::Unreachable),
+            _ if self.is_undeclared => {
+                let error = DialError::Refused("host-unknown".to_owned());
+                return Err(HostError::new(HostFault::Credentials, error));
+            }
             _ if self.has_wrong_secret[index] => return refusal(HostFault::Credentials),
             Server::Refuse if old.is_some() => return refusal(HostFault::Conflict),
             _ => self.counter += 1,
@@ -298,6 +324,10 @@ impl World {
     }
 
     fn release(&mut self, owner: RecordOwner, is_released: impl Fn(&UplinkRecord) -> bool) {
+        let stalled = self.stalled.map(|index| &self.nodes[index]);
+        if stalled.is_some_and(|node| node.owner == owner && self.now < node.expires_at) {
+            return;
+        }
         self.table.retain(|_, (it, records)| {
             records.retain(|record| *it != owner || !is_released(record));
             !records.is_empty()
@@ -310,7 +340,7 @@ impl World {
         let owner = node.owner;
         match command {
             UplinkCommand::Register(..)
-            | UplinkCommand::Dial
+            | UplinkCommand::Dial { .. }
             | UplinkCommand::WaitUntilRefused(_) => {
                 node.operation = Some((at, command));
             }
@@ -381,6 +411,7 @@ impl World {
                     self.send(successor, UplinkEvent::Reported);
                 }
             }
+            UplinkCommand::ExpectGap => self.expects_gap = true,
             UplinkCommand::Verify | UplinkCommand::Notify(_) => {}
         }
     }
@@ -401,6 +432,9 @@ impl World {
         Some(match node.operation.take_if(|(at, _)| *at <= now)? {
             (_, UplinkCommand::Register(record, claim)) => {
                 let outcome = self.register(index, record, claim);
+                if self.stalled == Some(index) {
+                    return None;
+                }
                 self.nodes[index].table = self.table.clone();
                 UplinkEvent::Registered(outcome)
             }
@@ -409,7 +443,9 @@ impl World {
             {
                 UplinkEvent::PortRefused
             }
-            (at, UplinkCommand::Dial) if at + timeout <= now => {
+            (at, UplinkCommand::Dial { is_quick })
+                if at + timeout <= now || is_quick && at + QUICK_TIMEOUT <= now =>
+            {
                 UplinkEvent::Dialled(self.dial(index))
             }
             waiting => {
@@ -474,7 +510,7 @@ impl World {
     }
 
     fn step(&mut self, index: usize) {
-        if self.random.bool() {
+        if self.random.bool() && self.stalled != Some(index) {
             self.nodes[index].table = self.table.clone();
         }
         if self.now.is_multiple_of(SECOND) {
@@ -519,6 +555,10 @@ impl World {
                 let node = &self.nodes[index];
                 let (owner, has_expired) = (node.owner, node.expires_at <= self.now);
                 match node.process {
+                    Process::Running if has_expired => {
+                        self.release(owner, |_| true);
+                        self.step(index);
+                    }
                     Process::Running | Process::Stopping => self.step(index),
                     Process::Exited | Process::Frozen if !has_expired => {}
                     process => {

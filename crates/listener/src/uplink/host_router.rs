@@ -1,0 +1,109 @@
+//! Hands the input of an uplink's connection to the node.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::fault::{HostEnd, HostFault};
+use super::probes::{ProbeId, Probes};
+use crate::component::RouteSession;
+use crate::outbox::Delivery;
+use crate::wire::{ReadEnd, StreamHandler, note_stream_error};
+use crate::xmpp::xml::Framer;
+use crate::xmpp::{Domain, SenderRule, Stanza, Tree, jid};
+
+/// Routes the stanzas that an uplink's server sends.
+pub trait HostRouter: RouteSession {
+    /// Routes an error reply to one of the server's stanzas. It may leave by this connection or by
+    /// another route.
+    fn reply(&self, reply: Delivery);
+
+    /// Takes a probe of `domain` that another connection sent, and that the server returned on this
+    /// one.
+    fn pass_probe(&self, _domain: &Domain, _probe: Bytes) {}
+
+    /// The connection was given up as silent. Stanzas may still arrive on it, but they are old.
+    #[doc(hidden)]
+    fn replaced(&mut self) {}
+
+    /// Whether a bounce may have no way to the server once this connection has closed.
+    #[doc(hidden)]
+    fn is_last_route(&self) -> bool {
+        false
+    }
+
+    /// Whether any stanza from the server has neither arrived nor bounced.
+    #[doc(hidden)]
+    fn has_outstanding(&self) -> bool {
+        false
+    }
+
+    /// Stops delivering those stanzas. Returns their bounces, and the other replies that wait for
+    /// this server.
+    #[doc(hidden)]
+    fn take_bounces(&mut self) -> Vec<Delivery> {
+        Vec::new()
+    }
+}
+
+/// The reader's handler for an uplink. The server sends for its own users and for those of the
+/// servers that it federates with.
+pub(super) struct UplinkHandler<S> {
+    pub(super) rule: SenderRule,
+    pub(super) session: S,
+    /// The error with which the server has ended the stream.
+    pub(super) stream_error: Option<HostEnd>,
+    pub(super) probes: Option<Arc<Probes>>,
+}
+
+impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
+    // One user's invalid stanza must not end the connection for all others.
+    const SKIPS_OVERSIZED: bool = true;
+
+    fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
+        element.is_stream_error()
+            || self
+                .probes
+                .as_ref()
+                .is_some_and(|it| it.recognises(buffer, element))
+    }
+
+    fn handle_element(
+        &mut self,
+        framer: &Framer,
+        buffer: &[u8],
+        element: &Stanza,
+    ) -> ControlFlow<ReadEnd> {
+        let mut standalone = BytesMut::new();
+        framer.rewrite(buffer, element, &mut standalone);
+        if !element.is_stream_error() {
+            let probe = self.probes.as_ref().zip(ProbeId::of(buffer, element));
+            if !probe.is_some_and(|(probes, id)| probes.receive(id))
+                && let Ok(domain) = jid::prepared_domain(element.recipient_in(buffer))
+            {
+                self.session.pass_probe(&domain, standalone.freeze());
+            }
+            return ControlFlow::Continue(());
+        }
+        note_stream_error(buffer, element);
+        self.stream_error = Tree::read(&standalone).map(|error| {
+            let reason = format!("the server ended the stream: {}", error.error_summary());
+            HostEnd::new(HostFault::of(&error), reason)
+        });
+        ControlFlow::Break(ReadEnd::Ended)
+    }
+
+    fn rule(&self) -> &SenderRule {
+        &self.rule
+    }
+
+    fn session(&mut self) -> &mut impl RouteSession {
+        &mut self.session
+    }
+
+    fn send_bounce(&self, reply: Delivery) -> bool {
+        self.session.reply(reply);
+        true
+    }
+}

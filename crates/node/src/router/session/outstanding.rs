@@ -1,0 +1,133 @@
+//! Copies of the stanzas from an uplink's server that have no outcome yet (contract U13).
+//!
+//! Such a stanza can be in a queue, on a link, at a room's gate or with a writer. Like a resumable
+//! client, the session can bounce its copy and fence the original, wherever that is.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use switchyard_listener::Sender;
+
+/// Queued deliveries share a copy up to this size, so that their queue can merge them.
+const MAX_SHARED_BYTES: usize = 16 * 1024;
+/// Above this size, stanzas get no copy. They can then bounce only from a pending queue.
+const MAX_BYTES: usize = 8 * 1024 * 1024;
+
+#[derive(Default)]
+pub(super) struct Outstanding {
+    copies: VecDeque<StanzaCopy>,
+    /// Their size.
+    bytes: usize,
+    /// The deliveries until the next sweep.
+    until_sweep: usize,
+    /// The newest delivery has entered a pending queue.
+    pub(super) is_queueing: bool,
+}
+
+struct StanzaCopy {
+    /// Only the originals hold this sender, until they have their outcome.
+    sender: Weak<Sender>,
+    bytes: Vec<u8>,
+    count: u32,
+}
+
+impl StanzaCopy {
+    fn is_open(&self) -> bool {
+        self.sender.strong_count() > 0
+    }
+}
+
+impl Outstanding {
+    /// Copies `count` stanzas of `sender`. Returns the sender that their delivery must hold.
+    pub(super) fn track(&mut self, sender: &Arc<Sender>, bytes: &[u8], count: u32) -> Arc<Sender> {
+        self.forget_settled();
+        if self.bytes > MAX_BYTES {
+            return Arc::clone(sender);
+        }
+        self.bytes += bytes.len();
+        if std::mem::take(&mut self.is_queueing)
+            && let Some(last) = self.copies.back_mut()
+            && last.bytes.len() + bytes.len() <= MAX_SHARED_BYTES
+            && let Some(shared) = last.sender.upgrade()
+        {
+            last.bytes.extend_from_slice(bytes);
+            last.count += count;
+            return shared;
+        }
+        let own = Arc::new(Sender {
+            outbox: Arc::clone(&sender.outbox),
+            meter: Arc::clone(&sender.meter),
+            is_outside: sender.is_outside,
+        });
+        self.copies.push_back(StanzaCopy {
+            sender: Arc::downgrade(&own),
+            bytes: bytes.to_vec(),
+            count,
+        });
+        own
+    }
+
+    /// Takes amortised constant time, also while the oldest stanza is stuck.
+    fn forget_settled(&mut self) {
+        while let Some(settled) = self.copies.pop_front_if(|copy| !copy.is_open()) {
+            self.bytes -= settled.bytes.len();
+        }
+        self.until_sweep = self.until_sweep.saturating_sub(1);
+        if self.until_sweep == 0 {
+            self.copies.retain(StanzaCopy::is_open);
+            self.bytes = self.copies.iter().map(|copy| copy.bytes.len()).sum();
+            self.until_sweep = self.copies.len() / 4;
+        }
+    }
+
+    pub(super) fn has_any(&self) -> bool {
+        self.copies.iter().any(StanzaCopy::is_open)
+    }
+
+    /// The stanzas without an outcome, in order, as runs with their counts.
+    pub(super) fn take(&mut self) -> Vec<(Vec<u8>, u32)> {
+        let open = std::mem::take(self)
+            .copies
+            .into_iter()
+            .filter(StanzaCopy::is_open);
+        open.map(|copy| (copy.bytes, copy.count)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_g3_the_copies_are_bounded() {
+        let (sender, mut outstanding) = (
+            Sender::server(Arc::default(), false),
+            Outstanding::default(),
+        );
+        let stanza = vec![0; MAX_BYTES / 4];
+        let _open = [(); 20].map(|()| outstanding.track(&sender, &stanza, 1));
+        assert_eq!(outstanding.take().len(), 5);
+    }
+
+    #[test]
+    fn contract_u13_exactly_the_stanzas_without_an_outcome_are_kept() {
+        let sender = Sender::server(Arc::default(), false);
+        for seed in 0..50 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (mut outstanding, mut open) = (Outstanding::default(), Vec::new());
+            let _stuck = outstanding.track(&sender, &[0], 1);
+            for number in 1..=u8::MAX {
+                open.push((number, outstanding.track(&sender, &[number], 1)));
+                while open.len() > random.usize(..8) {
+                    open.remove(random.usize(..open.len()));
+                }
+                assert!(outstanding.copies.len() <= 12, "seed {seed}");
+            }
+            let numbers = [0]
+                .into_iter()
+                .chain(open.iter().map(|(number, _)| *number));
+            let expected = Vec::from_iter(numbers.map(|number| (vec![number], 1)));
+            assert_eq!(outstanding.take(), expected, "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Tells the uplinks that this node's lease is about to end. Another node can replace their
+//! connections right after that, so the last bounces must be written before (contract U13).
+
+use std::sync::atomic::Ordering;
+
+use futures::FutureExt;
+use switchyard_registry::Incarnation;
+use tokio::time::{Instant, sleep_until};
+
+use super::context::UplinkContext;
+
+/// Uplinks give up this fraction of the lease.
+const MARGIN_DIVISOR: u32 = 24;
+
+impl UplinkContext {
+    /// This node's incarnation, unless its lease has ended or is about to.
+    pub(super) fn incarnation(&self) -> Option<Incarnation> {
+        let is_ending = self.table.is_lease_ending.load(Ordering::Acquire);
+        self.registry.incarnation().borrow().filter(|_| !is_ending)
+    }
+}
+
+/// Runs until the registry ends.
+pub(super) async fn watch_lease(cx: UplinkContext) {
+    let mut incarnation = cx.registry.incarnation();
+    loop {
+        incarnation.mark_unchanged();
+        let (end, lease) = cx
+            .registry
+            .view(|view| (view.lease_end, view.timings.lease));
+        let (margin, now) = (lease / MARGIN_DIVISOR, Instant::now());
+        let is_ending = end.is_some_and(|end| end <= now + margin);
+        if cx.table.is_lease_ending.swap(is_ending, Ordering::AcqRel) != is_ending {
+            cx.cluster.invalidate();
+        }
+        // A renewal raises no event.
+        let next = end.map(|end| {
+            if is_ending {
+                now + margin / 4
+            } else {
+                end - margin
+            }
+        });
+        tokio::select! {
+            Ok(()) = incarnation.changed() => {}
+            Some(()) = async { sleep_until(next?).map(Some).await } => {}
+            else => return,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Follows the uplinks that the table lists, so that a node whose file lacks one, or has another
+//! `server` for it, still reaches the server through the holder (contract U14).
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures::FutureExt;
+use switchyard_registry::internal::{Delta, TableChange, TableUpdate};
+use switchyard_registry::{DomainKey, Name};
+use tokio::time::{Instant, sleep_until};
+
+use super::context::UplinkContext;
+use super::rows;
+use super::table::{DEFAULT_HOLD, SILENT_PREFIX, Uplink};
+
+/// How long another node gets to open an uplink that a reload has removed from its holder.
+const RELOAD_GRACE: Duration = Duration::from_secs(2);
+
+/// Runs until the registry ends.
+pub(super) async fn watch_table(cx: UplinkContext) {
+    let mut feed = cx.registry.table_feed();
+    // When each uplink is forgotten, unless it has a row by then.
+    let mut expiries = HashMap::<Name, Instant>::new();
+    loop {
+        let next = expiries.values().min().copied();
+        let connected = tokio::select! {
+            update = feed.next() => match update {
+                None => return,
+                Some(TableUpdate::Entry(delta)) => apply(&cx, &delta, &mut expiries),
+                Some(TableUpdate::Whole(table)) => {
+                    let at = Instant::now() + DEFAULT_HOLD;
+                    expiries.extend(cx.table.listed().into_iter().map(|name| (name, at)));
+                    apply(&cx, &table, &mut expiries)
+                }
+            },
+            Some(()) = async { sleep_until(next?).map(Some).await } => Vec::new(),
+        };
+        let now = Instant::now();
+        let due = expiries
+            .extract_if(|_, at| *at <= now)
+            .map(|(name, _)| name);
+        let gone = Vec::from_iter(due.filter(|name| rows::find(&cx, name).is_none()));
+        if cx.table.update_listed(connected, &gone) {
+            cx.cluster.invalidate();
+        }
+    }
+}
+
+/// Returns the uplinks for which `delta` shows a connection.
+fn apply(cx: &UplinkContext, delta: &Delta, expiries: &mut HashMap<Name, Instant>) -> Vec<Name> {
+    let mut connected = Vec::new();
+    for change in &delta.changes {
+        match change {
+            TableChange::Added(row) => {
+                let row = &row.registration;
+                if let Some(name) = row.name.domain.as_str().strip_prefix(SILENT_PREFIX) {
+                    connected.push(Name::of_domain(DomainKey::prepared(name)));
+                } else if !row.hidden && Uplink::domain_in(&row.name).is_some() {
+                    connected.push(row.name.clone());
+                }
+            }
+            TableChange::Removed(row) if Uplink::domain_in(&row.registration.name).is_some() => {
+                let is_own = row.registration.node == cx.registry.node_id();
+                let delay = if is_own { RELOAD_GRACE } else { DEFAULT_HOLD };
+                expiries.insert(row.registration.name.clone(), Instant::now() + delay);
+            }
+            _ => {}
+        }
+    }
+    connected
+}
