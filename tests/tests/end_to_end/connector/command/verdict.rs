@@ -207,6 +207,7 @@ fn contract_a9_a_missing_component_is_called_down_in_every_part_of_a_screen() ->
 }
 
 #[test]
+#[ignore = "takes a minute, and needs 11,000 open files"]
 fn contract_a9_status_lists_every_instance_above_the_limit_of_the_connection_list() -> Result<()> {
     const THREADS: usize = 50;
     const EACH: usize = 201;
