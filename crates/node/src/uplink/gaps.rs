@@ -62,6 +62,7 @@ impl GapRecorder {
                 Some(true) => {
                     let cause = match cx.registry.is_drained() {
                         true => "its node was drained",
+                        false if cx.registry.fitness().fault().is_some() => "its node has a fault",
                         false => "its node is stopping",
                     };
                     match rows.supports_handover() && !rows.is_last_node() {

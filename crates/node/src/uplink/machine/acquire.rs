@@ -20,6 +20,7 @@ const REGRANT_WINDOW: Duration = Duration::from_secs(3);
 /// How long a node must reach a server before it takes the turn from a holder that cannot. The
 /// holder notices a healed network sooner.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
+const DISPLACE_DELAY: Duration = Duration::from_millis(300);
 /// How long a refused node keeps the turn. Then the others try again, also those of release 0.2.0.
 const REFUSED_TURN: Duration = Duration::from_secs(300);
 
@@ -54,6 +55,10 @@ impl UplinkMachine {
             _ => {
                 if let Some(failure) = self.interruption(view) {
                     self.fail(failure, now);
+                } else if let Acquiring::Displacing(holder) = step
+                    && is_due
+                {
+                    self.displace(holder, view, now);
                 } else if step == Acquiring::Refused {
                     if view.holder().is_some_and(|it| !it.is_own) {
                         self.fail(RowError::Taken.into(), now);
@@ -160,15 +165,9 @@ impl UplinkMachine {
                         self.dial(Acquiring::DiallingEarly(predecessor, epoch), view);
                     }
                     Availability::Offered(_, None) => self.request_close(predecessor, None),
-                    Availability::CutOff(_) if view.unreachable().is_none() => {
-                        self.fail(RowError::Taken.into(), now);
-                    }
                     Availability::CutOff(_) => {
-                        if let Some(refusal) = &mut self.refusal {
-                            refusal.may_take_turn = false;
-                        }
-                        self.suspects_stale |= self.last_holder == Some(predecessor);
-                        self.claim(Claim::TakeOver);
+                        let step = Acquiring::Displacing(predecessor);
+                        self.enter(State::Acquiring(step), Some(now + DISPLACE_DELAY));
                     }
                     _ => self.claim(Claim::TakeOver),
                 }
@@ -226,6 +225,18 @@ impl UplinkMachine {
             (_, UplinkEvent::Dialled(Err(error))) => self.fail(error.into(), now),
             _ => {}
         }
+    }
+
+    /// Takes the turn, unless `holder` has reached the server meanwhile.
+    fn displace(&mut self, holder: RecordOwner, view: &impl UplinkView, now: Instant) {
+        if !has_turn(view, holder) || view.unreachable().is_none() {
+            return self.fail(RowError::Taken.into(), now);
+        }
+        if let Some(refusal) = &mut self.refusal {
+            refusal.may_take_turn = false;
+        }
+        self.suspects_stale |= self.last_holder == Some(holder);
+        self.claim(Claim::TakeOver);
     }
 
     /// Whether `error` repeats a recent refusal. A new objection to this node's credentials shows

@@ -50,7 +50,7 @@ impl UplinkMachine {
             None if view.holder().is_some_and(|it| !it.is_own) => RowError::Taken.into(),
             // A second connection would discard what a silent server has written to this one.
             None if connection.is_kept || connection.silent.is_some() => {
-                return self.poll_silence(now);
+                return self.poll_silence(view, now);
             }
             None if connection.needs_queries => {
                 return self.replace(ReplaceReason::RepeatQueries, view, now);
@@ -294,7 +294,7 @@ impl UplinkMachine {
             (ReplaceReason::HandOver, Replacing::Closing)
                 if old.end.is_some() && !old.closes_first =>
             {
-                self.report(cleaned_at);
+                self.report(view, cleaned_at);
             }
             (_, Replacing::Closing) if old.end.is_some() => {
                 self.enter(
@@ -302,7 +302,9 @@ impl UplinkMachine {
                     Some(cleaned_at),
                 );
             }
-            (ReplaceReason::HandOver, Replacing::CleaningUp) if is_due => self.report(cleaned_at),
+            (ReplaceReason::HandOver, Replacing::CleaningUp) if is_due => {
+                self.report(view, cleaned_at)
+            }
             (_, Replacing::CleaningUp) if is_due => {
                 self.notify(StatusChange::Closed(String::from(match reason {
                     ReplaceReason::RestoreGrants => "reconnecting to restore the grants that a stale connection may have revoked",
@@ -319,10 +321,10 @@ impl UplinkMachine {
                     self.fail(failure, now);
                 }
             }
-            (_, Replacing::Lingering(earliest)) if now >= earliest => {
+            (_, Replacing::Lingering(earliest, reported_to)) if now >= earliest => {
                 let last = earliest + STEP_TIMEOUT;
                 self.deadline = Some(last);
-                if successor().is_none() || now >= last {
+                if successor().is_none_or(|next| Some(next.owner) != reported_to) || now >= last {
                     self.enter(State::Closing(UplinkFailure::Stopped), None);
                 }
             }
@@ -340,9 +342,9 @@ impl UplinkMachine {
     }
 
     /// If the report is lost, the successor times out.
-    fn report(&mut self, cleaned_at: Instant) {
+    fn report(&mut self, view: &impl UplinkView, cleaned_at: Instant) {
         self.command(UplinkCommand::Report);
-        let step = Replacing::Lingering(cleaned_at);
+        let step = Replacing::Lingering(cleaned_at, view.successor().map(|next| next.owner));
         self.enter(
             State::Replacing(ReplaceReason::HandOver, step),
             Some(cleaned_at),

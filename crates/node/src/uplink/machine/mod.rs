@@ -101,6 +101,8 @@ enum Acquiring {
     /// Waits a random time before it competes.
     Delaying(Availability),
     Electing(RecordOwner, Availability),
+    /// Gives a holder that is cut off time to see the election, and to suspend its connection.
+    Displacing(RecordOwner),
     /// Dials while the predecessor is still connected.
     DiallingEarly(RecordOwner, Epoch),
     /// Waits for the predecessor's report. The epoch continues if that arrives.
@@ -148,9 +150,9 @@ enum Replacing {
     /// Gives the server time to revoke the old connection's grants.
     CleaningUp,
     DiallingLate,
-    /// Keeps the offer and the turn until the successor has taken over, and at least until the
-    /// given time.
-    Lingering(Instant),
+    /// Keeps the offer and the turn until the successor that got the report has taken over, and at
+    /// least until the given time.
+    Lingering(Instant, Option<RecordOwner>),
 }
 
 #[derive(Debug, Clone, Copy)]

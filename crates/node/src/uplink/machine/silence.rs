@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{
     Listing, SHORT_PAUSE, SilentServer, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
-    UplinkMachine, UplinkRecord,
+    UplinkMachine, UplinkRecord, UplinkView,
 };
 
 impl UplinkMachine {
@@ -54,12 +54,14 @@ impl UplinkMachine {
     }
 
     /// Publishes the uplink as down while its server is silent, and as open again afterwards.
-    pub(super) fn poll_silence(&mut self, now: Instant) {
+    pub(super) fn poll_silence(&mut self, view: &impl UplinkView, now: Instant) {
         let Some(connection) = &mut self.connection else {
             return;
         };
         self.deadline.take_if(|at| *at <= now);
-        let down = connection.silent.as_ref().filter(|it| it.is_down(now));
+        let down = connection.silent.as_ref().filter(|silent| {
+            silent.is_down(now) || silent.is_cut_off(now) && view.successor().is_some()
+        });
         // Both precede the suspension: other nodes never see an end, and can take over early.
         let is_kept = connection.silent.is_some() || connection.listing != Listing::Open;
         let is_unreachable = connection
