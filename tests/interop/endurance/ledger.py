@@ -12,8 +12,6 @@ IN_FLIGHT = 5.0
 NOTICE = 1.0
 # How long nodes can keep routing to a dead node.
 LEASE = 15.0
-# After so long a cut, a node has noticed the silence (U7) and the uplink's `hold` is over (U8).
-OUTAGE = 60.0
 
 
 class Place(enum.Enum):
@@ -53,23 +51,17 @@ class Fault:
     downtime: float = 0
     exited: float = math.inf
     recovered: float = math.inf
-    # When `required` ended a bot's stream in an outage.
-    resets: dict[Member, float] = dataclasses.field(default_factory=dict)
 
     @property
     def label(self) -> str:
-        names = {"power": "power loss", "cluster": "full restart", "cut": "long cut" if self.is_outage else "short cut"}
+        names = {"power": "power loss", "cluster": "full restart", "cut": f"cut of {self.downtime:.0f} s"}
         return names.get(self.kind, f"{self.kind} {'kill' if self.is_kill else 'restart'}")
-
-    @property
-    def is_outage(self) -> bool:
-        return self.kind == "cut" and self.downtime > OUTAGE
 
     def concerns(self, flow: Flow) -> bool:
         if self.kind in ("gateway", "power"):
             return flow.name == self.target
         if self.kind in ("server", "cut"):
-            return flow.route is not None or any(it in self.resets for it in flow.members)
+            return flow.route is not None
         return True
 
 
@@ -115,12 +107,8 @@ def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | N
     elif fault.kind == "cut":
         # What a user writes during the cut waits at the server, so it must arrive or bounce.
         was_broadcast = has_reached_room or (may_be_broadcast and message.sent <= fault.began + NOTICE)
-        if was_broadcast and (fault.is_outage or flow.route == "s2s") and receiver.place is Place.SERVER:
+        if was_broadcast and flow.route == "s2s" and receiver.place is Place.SERVER:
             return "a room's broadcast could not wait for the server"
-        if flow.route and message.sent <= fault.resets.get(sender, -math.inf):
-            return "the sender's stream had ended before the bounce"
-        if any(-IN_FLIGHT <= message.sent - fault.resets.get(it, math.inf) <= NOTICE for it in (sender, receiver)):
-            return "it was under way when a bot's stream ended"
     return None
 
 
@@ -146,8 +134,6 @@ class Ledger:
         self.outcomes: collections.Counter[str] = collections.Counter()
         self.bounces: collections.Counter[str] = collections.Counter()
         self.documented: collections.Counter[str] = collections.Counter()
-        # What ended in outages, with notice.
-        self.interruptions: collections.Counter[str] = collections.Counter()
 
     def fail(self, kind: str, detail: str) -> None:
         self.failures.append(Failure(kind, detail))

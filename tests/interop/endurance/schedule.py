@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 KINDS = ("node", "gateway", "server", "power", "cluster", "cut")
 # A node can be down for longer than its lease. The server, or all nodes together, are back well within `hold`.
 DOWNTIMES = {"node": (0, 3, 15), "server": (0, 3), "cluster": (0, 3)}
-# Seconds. Only the second is long enough for a node to notice the silence and then use up the uplink's `hold`.
+# Seconds. The second lasts well beyond the time to notice the silence plus the uplink's `hold`.
 CUTS = (50, 85)
 # The gateways' connectors try it last, so the faults of the other two keep moving them.
 SPARED = "node3"

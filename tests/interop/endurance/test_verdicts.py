@@ -25,8 +25,8 @@ def fault(kind: str, is_kill: bool = True, target: str = "irc") -> Fault:
     return Fault(kind, is_kill, target, began=100, exited=101, recovered=130)
 
 
-def cut(downtime: float, *reset: Member) -> Fault:
-    return Fault("cut", False, "Prosody", 100, downtime, recovered=200, resets=dict.fromkeys(reset, 160))
+def cut(downtime: float) -> Fault:
+    return Fault("cut", False, "Prosody", 100, downtime, recovered=200)
 
 
 def plans(seed: int, count: int, kinds: tuple[str, ...] = KINDS, is_late: bool = False) -> list[Plan]:
@@ -65,10 +65,6 @@ class Messages(unittest.TestCase):
             (fault("server"), ROOM, ANNA, RECOVERING, ANNA, WITNESS),
             (fault("power"), ROOM, ANNA, UNDER_WAY),
             (fault("power"), ROOM, WITNESS, RECOVERING),
-            (cut(85), ROOM, WITNESS, RECOVERING),
-            (cut(85), MUC, ANNA, UNDER_WAY),
-            (cut(85, BOT), CHAT, BOT, RECOVERING),
-            (cut(85, BOT), INSIDE, OTHER_BOT, 159),
         ]:
             with self.subTest(case):
                 self.assertEqual(failures(*case), [])
@@ -99,9 +95,11 @@ class Messages(unittest.TestCase):
             (cut(50), MUC, ANNA, UNDER_WAY),
             (cut(85), MUC, ANNA, RECOVERING),
             (cut(85), ROOM, WITNESS, 201),
-            (cut(85, BOT), CHAT, ANNA, RECOVERING),
-            (cut(85, BOT), CHAT, BOT, 170),
-            (cut(85, BOT), INSIDE, BOT, RECOVERING),
+            (cut(85), ROOM, WITNESS, RECOVERING),
+            (cut(85), MUC, ANNA, UNDER_WAY),
+            (cut(85), CHAT, ANNA, RECOVERING),
+            (cut(85), CHAT, BOT, RECOVERING),
+            (cut(85), INSIDE, BOT, RECOVERING),
         ]:
             with self.subTest(case):
                 self.assertEqual(failures(*case), ["silent loss"])
@@ -119,9 +117,6 @@ class Messages(unittest.TestCase):
         self.assertEqual(failures(fault("cluster", False), INSIDE, BOT, RECOVERING, bounce=timeout), unexplained)
         self.assertEqual(failures(cut(50), CHAT, BOT, RECOVERING, bounce=timeout), [])
         self.assertEqual(failures(cut(50), INSIDE, BOT, RECOVERING, bounce=timeout), unexplained)
-
-    def test_only_the_long_cut_may_end_components_and_joins(self) -> None:
-        self.assertEqual([cut(50).is_outage, cut(85).is_outage], [False, True])
 
     def test_a_user_who_can_write_but_not_read_is_stranded(self) -> None:
         ledger = Ledger()

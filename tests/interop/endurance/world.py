@@ -1,19 +1,18 @@
 """The deployment of `replicas` with steady traffic: starts it, breaks it, and waits for it to recover."""
 
 import asyncio
-import contextlib
 import os
 import pathlib
 import signal
 import time
 import urllib.request
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 
 from driver import page, servers
 from driver.report import expect
 from replication import connectors, rooms
 from replication.copies import Copies
-from replication.deployment import HOST, NODES, SECRET, UPLINKED, USERS, ZONES
+from replication.deployment import HOST, NODES, SECRET, USERS, ZONES
 from replication.gateway import Gateway
 from replication.groups import REGISTRATION, Groups
 
@@ -213,44 +212,9 @@ class World:
         await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
 
     async def cut(self, fault: Fault) -> None:
-        async with self.reacting(fault) if fault.is_outage else contextlib.nullcontext():
-            with cut_from_server():
-                await asyncio.sleep(fault.downtime)
-            fault.recovered = await self.recover()
-
-    @contextlib.asynccontextmanager
-    async def reacting(self, fault: Fault) -> AsyncIterator[None]:
-        """In an outage, `required` may end components (U8), and a user may be told that a join has ended (J3)."""
-        async def reconnect(bot: Bot) -> None:
-            while bot.is_connected:
-                await asyncio.sleep(0.05)
-            fault.resets[bot.member] = time.monotonic()
-            self.ledger.interruptions[f"the stream of {bot.member.name} ended"] += 1
-            await patiently(bot.connect)
-
-        async def rejoin(user: User, flow: Flow, room: str) -> None:
-            """Only this user and this room: a join by anyone who was not told would hide that they are stranded."""
-            user.removed_from.discard(room)
-            while True:
-                if room in user.removed_from:
-                    self.ledger.interruptions[f"a user was told to have left {flow.name}"] += 1
-                    user.addresses.pop(flow, None)
-                    await patiently(lambda: user.join(flow, room))
-                await asyncio.sleep(0.05)
-
-        # No uplink carries the domain of the bot on s2s, so its stream has no reason to end.
-        tasks = [asyncio.create_task(reconnect(bot)) for bot in self.bots if bot.member.name in UPLINKED]
-        tasks += [asyncio.create_task(rejoin(user, flow, self.gateways[flow.name].room))
-                  for flow in self.flows if flow.is_room for user in self.users]
-        yield
-        for task in tasks:
-            task.cancel()
-        # Whoever could not return has been reported as stranded.
-        await asyncio.gather(*tasks, return_exceptions=True)
-        for domain, gateway in self.gateways.items():
-            if domain in UPLINKED and not is_running(self.commands[domain]):
-                self.ledger.interruptions[f"the command of {domain} was stopped"] += 1
-                await patiently(lambda gateway=gateway: self.find_command(gateway))
+        with cut_from_server():
+            await asyncio.sleep(fault.downtime)
+        fault.recovered = await self.recover()
 
     async def outlast_old_sessions(self) -> None:
         """When the server bounces a message for a user's old session, biboumi removes the new one too, and says so."""
