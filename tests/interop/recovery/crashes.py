@@ -90,9 +90,7 @@ async def uplink_power_loss(trial: Trial, together: bool) -> None:
             assert abs(down) <= TOLERANCE and abs(up - gap) <= TOLERANCE, f"{node}: {measured}"
         return measured
     await trial.check("events shows the whole gap", eventually(shows_gap))
-    # Prosody wrote these to the dead connection. Users wrote one message a second.
-    for text in list(chat.sent)[:round(gap) + 1]:
-        del chat.sent[text]
+    trial.excuse_gap(gap)
     await trial.check("every message after the gap has arrived", chat.account(may_bounce=False))
     await trial.check("nobody has been shown as leaving", chat.nobody_left())
     deployment.machines[holder].power_on()

@@ -1,9 +1,9 @@
-"""One node keeps its connections, but cannot make new ones: it has no descriptors left, or an expired certificate."""
+"""One node half works: it has no descriptors left, an expired certificate, or only a part of its network."""
 
 import datetime
 import functools
 
-from driver import page, servers
+from driver import machines, page, servers
 
 from . import placement
 from .deployment import CONFIG, GATEWAYS, Deployment
@@ -110,9 +110,30 @@ async def expired_certificate(trial: Trial, port: int) -> None:
     await trial.check_no_harm()
 
 
+async def partial_network(trial: Trial, unreachable: str) -> None:
+    """The node with the uplink and the connectors cannot reach the machines whose names begin with `unreachable`."""
+    deployment = trial.deployment
+    node = (await placement.start(trial, connectors_on="uplink"))["uplink"]
+    running = deployment.biboumis()
+    others = [it for name, it in deployment.machines.items() if name.startswith(unreachable) and name != node]
+    began = trial.note(f"{node} cannot reach any {unreachable}")
+    machines.cut(deployment.machines[node], others)
+    await trial.check_service(60, is_lossless=False)
+    if unreachable == "server":
+        trial.excuse_gap(trial.monitor.queries.longest_silence(began))
+    await trial.check("the gateway has kept running", trial.same_gateway(running))
+    await trial.check_takeover()
+    machines.heal()
+    await trial.check("the node returns", trial.all_is_well())
+    await trial.check_no_harm()
+
+
 SCENARIOS: dict[str, Scenario] = {
     "descriptors-uplink": functools.partial(no_descriptors, ports=(UPLINK_PORT,), together=False),
     "descriptors-leader": functools.partial(no_descriptors, ports=(UPLINK_PORT, LISTENER_PORT), together=True),
     "expired-peer": functools.partial(expired_certificate, port=PEER_PORT),
     "expired-listener": functools.partial(expired_certificate, port=LISTENER_PORT),
+    "partial-server": functools.partial(partial_network, unreachable="server"),
+    "partial-peers": functools.partial(partial_network, unreachable="node"),
+    "partial-gateways": functools.partial(partial_network, unreachable="gateway"),
 }

@@ -114,6 +114,26 @@ async def brief_stalls(trial: Trial) -> None:
     await trial.check_no_harm(may_bounce=False)
 
 
+async def no_disk(trial: Trial, nodes: int) -> None:
+    """No node can record a takeover, so users may have to wait. The verdict has to show that."""
+    deployment, chat = trial.use(StallingDeployment), trial.chat
+    await trial.start(nodes)
+    await deployment.stall(deployment.node_names)
+    trial.note("every disk has stalled")
+    await chat.write_for(30, 15)
+    if deployment.biboumis():
+        trial.note("biboumi is killed")
+        deployment.signal_biboumi(signal.SIGKILL)
+        await asyncio.sleep(1)
+    await chat.write_for(30, 15)
+    trial.note("the disks work again")
+    for disk in deployment.disks.values():
+        disk.resume()
+    await trial.check("users are back in or are told", chat.back_or_told(60))
+    await trial.check("every message of a user has arrived or bounced", chat.account())
+    await trial.check("all is well", trial.all_is_well())
+
+
 SCENARIOS: dict[str, Scenario] = {
     "disk-follower": functools.partial(long_stall, role="follower", connectors_on="follower"),
     "disk-leader": functools.partial(long_stall, role="leader", connectors_on="follower"),
@@ -121,4 +141,6 @@ SCENARIOS: dict[str, Scenario] = {
     "disk-every-role": functools.partial(long_stall, role="leader", connectors_on="leader", together=True),
     "disk-stop": functools.partial(long_stall, role="uplink", connectors_on="uplink", stop=True),
     "disk-brief": brief_stalls,
+    "no-disk-all": functools.partial(no_disk, nodes=3),
+    "no-disk-only": functools.partial(no_disk, nodes=1),
 }

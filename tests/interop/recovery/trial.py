@@ -42,6 +42,8 @@ class Trial:
             await self.check("the domain replies, and every node says so", self.monitor.sees_service())
         finally:
             await self.check(f"no node said ok after {LIMIT:.0f} s without a reply", self.monitor.judge())
+            for node in self.deployment.live_nodes()[:1]:
+                self.deployment.write("events.log", await self.deployment.output(node, "switchyard", "events"))
 
     def use(self, variant: type[Variant]) -> Variant:
         """Replaces the deployment, before it is installed."""
@@ -117,6 +119,11 @@ class Trial:
         await self.check("users are served", served())
         if is_lossless:
             await self.check("they have read all that was said on IRC", self.chat.all_read(from_irc))
+
+    def excuse_gap(self, seconds: float) -> None:
+        """Forgets the messages of the first seconds of `check_service`, which the server wrote to a dead connection."""
+        for text in list(self.chat.sent)[:round(seconds) + 1]:
+            del self.chat.sent[text]
 
     async def check_takeover(self) -> None:
         async def has_standby() -> None:
