@@ -73,7 +73,10 @@ impl EventKind {
             Self::NodeLeft => format!("{node} left the cluster"),
             Self::NodeLost => format!("{node} was lost"),
             Self::NodeRemoved => format!("{node} was removed permanently"),
-            Self::NodeDrained => format!("{node} was drained by an operator"),
+            Self::NodeDrained if event.cause.is_empty() => {
+                format!("{node} was drained by an operator")
+            }
+            Self::NodeDrained => format!("{node} took itself out of service"),
             Self::NodeUndrained => format!("{node} is in service again"),
         }
     }
