@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::lease::OwnLease;
 use crate::cluster::Core;
 use crate::leader::lease_ms;
 use crate::pb::peer as pb;
+use crate::raft::StoredMembership;
 use crate::raft::disk::STALL_LIMIT;
 
 /// Never returns.
@@ -29,20 +30,32 @@ pub(crate) async fn keep_lease_through_stalls(core: Core, own: OwnLease) {
         if has_leader || !own.is_valid() || core.fitness.is_withdrawn() {
             continue;
         }
-        if let Ok(Ok(stall)) = timeout(timings.election_max, ask_all_members(&core)).await
-            && stall >= timings.election_min
+        if let Ok(Ok(Some(stall))) = timeout(timings.election_max, ask_all_members(&core)).await
             && own.prolong(sent_at, timings.lease)
         {
             core.quorum
                 .note_stalled_cluster(sent_at, stall < STALL_LIMIT);
         }
+        sleep(timings.election_min).await;
     }
 }
 
-/// Gets the promise of every member, and returns the longest stall among them.
-async fn ask_all_members(core: &Core) -> Result<Duration, Status> {
+/// If the disk of a voter has stalled, gets the promise of every member and returns the longest stall.
+async fn ask_all_members(core: &Core) -> Result<Option<Duration>, Status> {
     let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
-    let promises = members.nodes().map(|(id, member)| async move {
+    // Learners come last, so that an ordinary election does not make every node call every other.
+    let stall = ask(core, &members, members.voter_ids().collect()).await?;
+    if stall < core.config.timings.election_min {
+        return Ok(None);
+    }
+    ask(core, &members, members.membership().learner_ids().collect()).await?;
+    Ok(Some(stall))
+}
+
+/// Gets the promises of the members `ids`, and returns the longest stall among them.
+async fn ask(core: &Core, members: &StoredMembership, ids: Vec<u64>) -> Result<Duration, Status> {
+    let chosen = members.nodes().filter(|(id, _)| ids.contains(id));
+    let promises = chosen.map(|(id, member)| async move {
         if *id == core.id().0 {
             return restart_leases(core);
         }
