@@ -125,6 +125,7 @@ impl Node {
         let server = Server::builder().add_routes(routes.routes());
         tokio::spawn(server.serve_with_incoming(incoming));
         spawn_local(Rc::clone(self).watch(registry.clone()));
+        spawn_local(Rc::clone(self).stall_disk(registry.clone()));
         let joined = tokio::select! {
             biased;
             reason = registry.failed() => Err(reason),
@@ -169,6 +170,20 @@ impl Node {
                 has_certificates: self.plan.has_certificates,
             }),
             on_no_quorum: OnNoQuorum::Refuse,
+        }
+    }
+
+    async fn stall_disk(self: Rc<Self>, registry: Registry) {
+        let until = |at: Duration| at.saturating_sub(turmoil::sim_elapsed().unwrap_or_default());
+        for (node, stall) in &self.plan.stalls {
+            if *node == self.index && !until(stall.end).is_zero() {
+                sleep(until(stall.start)).await;
+                registry
+                    .core
+                    .store
+                    .stall_until(Instant::now() + until(stall.end))
+                    .await;
+            }
         }
     }
 

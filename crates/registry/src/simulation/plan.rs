@@ -1,5 +1,6 @@
 //! Derives the cluster's shape and its faults from a seed.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::rng::SeededRng;
@@ -22,6 +23,8 @@ pub(super) struct Plan {
     pub(super) snapshot_entries: u64,
     /// Sorted by time.
     pub(super) faults: Vec<(Duration, Fault)>,
+    /// When the disk of which node stalls. Sorted by time for each node.
+    pub(super) stalls: Vec<(usize, Range<Duration>)>,
     /// When the faults end.
     pub(super) heal_at: Duration,
     /// Nodes authenticate with certificates, so a removed node returns only if an operator adds it.
@@ -65,7 +68,7 @@ pub(super) enum AdminRequest {
 const FAULTS_START: Duration = Duration::from_secs(4);
 
 impl Plan {
-    /// A plan whose fault phase lasts for `faulty`.
+    /// A plan whose fault phase lasts for `faulty`, or twice as long if disks stall.
     pub(super) fn new(seed: u64, faulty: Duration) -> Self {
         let mut rng = SeededRng::new(seed).fork(1);
         let initial_members = if rng.percent(70) { 3 } else { 5 };
@@ -83,6 +86,7 @@ impl Plan {
             latency: Duration::from_millis(rng.between(5, 60)),
             snapshot_entries: rng.between(20, 120),
             faults: Vec::new(),
+            stalls: Vec::new(),
             heal_at: FAULTS_START + faulty,
             has_certificates: false,
         };
@@ -96,9 +100,34 @@ impl Plan {
             1 => plan.add_admin_requests(&mut rng),
             _ => {}
         }
-        plan.faults.sort_by_key(|(at, _)| *at);
         plan.has_certificates = rng.percent(50);
+        if rng.percent(50) {
+            plan.add_stalls(faulty, &mut rng);
+        }
+        plan.faults.sort_by_key(|(at, _)| *at);
         plan
+    }
+
+    /// Appends a phase in which one, some or all disks stall. It has few other faults, because most
+    /// rules for stalls apply only while the network works.
+    fn add_stalls(&mut self, length: Duration, rng: &mut SeededRng) {
+        let mut at = self.heal_at + Duration::from_millis(rng.below(5000));
+        self.heal_at += length;
+        while at < self.heal_at {
+            let (chosen, share) = (rng.index(self.nodes), [0, 50, 100][rng.index(3)]);
+            let longest = rng.between(1000, 7000);
+            for node in 0..self.nodes {
+                let end = at + Duration::from_millis(rng.between(longest / 2, longest));
+                if node == chosen || rng.percent(share) {
+                    self.stalls.push((node, at..end.min(self.heal_at)));
+                }
+            }
+            let fault_at = at + Duration::from_millis(rng.below(longest));
+            if rng.percent(60) && fault_at < self.heal_at {
+                self.add(fault_at, rng);
+            }
+            at += Duration::from_millis(longest + rng.below(2000));
+        }
     }
 
     /// Wipes one node, possibly twice. Wiping two could lose a committed entry on a majority, which

@@ -13,6 +13,7 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -42,7 +43,14 @@ enum JobRunner {
     /// On the storage thread.
     Thread(mpsc::Sender<Job>),
     /// On the caller's thread; see [`super::Environment::has_threads`].
-    Inline(Arc<Mutex<Option<(LogDb, File)>>>),
+    Inline(Arc<Mutex<InlineLog>>),
+}
+
+#[derive(Debug)]
+struct InlineLog {
+    open: Option<(LogDb, File)>,
+    /// Takes the jobs during a simulated stall.
+    stalled: Option<UnboundedSender<Job>>,
 }
 
 enum Job {
@@ -79,7 +87,37 @@ impl LogStore {
 
     /// Creates a store without a thread, which runs each job inline.
     pub(crate) fn inline(db: LogDb, lock: File) -> Self {
-        Self::new(JobRunner::Inline(Arc::new(Mutex::new(Some((db, lock))))))
+        let (open, stalled) = (Some((db, lock)), None);
+        Self::new(JobRunner::Inline(Arc::new(Mutex::new(InlineLog {
+            open,
+            stalled,
+        }))))
+    }
+
+    /// Postpones the jobs of an inline store until `end`.
+    #[cfg(test)]
+    pub(crate) async fn stall_until(&self, end: Instant) {
+        let JobRunner::Inline(log) = &self.jobs else {
+            panic!("only an inline store can be stalled");
+        };
+        let (sender, mut jobs) = tokio::sync::mpsc::unbounded_channel();
+        log.lock().stalled = Some(sender);
+        let first = tokio::time::timeout_at(end, jobs.recv())
+            .await
+            .ok()
+            .flatten();
+        if first.is_some() {
+            self.stall.step();
+            tokio::time::sleep_until(end).await;
+            self.stall.step();
+        }
+        log.lock().stalled = None;
+        for job in first
+            .into_iter()
+            .chain(std::iter::from_fn(|| jobs.try_recv().ok()))
+        {
+            let _closed = self.jobs.send(job);
+        }
     }
 
     fn new(jobs: JobRunner) -> Self {
@@ -129,12 +167,15 @@ impl JobRunner {
     fn send(&self, job: Job) -> Result<(), Ended> {
         match self {
             Self::Thread(jobs) => jobs.send(job).map_err(|_| Ended),
-            Self::Inline(open) => run_inline(&mut open.lock(), job),
+            Self::Inline(log) => run_inline(&mut log.lock(), job),
         }
     }
 }
 
-fn run_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), Ended> {
+fn run_inline(InlineLog { open, stalled }: &mut InlineLog, job: Job) -> Result<(), Ended> {
+    if let Some(postponed) = stalled {
+        return postponed.send(job).map_err(|_| Ended);
+    }
     let (db, _lock) = open.as_mut().ok_or(Ended)?;
     match job {
         Job::Run(job) => job(db),

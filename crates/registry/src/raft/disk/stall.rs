@@ -23,8 +23,13 @@ pub(crate) struct DiskStall {
 impl DiskStall {
     /// Runs `job`. Jobs must not overlap.
     pub(super) fn during(&self, job: impl FnOnce()) {
-        self.steps.fetch_add(1, Ordering::Relaxed);
+        self.step();
         job();
+        self.step();
+    }
+
+    /// Records the start or the end of a job.
+    pub(super) fn step(&self) {
         self.steps.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -78,12 +78,12 @@ async fn contract_r8_fetched_entries_are_applied_once_and_stay_out_of_snapshots(
     let dir = tempfile::tempdir().unwrap();
     let entries = |first, last| {
         (first..=last)
-            .map(|index| entry(1, index))
+            .map(|index| entry(1, index + 1))
             .collect::<Vec<_>>()
     };
     let (mut leader, mut history) = (machine(&dir.path().join("leader"), 1).unwrap(), Vec::new());
     for index in 0..=LAST {
-        leader.apply([entry(1, index)]).await.unwrap();
+        leader.apply(entries(index, index)).await.unwrap();
         history.push((leader.state(), leader.build_snapshot().await.unwrap()));
     }
     for seed in 0..20 {
@@ -322,9 +322,7 @@ async fn a_snapshot_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("snapshot");
     let mut before = machine(&path, 5).unwrap();
-    openraft::storage::RaftStateMachine::apply(&mut before, (1..50).map(|at| entry(1, at)))
-        .await
-        .unwrap();
+    before.apply((1..50).map(|at| entry(1, at))).await.unwrap();
     let built = before.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, Some(log_id(1, 49)));
 
@@ -341,9 +339,7 @@ async fn a_damaged_snapshot_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("snapshot");
     let mut machine = machine(&path, 5).unwrap();
-    openraft::storage::RaftStateMachine::apply(&mut machine, (1..50).map(|at| entry(1, at)))
-        .await
-        .unwrap();
+    machine.apply((1..50).map(|at| entry(1, at))).await.unwrap();
     machine.build_snapshot().await.unwrap();
     let bytes = fs::read(&path).unwrap();
     for at in 0..bytes.len() {
