@@ -167,10 +167,9 @@ impl<'a> FactSource<'a> {
                     facts
                         .silent_nodes
                         .extend(silent.and_then(|node| self.node_names.get(&node).cloned()));
-                    // The table is newer than a report of a failure.
-                    let symptom = report.and_then(|node| symptom_on(node, &server));
-                    symptom
-                        .filter(|found| !has_failed(found))
+                    // After a cut, the row is open again long before the server responds.
+                    report
+                        .and_then(|node| symptom_on(node, &server))
                         .unwrap_or_default()
                 }
             };
