@@ -4,7 +4,7 @@
 //! has one, then every quorum has lost a member by the time of the newest, so that one is safe.
 //! Clocks cannot order files of the same revision, so those are merged.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use switchyard_registry::NodeId;
@@ -99,7 +99,21 @@ pub(super) fn latest_changes(mut changes: Vec<Change>) -> Vec<Change> {
 
 /// What `files` add to a record of `revision`. Of older ones, only the ends count. The newest file
 /// must be last, because a record remembers only the latest ends.
-pub(super) fn combine(files: Vec<SavedRecord>, revision: u64) -> impl Iterator<Item = Change> {
+pub(super) fn combine(mut files: Vec<SavedRecord>, revision: u64) -> impl Iterator<Item = Change> {
+    // The files are mostly equal, and routing waits while they are merged.
+    if let Some((newest, others @ [_, ..])) = files.split_last_mut() {
+        let id = |change: &Change| (change.time, change.first_node);
+        let known: HashMap<_, _> = newest
+            .changes
+            .iter()
+            .map(|change| (id(change), change))
+            .collect();
+        for other in others {
+            other
+                .changes
+                .retain(|change| known.get(&id(change)) != Some(&change));
+        }
+    }
     let changes = files.iter().flat_map(|file| &file.changes);
     let ends = changes.filter(|change| change.join.is_none());
     let ended: HashSet<_> = ends.map(|end| (end.time, end.first_node)).collect();

@@ -245,10 +245,11 @@ impl RecordKeeper {
         let revision = revision.unwrap_or(u64::MAX);
         let is_outdated = own.revision < revision;
         files.push(own);
+        let changes = combine(files, revision);
         let Replication { rejoin, router, .. } = &self.replication;
         rejoin.with_rooms(&**router, |joins| {
             let (rooms, now) = (&mut joins.rooms, Instant::now());
-            for change in combine(files, revision).filter_map(decode) {
+            for change in changes.filter_map(decode) {
                 match change {
                     JoinChange::Put(join, _) if is_too_old && join.phase == JoinPhase::Refused => {}
                     JoinChange::Put(join, _) if is_too_old => {

@@ -102,7 +102,11 @@ impl RecordSaver {
             let may_rejoin = incarnation.borrow_and_update().is_none();
             let (mut stamped, source) = (header.clone(), self.replication.clone());
             let updated = async {
-                stamped.boot = self.registry.latest_boot().await? + u64::from(may_rejoin);
+                // The registry has stopped, or reports its own failure.
+                let Ok(boot) = self.registry.latest_boot().await else {
+                    return Ok(());
+                };
+                stamped.boot = boot + u64::from(may_rejoin);
                 self.write(move |writer| writer.update(&stamped, &source, Instant::now()))
                     .await
             };
