@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 const PROTO_ROOT: &str = "../proto";
-const PEER: [&str; 6] = [
+const PEER: [&str; 7] = [
     "switchyard/peer/v1/events.proto",
     "switchyard/peer/v1/raft.proto",
     "switchyard/peer/v1/link.proto",
     "switchyard/peer/v1/history.proto",
     "switchyard/peer/v1/rooms.proto",
+    "switchyard/peer/v1/symptoms.proto",
     "switchyard/traffic/v1/traffic.proto",
 ];
 

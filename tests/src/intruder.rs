@@ -26,6 +26,7 @@ use self::api::link_client::LinkClient;
 use self::api::membership_client::MembershipClient;
 use self::api::raft_client::RaftClient;
 use self::api::records_client::RecordsClient;
+use self::api::symptoms_client::SymptomsClient;
 use self::api::traffic_client::TrafficClient;
 use crate::Node;
 
@@ -42,12 +43,13 @@ pub(crate) mod api {
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.history.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rooms.rs"));
+    include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.symptoms.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.traffic.v1.rs"));
 }
 
 /// The calls on the peer port. `Hello` is open to any certificate, so it counts as refused if its
 /// response omits the membership.
-pub const CALLS: [&str; 33] = [
+pub const CALLS: [&str; 34] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -81,6 +83,7 @@ pub const CALLS: [&str; 33] = [
     "Copy",
     "Bounces",
     "Pull",
+    "Poll",
 ];
 
 /// A client with a certificate that makes calls which only other nodes may make.
@@ -557,6 +560,13 @@ impl ForgedIdentity {
                     changes: Vec::new(),
                 };
                 JoinsClient::new(channel).merge(request).await.map(drop)
+            }
+            "Poll" => {
+                let request = api::PollRequest {
+                    node: self.id,
+                    ..Default::default()
+                };
+                SymptomsClient::new(channel).poll(request).await.map(drop)
             }
             "Pull" => {
                 let request = api::PullRequest {

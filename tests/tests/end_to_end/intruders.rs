@@ -92,6 +92,7 @@ fn calls_of_peers() -> Vec<&'static str> {
         include_str!("../../../proto/switchyard/peer/v1/events.proto"),
         include_str!("../../../proto/switchyard/peer/v1/history.proto"),
         include_str!("../../../proto/switchyard/peer/v1/rooms.proto"),
+        include_str!("../../../proto/switchyard/peer/v1/symptoms.proto"),
         include_str!("../../../proto/switchyard/traffic/v1/traffic.proto"),
     ];
     let lines = protocol.into_iter().flat_map(str::lines);
