@@ -133,6 +133,17 @@ fn stall_one(
 fn contract_r8_a_leader_with_a_stalled_disk_hands_over_its_work_and_returns_with_the_disk()
 -> Result<()> {
     stall_one(true, |node, disk| {
+        let data_dir = node.config().data_dir.display().to_string();
+        for view in [
+            node.switchyard(&["status"])?.stdout,
+            node.switchyard(&["top"])?.stdout,
+            http::get(node.config().http, "/page.json")?.1,
+        ] {
+            ensure!(
+                view.contains(&data_dir) && !view.contains("all is well"),
+                "{view}"
+            );
+        }
         drop(disk);
         node.wait_ready()?;
         wait_for(node, BOT, "role", &["active"])?;
