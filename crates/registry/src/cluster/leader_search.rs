@@ -22,14 +22,18 @@ pub(crate) async fn find_leader(core: &Core) {
         Some(Leader::Other { id, .. }) => Some(id),
         Some(Leader::Me) | None => None,
     };
-    let mut tally = LeaderTally::new(unresponsive);
+    let (mut tally, mut best) = (LeaderTally::new(unresponsive), None);
     poll_members(core, |response| {
         let claim = response.leader.filter(|leader| leader.id != core.id().0);
         if let Some(leader) = claim {
-            core.hint_leader(tally.add(leader));
+            core.hint_leader(best.insert(tally.add(leader).clone()));
         }
     })
     .await;
+    // While a silent peer was awaited, another task may have discarded the hint.
+    if let Some(leader) = best.filter(|_| core.should_fail_fast()) {
+        core.hint_leader(&leader);
+    }
 }
 
 /// Asks all known peers for the membership, and records it in [`Core::reported_membership`].
