@@ -79,7 +79,9 @@ impl GapRecorder {
             _ => return,
         };
         if let Some(source) = self.open.take() {
-            let since = self.silent_since.and(self.silent_since.max(self.worked_at));
+            let since = self
+                .silent_since
+                .and_then(|_| self.silent_since.max(self.worked_at));
             (cx.meters.events()).record(
                 kind,
                 &source,

@@ -90,11 +90,8 @@ pub(super) fn instances(
     let connection_of = connection_of(connections);
     let cells = |it| {
         let address = connection_of(it).map(|it| &*it.address);
-        let address = address.unwrap_or(if Role::from_api(&it.role) == Role::Awaited {
-            "-"
-        } else {
-            "?"
-        });
+        let is_awaited = Role::from_api(&it.role) == Role::Awaited;
+        let address = address.unwrap_or(if is_awaited { "-" } else { "?" });
         [&*it.domain, &it.instance, &it.policy, &it.role, address].map(str::to_owned)
     };
     if !shown.iter().copied().any(has_moved) {

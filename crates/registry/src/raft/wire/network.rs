@@ -31,7 +31,7 @@ use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_client::RaftClient;
 use crate::raft::replica::Replica;
-use crate::raft::type_config::{LogId, RaftMember, RaftSnapshot, TypeConfig, Vote};
+use crate::raft::type_config::{LogEntry, LogId, RaftMember, RaftSnapshot, TypeConfig, Vote};
 
 /// Creates openraft's clients for peers.
 #[derive(Debug, Clone)]
@@ -150,20 +150,12 @@ impl RaftPeer {
     fn append_call(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<BoxFuture<'static, AppendResult>, RpcError> {
-        let (mut entries, mut size) = (Vec::new(), 0);
-        for entry in rpc.entries.iter().map(pb::Entry::from) {
-            size += entry.encoded_len();
-            if size > MAX_APPEND_BYTES && !entries.is_empty() {
-                return Err(PayloadTooLarge::new_entries_hint(entries.len() as u64).into());
-            }
-            entries.push(entry);
-        }
+    ) -> Result<BoxFuture<'static, AppendResult>, Unreachable> {
         let request = pb::AppendEntriesRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
             previous: rpc.prev_log_id.map(Into::into),
-            entries,
+            entries: rpc.entries.iter().map(Into::into).collect(),
             committed: rpc.leader_commit.map(Into::into),
             acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
         };
@@ -190,6 +182,9 @@ impl RaftPeer {
         });
         let call = match earlier {
             Some(call) => call,
+            None if let Some(count) = entries_that_fit(&rpc.entries) => {
+                return Err(PayloadTooLarge::new_entries_hint(count as u64).into());
+            }
             None => AppendCall {
                 vote: rpc.vote,
                 previous: rpc.prev_log_id,
@@ -337,6 +332,16 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(BACKOFF))
     }
+}
+
+/// How many of `entries` one call may carry. `None` if it may carry all.
+fn entries_that_fit(entries: &[LogEntry]) -> Option<usize> {
+    let mut size = 0;
+    let first_beyond = entries.iter().position(|entry| {
+        size += pb::Entry::from(entry).encoded_len();
+        size > MAX_APPEND_BYTES
+    })?;
+    Some(first_beyond.max(1)).filter(|count| *count < entries.len())
 }
 
 /// Omits the commands that version 1 rejects, for a node that was added or downgraded after they
