@@ -27,13 +27,24 @@ pub(super) async fn write_last_bounces(
     reader: &mut Box<Reader<UplinkHandler<impl HostRouter>>>,
     socket: &mut Option<WriteHalf>,
 ) -> Vec<Delivery> {
-    let (mut unconfirmed, ended, began) = (Vec::new(), CancellationToken::new(), Instant::now());
+    let (mut unconfirmed, ended) = (Vec::new(), CancellationToken::new());
     let probes = (reader.handler.probes.clone()).filter(|_| reader.handler.session.is_last_route());
     let (Some(writing), Some(probes)) = (socket.as_mut(), probes) else {
         return unconfirmed;
     };
     // A node that was frozen may find the end of the stream here, or get its lease back.
     read_during(reader, &ended, sleep(POLL_INTERVAL)).await;
+    // The server's TCP may be holding stanzas back until it hears from this node.
+    if !ended.is_cancelled() {
+        let caught_up = probes.caught_up.notified();
+        if !write(writing, probes.closing_probe().as_bytes()).await {
+            *socket = None;
+            return unconfirmed;
+        }
+        let waiting = ended.run_until_cancelled(timeout(SETTLE_TIMEOUT, caught_up));
+        read_during(reader, &ended, waiting).await;
+    }
+    let began = Instant::now();
     while reader.handler.session.has_outstanding() && began.elapsed() < SETTLE_TIMEOUT {
         sleep(POLL_INTERVAL).await;
     }
@@ -50,11 +61,7 @@ pub(super) async fn write_last_bounces(
         bytes.extend_from_slice(probes.closing_probe().as_bytes());
         unconfirmed.extend(bounces);
         let caught_up = probes.caught_up.notified();
-        let written = timeout(WRITE_TIMEOUT, async {
-            writing.write_all(&bytes).await?;
-            writing.flush().await
-        });
-        if !matches!(written.await, Ok(Ok(()))) {
+        if !write(writing, &bytes).await {
             *socket = None;
             break;
         }
@@ -67,4 +74,13 @@ pub(super) async fn write_last_bounces(
         }
     }
     unconfirmed
+}
+
+/// False if the socket can no longer be used.
+async fn write(socket: &mut WriteHalf, bytes: &[u8]) -> bool {
+    let written = timeout(WRITE_TIMEOUT, async {
+        socket.write_all(bytes).await?;
+        socket.flush().await
+    });
+    matches!(written.await, Ok(Ok(())))
 }
