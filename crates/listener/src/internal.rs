@@ -10,7 +10,14 @@ pub use crate::connector::{
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};
+pub use crate::port::accept_on;
+pub use crate::server::{dial_on, verify_dialback_on};
 pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};
 pub use crate::uplink::Silence;
+
+/// Sockets, clocks and randomness, real or simulated.
+pub mod system {
+    pub use crate::system::*;
+}

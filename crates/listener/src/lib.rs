@@ -8,6 +8,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `system` | sockets, clocks and randomness, real or simulated |
 //! | `xmpp` | XML, JIDs, stanzas and errors, without I/O |
 //! | `guard` | connection limits, fair CPU scheduling, log rate limits and secrets |
 //! | [`tls`] | certificates, keys and handshakes |
@@ -38,6 +39,7 @@ mod ping;
 mod port;
 mod server;
 mod settings;
+mod system;
 pub mod tls;
 mod uplink;
 mod wire;
@@ -47,7 +49,7 @@ pub use component::{
     Admission, Arrival, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
     ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
 };
-pub use connector::{Connector, ConnectorConfig, NodeAddress, Program, ProgramEvent, SecretSource};
+pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
 pub use deprecated::*;
 pub use guard::{ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork};
 pub use meter::{Backlog, BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer, Timestamp};
@@ -65,6 +67,7 @@ pub use settings::{
     ConflictScope, Decision, DomainPatterns, InstanceOptions, JidPart, ListenerConfig, LiveConfig,
     OutboxLimits, PartTest, RegexpError, SecretSet, Secrets, ServerRules,
 };
+pub use system::{Program, ProgramEvent};
 pub use uplink::{
     HostDial, HostEnd, HostError, HostFault, HostHandshake, HostRouter, HostStream, ProbeId,
     ProbeReport, Probes, ServerType,

@@ -6,6 +6,8 @@ use std::net::IpAddr;
 
 use sha2::{Digest, Sha256};
 
+use crate::system::fill_random;
+
 /// The namespace of the elements that Switchyard adds to XEP-0198.
 pub(crate) const RS: &str = "urn:switchyard:resumption:0";
 
@@ -17,7 +19,7 @@ impl ResumeToken {
     /// A new token from the operating system's random source.
     pub(crate) fn random() -> Result<Self, getrandom::Error> {
         let mut token = [0; 32];
-        getrandom::fill(&mut token)?;
+        fill_random(&mut token)?;
         Ok(Self(token))
     }
 

@@ -19,10 +19,11 @@ use super::login::{Authenticator, Login};
 use super::relay::SessionRelay;
 use super::secrets::{PasswordFiles, SecretSource};
 use super::status::ConnectorStatus;
-use super::supervisor::{CommandConnection, Program, RoleClient, SupervisorDriver};
+use super::supervisor::{CommandConnection, RoleClient, SupervisorDriver};
 use crate::guard::{ConnectionLimiter, LogLimit, Printable};
 use crate::port::{AcceptedSocket, ConnectionSlot, Listener, ListenerState};
 use crate::settings::{ListenerConfig, Secrets};
+use crate::system::Program;
 use crate::wire::{Transport, closing};
 use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, XmppStreamId};
 

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::system;
+
 /// How often to read the clock while a command runs under a lease.
 pub const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The two clocks are not read at the same instant, so a smaller difference is left to add up.
@@ -18,14 +20,7 @@ thread_local! {
 /// The time since boot, including suspended time. All processes of a machine share this clock.
 #[must_use]
 pub fn boot_time() -> Duration {
-    #[cfg(target_os = "linux")]
-    let time = {
-        let mut time: uapi::c::timespec = uapi::pod_zeroed();
-        let _since_linux_2_6 = uapi::clock_gettime(uapi::c::CLOCK_BOOTTIME, &mut time);
-        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-    };
-    #[cfg(not(target_os = "linux"))]
-    let time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let time = system::boot_time();
     #[cfg(test)]
     let time = time + SIMULATED.get();
     time

@@ -1,4 +1,7 @@
 //! Fair sharing of CPU time between connections (contract G3).
+//!
+//! A poll takes no simulated time. Simulated connections are therefore never busy, and never use the
+//! state that depends on the thread or on the number of CPUs.
 
 use std::cell::{Cell, RefCell};
 use std::num::NonZero;

@@ -1,11 +1,11 @@
 //! Delays the response to repeated authentication failures (contract S5).
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::source_network::SourceNetwork;
+use crate::system::HashMap;
 
 /// Failures per source that are not delayed, to allow for a mistyped secret.
 const FREE_FAILURES: u32 = 3;

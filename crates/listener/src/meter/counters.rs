@@ -7,12 +7,13 @@ use std::iter::Sum;
 use std::net::SocketAddr;
 use std::ops::Add;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::system::process_time;
 use crate::xmpp::{Domain, Stanza, StanzaBatch, StanzaFault, StreamCondition};
 
 /// What a connector reports while its instance takes traffic that nobody reads yet.
@@ -444,8 +445,7 @@ impl Timestamp {
     /// The current time.
     #[must_use]
     pub fn now() -> Self {
-        static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
-        Self((EPOCH.elapsed().as_nanos() >> TICK_SHIFT) as u32)
+        Self((process_time().as_nanos() >> TICK_SHIFT) as u32)
     }
 
     /// The duration from `self` to `later`.

@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -18,6 +17,7 @@ use super::sockets;
 use crate::guard::{ConnectionLimiter, ConnectionPermit, LogLimit, RefusalDelays};
 use crate::outbox::{CloseReason, OutboxAccount};
 use crate::settings::LiveConfig;
+use crate::system::{TcpListener, TcpStream};
 
 /// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ impl Acceptor {
                     self.slots.notify_limit_changed();
                     continue;
                 }
-                accepted = accept(&self.socket, count_error) => accepted,
+                accepted = accept_on(&self.socket, count_error) => accepted,
             };
             // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
             peer.set_ip(peer.ip().to_canonical());
@@ -76,11 +76,29 @@ impl Acceptor {
 
 /// Accepts the next connection on `socket`. After a failure it calls `on_error`, logs, pauses and
 /// retries.
-pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, SocketAddr) {
-    // The usual cause, a lack of descriptors, affects all ports of the process.
+pub async fn accept(
+    socket: &tokio::net::TcpListener,
+    on_error: impl Fn(),
+) -> (tokio::net::TcpStream, SocketAddr) {
+    retry_accept(|| socket.accept(), || socket.local_addr(), on_error).await
+}
+
+/// [`accept`] on a real or simulated socket.
+#[doc(hidden)]
+pub async fn accept_on(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, SocketAddr) {
+    retry_accept(|| socket.accept(), || socket.local_addr(), on_error).await
+}
+
+async fn retry_accept<T, F: Future<Output = io::Result<T>>>(
+    accept: impl Fn() -> F,
+    local_addr: impl Fn() -> io::Result<SocketAddr>,
+    on_error: impl Fn(),
+) -> T {
+    // The usual cause, a lack of descriptors, affects all ports of the process. Simulated processes
+    // never reach this limit, because their `accept` cannot fail.
     static LOG: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
     loop {
-        match socket.accept().await {
+        match accept().await {
             Ok(accepted) => return accepted,
             Err(error) if is_per_connection(&error) => {
                 tracing::debug!(%error, "Connection lost before it was accepted");
@@ -88,7 +106,7 @@ pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, So
             Err(error) => {
                 on_error();
                 if let Some(suppressed) = LOG.admit() {
-                    let listener = socket.local_addr().ok().map(tracing::field::display);
+                    let listener = local_addr().ok().map(tracing::field::display);
                     tracing::warn!(
                         event = "accept_failed",
                         %error, listener, suppressed,
@@ -138,7 +156,8 @@ impl ListenerState {
         accepted: &AcceptedSocket,
     ) -> Option<NegotiationSlot> {
         let peer = accepted.peer;
-        if let Err(error) = sockets::set_options(&accepted.socket, self.config.load().write_timeout)
+        if let Err(error) =
+            sockets::set_options(accepted.socket.socket(), self.config.load().write_timeout)
         {
             tracing::debug!(%error, %peer, "Socket options not set");
         }

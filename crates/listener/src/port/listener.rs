@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -18,6 +17,7 @@ use super::sockets;
 use crate::guard::ConnectionLimiter;
 use crate::outbox::OutboxAccount;
 use crate::settings::{Declarations, InstanceOptions, ListenerConfig, LiveConfig};
+use crate::system::TcpListener;
 
 /// Default limit per listener on unauthenticated connections, and on authenticated servers.
 const DEFAULT_CONNECTION_LIMIT: usize = 1024;

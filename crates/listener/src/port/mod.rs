@@ -13,8 +13,8 @@ pub(crate) mod proxy_source;
 mod slots;
 pub(crate) mod sockets;
 
-pub use acceptor::accept;
 pub(crate) use acceptor::{AcceptedSocket, ListenerState, StopSignal};
+pub use acceptor::{accept, accept_on};
 pub use listener::{BindError, Listener, ListenerHandle, ReloadError};
 pub(crate) use metrics::Gauge;
 pub use metrics::ListenerMetrics;

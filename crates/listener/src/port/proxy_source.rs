@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use super::proxy_protocol::{self, MAX_V2, ProxyFault};
+use crate::system::TcpStream;
 
 /// Why the PROXY header could not be read.
 #[derive(Debug, thiserror::Error)]

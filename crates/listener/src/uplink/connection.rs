@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::rustls::ClientConfig;
@@ -25,6 +23,7 @@ use crate::component::{Router, bounce_unacknowledged, return_undelivered};
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
+use crate::system::{SocketOption, TcpStream};
 use crate::wire::{
     AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
     Flush, Initiator, LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper, Transport,
@@ -90,7 +89,7 @@ impl HostStream {
     /// # Errors
     ///
     /// When the server does not accept the connection.
-    pub async fn open(socket: TcpStream, dial: HostDial) -> Result<Self, DialError> {
+    pub async fn open(socket: tokio::net::TcpStream, dial: HostDial) -> Result<Self, DialError> {
         Self::connect(socket, dial).await.map_err(|it| it.error)
     }
 
@@ -99,7 +98,13 @@ impl HostStream {
     /// # Errors
     ///
     /// When the server does not accept the connection.
-    pub async fn connect(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
+    pub async fn connect(socket: tokio::net::TcpStream, dial: HostDial) -> Result<Self, HostError> {
+        Self::connect_on(socket.into(), dial).await
+    }
+
+    /// [`Self::connect`] on a real or simulated socket.
+    #[doc(hidden)]
+    pub async fn connect_on(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
         let header_by = dial.deadline;
         Self::connect_checked(socket, dial, header_by, async { Ok(()) }).await
     }
@@ -151,7 +156,7 @@ impl HostStream {
     }
 
     async fn open_stream(socket: TcpStream, dial: HostDial) -> Result<Initiator, DialError> {
-        if let Err(error) = sockets::set_options(&socket, WRITE_TIMEOUT) {
+        if let Err(error) = sockets::set_options(socket.socket(), WRITE_TIMEOUT) {
             tracing::debug!(%error, "Socket options not set");
         }
         let HostDial {
@@ -255,7 +260,7 @@ impl HostStream {
         let (probes, mut acks) = (self.probes.as_ref(), AckTracker::dialled(&writing));
         acks.prober = probes.map(Probes::prober);
         let (keeps_silent, reports) = (self.silence.is_some(), self.silence.unwrap_or_default());
-        let tcp = probes.and_then(|_| with_tcp(&writing, |it| SockRef::from(it).try_clone().ok()));
+        let tcp = probes.and_then(|_| with_tcp(&writing, |tcp| tcp.duplicate().ok()));
         let writer = Writer {
             acks,
             socket: writing,
@@ -355,9 +360,8 @@ impl HostStream {
             match finished.socket {
                 // Such a server would handle the bounced stanzas after newer ones.
                 Some(socket) if is_shared && !unacknowledged.is_empty() => {
-                    let _already_closed = with_tcp(&socket, |tcp| {
-                        SockRef::from(tcp).set_linger(Some(Duration::ZERO))
-                    });
+                    let _already_closed =
+                        with_tcp(&socket, |tcp| tcp.set(SocketOption::ResetOnClose));
                     drop(reader);
                 }
                 socket => drop(tokio::spawn(read_remainder(reader, socket))),

@@ -4,9 +4,10 @@
 //! one address to the same connection. The sender always equals the recipient, because that is how
 //! all releases recognise another connection's probe.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 
 use super::server_type::ServerType;
+use crate::system::RandomState;
 
 /// Until a varied address has worked, the first probes try one, and then one in `RETRY_INTERVAL`.
 const TRIES: u64 = 10;

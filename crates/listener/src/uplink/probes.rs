@@ -3,7 +3,6 @@
 //! A server handles a stream in order, so a returned probe shows that it is alive and has handled
 //! all earlier stanzas.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use super::probe_policy::{ProbePolicy, ProbeReport};
 use super::server_type::ServerType;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Unconfirmed};
 use crate::ping::{PingSource, Position};
+use crate::system;
 use crate::xmpp::{Stanza, jid};
 
 const ID_PREFIX: &str = "switchyard-probe-";
@@ -76,7 +76,7 @@ impl Probes {
     #[must_use]
     pub fn new(domain: &str, server: ServerType, account: Arc<OutboxAccount>) -> Arc<Self> {
         Arc::new(Self {
-            connection: RandomState::new().hash_one(domain),
+            connection: system::random(),
             server,
             state: Mutex::new(State {
                 policy: ProbePolicy::default(),

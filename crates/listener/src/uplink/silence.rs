@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use socket2::Socket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +10,7 @@ use super::probe_policy::INTERVAL;
 use super::probes::Probes;
 use crate::outbox::Outbox;
 use crate::port::sockets;
-use crate::wire::TcpInfo;
+use crate::system::{DuplicateSocket, SocketOption, TcpInfo};
 
 /// A shorter silence is not reported.
 const THRESHOLD: Duration = Duration::from_secs(5);
@@ -34,7 +33,7 @@ pub struct Silence {
 pub(super) async fn monitor(
     probes: &Probes,
     outbox: &Outbox,
-    socket: Option<Socket>,
+    socket: Option<DuplicateSocket>,
     reports: &watch::Sender<Option<Silence>>,
 ) -> Infallible {
     let (mut stall, mut seen, mut pause) = (Stall::default(), 0, INTERVAL);
@@ -47,7 +46,7 @@ pub(super) async fn monitor(
             true => probes.tick(has_sent, pause),
             false => (Duration::ZERO, false),
         };
-        let info = socket.as_ref().and_then(|it| TcpInfo::of(it).ok());
+        let info = socket.as_ref().and_then(|socket| socket.info().ok());
         let was_retransmitting = stall.is_retransmitting;
         stall.observe(info.as_ref(), has_sent, pause);
         let is_lost = stall.is_lost();
@@ -57,7 +56,7 @@ pub(super) async fn monitor(
             }
             if is_lost && !stall.is_retransmitting {
                 // Makes the kernel send again what a local firewall or a missing route has refused.
-                let _already_closed = socket.set_tcp_nodelay(true);
+                let _already_closed = socket.set(SocketOption::NoDelay);
             }
         }
         let is_overdue = is_overdue || stall.duration >= MAX_STALL;

@@ -8,7 +8,6 @@ use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +17,7 @@ use super::transport::{ReadHalf, Transport, WriteHalf};
 use super::writer::WriterOutcome;
 use crate::guard::FairShare;
 use crate::outbox::Delivery;
+use crate::system::TcpStream;
 use crate::xmpp::CloseFrame;
 
 /// The time allowed for writing each [`CLOSE_CHUNK`] of the close frame.

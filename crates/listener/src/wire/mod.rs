@@ -20,7 +20,7 @@ mod when_woken;
 mod writer;
 
 pub(crate) use acks::{
-    AckPolicy, AckTracker, Prober, SM, StanzaAcks, TcpInfo, ack_element, request_element,
+    AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, request_element,
 };
 pub(crate) use closing::{
     ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT, LateInput, close_stream,

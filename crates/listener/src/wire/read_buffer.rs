@@ -7,12 +7,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio_util::either::Either;
 
 use super::tls_halves::TlsReadHalf;
 use super::transport::ReadHalf;
 use crate::outbox::{OutboxAccount, Share};
+use crate::system::OwnedReadHalf;
 
 /// The allocation size for a quiet connection.
 const MIN_SIZE: usize = 4 * 1024;
@@ -135,7 +135,7 @@ impl ReadBuffer {
         limit: usize,
     ) -> Poll<io::Result<usize>> {
         // Allocate only once there is input.
-        ready!(socket.as_ref().poll_read_ready(cx))?;
+        ready!(socket.socket().poll_read_ready(cx))?;
         let offered = self.make_room(limit);
         let mut room = (&mut self.bytes).limit(offered);
         let read = ready!(pin!(socket.read_buf(&mut room)).poll(cx))?;
@@ -230,7 +230,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let connecting = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
         let (mut peer, (socket, _)) = tokio::try_join!(connecting, listener.accept()).unwrap();
-        let mut socket = Either::Left(socket.into_split().0);
+        let mut socket = Either::Left(crate::system::TcpStream::from(socket).into_split().0);
         let account = std::sync::Arc::new(OutboxAccount::default());
         let [mut own, mut others] = [(); 2].map(|()| Share::new(account.clone()));
         let mut buffer = ReadBuffer::default();

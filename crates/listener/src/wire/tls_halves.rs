@@ -8,11 +8,12 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::ProtocolVersion;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::io::InspectWriter;
+
+use crate::system::{SocketRef, TcpStream};
 
 type TlsSession = TlsStream<CountingSocket>;
 
@@ -53,8 +54,8 @@ pub(crate) fn split_session(
 
 impl TlsReadHalf {
     /// Calls `f` with the underlying TCP stream.
-    pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(&TcpStream) -> T) -> T {
-        f(self.0.lock().get_ref().0.get_ref())
+    pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(SocketRef<'_>) -> T) -> T {
+        f(self.0.lock().get_ref().0.get_ref().socket())
     }
 
     /// Passes the available plaintext to `take`, which returns how much it consumed. The slice is
@@ -124,8 +125,8 @@ impl TlsWriteHalf {
     }
 
     /// Calls `f` with the underlying TCP stream.
-    pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(&TcpStream) -> T) -> T {
-        f(self.session().get_ref().0.get_ref())
+    pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(SocketRef<'_>) -> T) -> T {
+        f(self.session().get_ref().0.get_ref().socket())
     }
 
     fn session(&self) -> MutexGuard<'_, TlsSession> {

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::task::{Context, Waker};
 
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
@@ -19,6 +17,7 @@ use super::tls_halves::{
     CountingSocket, TlsReadHalf, TlsWriteHalf, counting_socket, split_session,
 };
 use crate::meter::Meter;
+use crate::system::{OwnedReadHalf, OwnedWriteHalf, SocketOption, SocketRef, TcpStream};
 use crate::tls::{self, explain};
 
 /// Both directions of a connection.
@@ -109,18 +108,15 @@ impl Transport {
 
     /// Records the peer's address and the TLS version of an outgoing connection in `meter`.
     pub(crate) fn note_dialled(&self, meter: &Meter) {
-        let peer = match &self.writing {
-            Either::Left(half) => half.peer_addr(),
-            Either::Right(half) => half.ask_tcp(TcpStream::peer_addr),
-        };
+        let peer = with_tcp(&self.writing, |tcp| tcp.peer_addr());
         let address = peer.map(|peer| peer.to_string()).unwrap_or_default();
         meter.connected(address, self.tls_version());
     }
 
     /// Stops the kernel from growing the receive buffer beyond about `bytes`.
     pub(crate) fn limit_receive_buffer(&self, bytes: usize) {
-        let limit = |tcp: &TcpStream| socket2::SockRef::from(tcp).set_recv_buffer_size(bytes);
-        if let Err(error) = with_tcp(&self.writing, limit) {
+        let limit = SocketOption::ReceiveBuffer(bytes);
+        if let Err(error) = with_tcp(&self.writing, |tcp| tcp.set(limit)) {
             tracing::debug!(%error, "Receive buffer not limited");
         }
     }
@@ -129,16 +125,13 @@ impl Transport {
     /// algorithm hold a script's last stanzas back, and its kernel discards those if it closes over
     /// an unread ping.
     pub(crate) fn acknowledge_promptly(&self) {
-        #[cfg(target_os = "linux")]
-        let _best_effort = with_tcp(&self.writing, |tcp| {
-            socket2::SockRef::from(tcp).set_tcp_quickack(true)
-        });
+        let _best_effort = with_tcp(&self.writing, |tcp| tcp.set(SocketOption::QuickAck));
     }
 
     /// The TCP connection, unless it carries TLS.
     pub(crate) fn into_tcp(self) -> Option<TcpStream> {
         match (self.reading, self.writing) {
-            (Either::Left(reading), Either::Left(writing)) => reading.reunite(writing).ok(),
+            (Either::Left(reading), Either::Left(writing)) => reading.reunite(writing),
             _ => None,
         }
     }
@@ -156,22 +149,22 @@ pub(super) fn socket_bytes_written(half: &WriteHalf) -> Option<u64> {
 /// Whether the peer has closed its side, even if input is unread. This asks the kernel, because the
 /// runtime may not know yet.
 pub(crate) fn is_hung_up(half: &WriteHalf) -> bool {
-    with_tcp(half, is_closed)
+    with_tcp(half, |tcp| tcp.is_hung_up())
 }
 
 /// Whether the peer has reset the connection, even if input from before the reset is still
 /// readable.
 pub(crate) fn is_reset(half: &ReadHalf) -> bool {
     match half {
-        Either::Left(half) => half.peer_addr().is_err(),
-        Either::Right(half) => half.ask_tcp(TcpStream::peer_addr).is_err(),
+        Either::Left(half) => half.socket().peer_addr().is_err(),
+        Either::Right(half) => half.ask_tcp(|tcp| tcp.peer_addr()).is_err(),
     }
 }
 
 /// Whether input has arrived that is not read yet.
 pub(super) fn has_input(half: &ReadHalf) -> bool {
     match half {
-        Either::Left(half) => rustix::io::ioctl_fionread(half.as_ref()).is_ok_and(|it| it > 0),
+        Either::Left(half) => half.socket().unread() > 0,
         Either::Right(half) => {
             let mut found = false;
             let _peeked = half.poll_take(&mut Context::from_waker(Waker::noop()), |arrived| {
@@ -184,9 +177,9 @@ pub(super) fn has_input(half: &ReadHalf) -> bool {
 }
 
 /// Calls `f` with the TCP connection under `half`.
-pub(crate) fn with_tcp<T>(half: &WriteHalf, f: impl FnOnce(&TcpStream) -> T) -> T {
+pub(crate) fn with_tcp<T>(half: &WriteHalf, f: impl FnOnce(SocketRef<'_>) -> T) -> T {
     match half {
-        Either::Left(half) => f(half.as_ref()),
+        Either::Left(half) => f(half.socket()),
         Either::Right(half) => half.ask_tcp(f),
     }
 }
@@ -234,55 +227,5 @@ impl TlsFailure {
             Self::NotTls(socket) | Self::Refused(_, socket) => Some(socket),
             Self::Lost(_) | Self::Stopped | Self::TimedOut => None,
         }
-    }
-}
-
-/// Detects the close even if data is unread.
-#[cfg(target_os = "linux")]
-fn is_closed(socket: &TcpStream) -> bool {
-    use rustix::event::{PollFd, PollFlags, Timespec, poll};
-
-    let mut fds = [PollFd::new(socket, PollFlags::RDHUP)];
-    matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1..))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn is_closed(socket: &TcpStream) -> bool {
-    is_at_end(socket)
-}
-
-/// For systems without `POLLRDHUP`. Sees the close only after all data has been read.
-#[cfg(any(test, not(target_os = "linux")))]
-fn is_at_end(socket: &TcpStream) -> bool {
-    use std::io::ErrorKind::{Interrupted, WouldBlock};
-    use std::mem::MaybeUninit;
-
-    match socket2::SockRef::from(socket).peek(&mut [MaybeUninit::uninit()]) {
-        Ok(length) => length == 0,
-        Err(error) => !matches!(error.kind(), WouldBlock | Interrupted),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn the_portable_check_sees_a_close_and_consumes_nothing() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut far = TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
-        let (mut near, _) = listener.accept().await.unwrap();
-        assert!(!is_at_end(&near));
-        far.write_all(b"x").await.unwrap();
-        near.readable().await.unwrap();
-        assert!(!is_at_end(&near));
-        drop(far);
-        assert_eq!(near.read_to_end(&mut Vec::new()).await.unwrap(), 1);
-        assert!(is_at_end(&near));
     }
 }

@@ -512,10 +512,11 @@ impl WriterTask {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::TcpListener;
 
     use super::*;
     use crate::OutboxLimits;
+    use crate::system::TcpStream;
     use crate::wire::Transport;
 
     #[cfg(target_os = "linux")]

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::stream_condition::StreamCondition;
 use super::xml::escape;
+use crate::system::fill_random;
 
 /// A stream error, with a text for whoever reads the component's log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +85,7 @@ impl XmppStreamId {
     /// When the system's random source fails.
     pub fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes)?;
+        fill_random(&mut bytes)?;
         Ok(Self(hex::encode(bytes)))
     }
 

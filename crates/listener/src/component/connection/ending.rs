@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::PeerEventKind;
+use crate::system;
 use crate::wire::{
     ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT, Flush, LateInput, ReadEnd,
     Reader, StanzaAcks, WriterOutcome, WriterTask, close_stream, closing, read_during,
@@ -99,7 +100,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             pings.close(has_write_failed || has_input_ended || ending.cause == CloseCause::Left);
         }
         let facts = EndFacts {
-            at: SystemTime::now(),
+            at: system::now(),
             cause: ending.cause,
             is_cut_off: ended.as_ref().is_some_and(|(it, _)| it.is_cut_off()),
             is_reset: ending.acks.is_none() && ended.as_ref().is_some_and(|(_, end)| is_reset(end)),

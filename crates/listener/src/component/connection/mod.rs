@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
@@ -33,6 +32,7 @@ use crate::port::{
     NegotiationSlot, PeerEvent, PeerEventKind, ProxyReadError, proxy_source,
 };
 use crate::settings::ListenerConfig;
+use crate::system::TcpStream;
 use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};

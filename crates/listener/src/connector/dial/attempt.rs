@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use socket2::SockRef;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError};
 
@@ -21,6 +19,7 @@ use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD, NodeCapabilities
 use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
+use crate::system::{SocketOption, TcpStream};
 use crate::wire::{DialError, Initiator, NegotiationTimeouts, TlsFailure, Transport, with_tcp};
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{Limits, STREAMS};
@@ -313,7 +312,7 @@ async fn negotiate(
 /// Closes a connection so that the node discards its unread input.
 pub(in crate::connector) fn reset(transport: Transport) {
     let _best_effort = with_tcp(&transport.writing, |socket| {
-        SockRef::from(socket).set_linger(Some(Duration::ZERO))
+        socket.set(SocketOption::ResetOnClose)
     });
     // A write half that is dropped alone sends FIN first.
     drop(transport.into_tcp());
@@ -345,7 +344,7 @@ async fn connect(address: SocketAddr, deadline: Instant) -> Result<TcpStream, At
         .map_err(|_| AttemptError::TimedOut)?
         .map_err(|error| AttemptError::Failed(error.to_string()))?;
     // No write timeout: a node may apply backpressure for any time.
-    let _best_effort = sockets::set_options(&socket, Duration::ZERO);
+    let _best_effort = sockets::set_options(socket.socket(), Duration::ZERO);
     Ok(socket)
 }
 

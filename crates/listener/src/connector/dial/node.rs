@@ -1,6 +1,5 @@
 //! A configured node, with its DNS cache and log limits. All sessions share it.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -8,12 +7,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::net::lookup_host;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::guard::{LogLimit, Printable};
+use crate::system::{HashMap, lookup_host};
 
 /// Sessions that search at the same time share one lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
@@ -96,8 +95,8 @@ impl ConfiguredNode {
         {
             return error.clone();
         }
-        let found = lookup_host((&*self.address.host, self.address.port)).await;
-        let stored = found.map(|found| *self.addresses.lock() = found.collect());
+        let found = lookup_host(&format!("{}:{}", self.address.host, self.address.port)).await;
+        let stored = found.map(|found| *self.addresses.lock() = found);
         let error = stored.err().map(|error| error.to_string());
         *last = Some((Instant::now(), error.clone()));
         error

@@ -3,13 +3,13 @@
 //!
 //! A server repeats them whenever the uplink moves to another node.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::time::Duration;
 
 use memchr::memmem;
 use tokio::time::Instant;
 
+use crate::system::{HashMap, RandomState};
 use crate::xmpp::{Stanza, StanzaKind, Tree};
 
 /// The name and namespace prefix of each kind of grant, and the name of its items.

@@ -71,7 +71,7 @@ impl Fitness {
         }
     }
 
-    /// Takes the result of [`Program::check`](super::Program::check).
+    /// Takes the result of [`Program::check`](crate::Program::check).
     pub(super) fn checked(&mut self, result: Result<(), String>) {
         let (domain, was_usable) = (&self.domain, self.is_usable);
         self.is_usable = result.is_ok();

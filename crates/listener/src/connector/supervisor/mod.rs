@@ -13,6 +13,5 @@ mod stepped;
 mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver};
-pub use driver::{Program, ProgramEvent};
 pub(super) use role::RoleClient;
 pub use stepped::{ConnectorStep, SteppedConnector};

@@ -10,12 +10,12 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Program, ProgramEvent};
 use crate::component::RS;
 use crate::connector::session::SM;
 use crate::connector::suspend::SIMULATED;
 use crate::connector::{Connector, ConnectorConfig, NodeAddress};
 use crate::guard::Secret;
+use crate::system::{Program, ProgramEvent};
 use crate::xmpp::Domain;
 
 /// Reports the calls that it gets.

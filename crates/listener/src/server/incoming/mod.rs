@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +25,7 @@ use crate::port::{
     NegotiationSlot, PeerEvent, PeerEventKind, proxy_source,
 };
 use crate::settings::ListenerConfig;
+use crate::system::TcpStream;
 use crate::tls::TlsMode;
 use crate::wire::{
     AckTracker, ClosePolicy, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer,

@@ -7,7 +7,6 @@ mod stream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -15,6 +14,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::dialback::{Claim, DialbackSecret, Verdict};
 use super::protocol::END;
 use crate::port::sockets;
+use crate::system::TcpStream;
 use crate::tls::TlsMode;
 use crate::wire::{DialError, Initiator, NegotiationTimeouts, Transport};
 use crate::xmpp::Domain;
@@ -55,11 +55,21 @@ pub struct Dial {
 ///
 /// If the connection, TLS or authentication fails or times out.
 pub async fn dial(
+    socket: tokio::net::TcpStream,
+    dial: &Dial,
+    secret: DialbackSecret,
+) -> Result<Established, DialError> {
+    dial_on(socket.into(), dial, secret).await
+}
+
+/// [`dial`] on a real or simulated socket.
+#[doc(hidden)]
+pub async fn dial_on(
     socket: TcpStream,
     dial: &Dial,
     secret: DialbackSecret,
 ) -> Result<Established, DialError> {
-    dial.open(socket, secret, dial.deadline).await
+    dial.open_on(socket, secret, dial.deadline).await
 }
 
 /// Asks the authoritative server on `socket` to verify the key of `claim`.
@@ -68,6 +78,16 @@ pub async fn dial(
 ///
 /// If the server gives no verdict.
 pub async fn verify_dialback(
+    socket: tokio::net::TcpStream,
+    dial: &Dial,
+    claim: Claim,
+) -> Result<Verdict, DialError> {
+    verify_dialback_on(socket.into(), dial, claim).await
+}
+
+/// [`verify_dialback`] on a real or simulated socket.
+#[doc(hidden)]
+pub async fn verify_dialback_on(
     socket: TcpStream,
     dial: &Dial,
     claim: Claim,
@@ -90,7 +110,7 @@ async fn negotiate(
     purpose: StreamPurpose,
     verdict_deadline: Instant,
 ) -> Result<(Initiator, OutgoingAction), DialError> {
-    if let Err(error) = sockets::set_options(&socket, dial.write_timeout) {
+    if let Err(error) = sockets::set_options(socket.socket(), dial.write_timeout) {
         tracing::debug!(%error, "Socket options not set");
     }
     let mut stream = OutgoingNegotiation::new(
@@ -171,6 +191,17 @@ impl Dial {
     ///
     /// As [`dial`].
     pub async fn open(
+        &self,
+        socket: tokio::net::TcpStream,
+        secret: DialbackSecret,
+        verdict_deadline: Instant,
+    ) -> Result<Established, DialError> {
+        self.open_on(socket.into(), secret, verdict_deadline).await
+    }
+
+    /// [`Self::open`] on a real or simulated socket.
+    #[doc(hidden)]
+    pub async fn open_on(
         &self,
         socket: TcpStream,
         secret: DialbackSecret,

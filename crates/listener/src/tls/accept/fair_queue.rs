@@ -1,8 +1,9 @@
 //! The order in which pending handshakes get a worker: by priority, then round-robin by source.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 
 use crate::guard::SourceNetwork;
+use crate::system::{HashMap, HashSet};
 
 /// Above this many waiting sources, or handshakes of one source, the newest is served first. Under
 /// overload the oldest client has timed out before it is served, so FIFO would serve nobody.
@@ -127,7 +128,7 @@ impl<const BITS: u32, L> Default for NetworkQueues<BITS, L> {
     fn default() -> Self {
         Self {
             order: VecDeque::new(),
-            waiting: HashMap::new(),
+            waiting: HashMap::default(),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The low-priority thread pool that processes incoming TLS handshakes.
+//! The low-priority thread pool that processes incoming TLS handshakes. A simulated process has no
+//! threads, and processes them inline.
 
 use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,6 +13,7 @@ use tokio_rustls::rustls::ServerConnection;
 
 use super::fair_queue::{ClientRandom, FairQueue, HandshakePriority, ReplayFilter};
 use crate::guard::SourceNetwork;
+use crate::system::simulator;
 
 /// The workers' nice value (setpriority(2)). Under contention they get about a tenth of the CPU
 /// time of a routing thread.
@@ -52,7 +54,10 @@ type JobResult = (Box<ServerConnection>, Result<(), rustls::Error>);
 
 /// The priority of a handshake whose `ClientHello` has this random.
 pub(super) fn classify_hello(random: ClientRandom) -> HandshakePriority {
-    POOL.scheduler.lock().replays.classify(random)
+    match simulator() {
+        None => POOL.scheduler.lock().replays.classify(random),
+        Some(_) => HandshakePriority::Hello,
+    }
 }
 
 /// Waits for a worker, which then processes the session's input. Returns `None` if the job is lost,
@@ -62,6 +67,9 @@ pub(super) async fn process(
     source: SourceNetwork,
     priority: HandshakePriority,
 ) -> Option<JobResult> {
+    if simulator().is_some() {
+        return process_input(session);
+    }
     let _permit = POOL.acquire(source, priority).await.ok()?;
     let (done, processed) = oneshot::channel();
     POOL.work.send(HandshakeJob { session, done }).ok()?;
@@ -149,15 +157,20 @@ fn run(waiting: &Mutex<mpsc::Receiver<HandshakeJob>>) {
         tracing::debug!(%error, "TLS handshakes have the priority of everything else");
     }
     let next = || waiting.lock().recv();
-    while let Ok(HandshakeJob { mut session, done }) = next() {
+    while let Ok(HandshakeJob { session, done }) = next() {
         if done.is_closed() {
             continue;
         }
-        let process = AssertUnwindSafe(|| session.process_new_packets().map(drop));
-        // A panic ends only this session.
-        if let Ok(outcome) = catch_unwind(process) {
+        if let Some(result) = process_input(session) {
             // Fails only if the caller has cancelled.
-            let _ = done.send((session, outcome));
+            let _ = done.send(result);
         }
     }
+}
+
+/// Returns `None` after a panic, which ends only this session.
+fn process_input(mut session: Box<ServerConnection>) -> Option<JobResult> {
+    let process = AssertUnwindSafe(|| session.process_new_packets().map(drop));
+    let outcome = catch_unwind(process).ok()?;
+    Some((session, outcome))
 }

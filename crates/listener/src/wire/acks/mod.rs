@@ -14,7 +14,6 @@ mod tracker;
 
 pub(crate) use outstanding::Outstanding;
 pub(crate) use prober::{Probed, Prober};
-pub(crate) use sampler::TcpInfo;
 pub(crate) use schedule::AckPolicy;
 pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};
 pub(crate) use tracker::{AckTracker, Unresponsive};

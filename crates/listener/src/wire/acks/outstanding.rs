@@ -6,12 +6,12 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use socket2::Socket;
 use tokio::time::{Instant, sleep};
 
-use super::sampler::{PeerStatus, TcpInfo, TcpSampler};
+use super::sampler::{PeerStatus, TcpSampler};
 use super::stanza_acks::StanzaAcks;
 use crate::outbox::{Delivery, Ledger};
+use crate::system::{DuplicateSocket, SocketOption};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -29,8 +29,7 @@ struct ClosingLedger {
 pub(super) struct DetachedTcp {
     pub(super) sampler: TcpSampler,
     pub(super) offset: u64,
-    /// A duplicate, which outlives the stream.
-    pub(super) socket: Socket,
+    pub(super) socket: DuplicateSocket,
 }
 
 impl Outstanding {
@@ -94,7 +93,7 @@ impl Outstanding {
         if let (None, Some(tcp)) = (&closing.counted, &closing.tcp)
             && !closing.ledger.is_acknowledged()
         {
-            let _already_closed = tcp.socket.set_linger(Some(Duration::ZERO));
+            let _already_closed = tcp.socket.set(SocketOption::ResetOnClose);
         }
         closing.ledger.into_unacknowledged()
     }
@@ -114,7 +113,7 @@ impl ClosingLedger {
         let (None, Some(tcp)) = (&self.counted, &mut self.tcp) else {
             return false;
         };
-        let Ok(info) = TcpInfo::of(&tcp.socket) else {
+        let Ok(info) = tcp.socket.info() else {
             return false;
         };
         let (position, peer) = tcp.sampler.apply(&info, tcp.offset, Instant::now());

@@ -2,20 +2,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox};
 use crate::settings::OutboxLimits;
+use crate::system::{TcpListener, TcpStream};
 use crate::wire::{Flush, Transport, Writer, WriterTask};
 
 #[tokio::test]
 async fn contract_f8_after_a_refusal_to_count_tcp_acknowledges_earlier_and_later_stanzas() {
     const STANZA: &[u8] = b"<message/>";
     const WAIT: Duration = Duration::from_secs(60);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let dialling = TcpStream::connect(listener.local_addr().unwrap());
     let (mut socket, (mut peer, _)) = tokio::try_join!(dialling, listener.accept()).unwrap();
     socket.write_all(b" ").await.unwrap();

@@ -6,19 +6,16 @@ use std::sync::{Arc, Once};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec};
-use socket2::SockRef;
-use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::outstanding::{DetachedTcp, Outstanding};
 use super::prober::Prober;
-use super::sampler::{PeerStatus, TcpInfo, TcpSampler, TlsRecords};
+use super::sampler::{PeerStatus, TcpSampler, TlsRecords};
 use super::stanza_acks::StanzaAcks;
 use crate::meter::BlockReason;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Share};
 use crate::port::sockets::limit_unsent;
+use crate::system::{SocketRef, TcpInfo};
 use crate::wire::transport::{WriteHalf, socket_bytes_written, with_tcp};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -382,7 +379,7 @@ impl AckTracker {
             Some(DetachedTcp {
                 sampler: active.sampler,
                 offset: self.offset?,
-                socket: with_tcp(socket, |tcp| SockRef::from(tcp).try_clone()).ok()?,
+                socket: with_tcp(socket, |tcp| tcp.duplicate()).ok()?,
             })
         });
         let counted = self.counted.take().map(|counted| counted.acks);
@@ -486,10 +483,7 @@ impl AckTracker {
 /// reading can write.
 fn read_counters(socket: &WriteHalf, written: u64) -> io::Result<(TcpInfo, u64)> {
     with_tcp(socket, |tcp| {
-        Ok((
-            TcpInfo::of(tcp)?,
-            socket_bytes_written(socket).unwrap_or(written),
-        ))
+        Ok((tcp.info()?, socket_bytes_written(socket).unwrap_or(written)))
     })
 }
 
@@ -506,26 +500,12 @@ fn warn_once(error: &io::Error) {
 
 /// Ready when the kernel has sent every byte, or the connection has failed. [`unlimit_unsent`] must
 /// follow.
-fn poll_all_sent(cx: &mut Context<'_>, socket: &TcpStream) -> Poll<io::Result<()>> {
+fn poll_all_sent(cx: &mut Context<'_>, socket: SocketRef<'_>) -> Poll<io::Result<()>> {
     limit_unsent(socket, Some(1))?;
-    let is_writable = || {
-        // A negative result also makes the kernel send the next readiness event.
-        let mut fds = [PollFd::new(socket, PollFlags::OUT)];
-        match rustix::event::poll(&mut fds, Some(&Timespec::default()))? {
-            0 => Err(io::ErrorKind::WouldBlock.into()),
-            _ => Ok(()),
-        }
-    };
-    loop {
-        ready!(socket.poll_write_ready(cx))?;
-        match socket.try_io(Interest::WRITABLE, is_writable) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            result => return Poll::Ready(result),
-        }
-    }
+    socket.poll_writable(cx)
 }
 
 /// Lets the kernel buffer output again.
-fn unlimit_unsent(socket: &TcpStream) {
+fn unlimit_unsent(socket: SocketRef<'_>) {
     let _reported_by_the_next_write = limit_unsent(socket, None);
 }

@@ -35,6 +35,7 @@ const ROOT_PREFIX_GROWTH: usize = "jabber:component:accept".len() - "jabber:clie
 
 /// Keyed, so that a sender cannot make two namespace names collide.
 pub(super) fn namespace_hash(namespace: &str) -> u64 {
+    // Simulated processes share this static, so its key must not come from the seed of one.
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(namespace)
 }

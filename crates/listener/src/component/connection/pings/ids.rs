@@ -1,10 +1,11 @@
 //! The ids of pings, which no sender of an iq can imitate (contract B6).
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 
 use siphasher::sip::SipHasher24;
 
 use crate::component::resumption::ResumeToken;
+use crate::system::RandomState;
 use crate::xmpp::{Stanza, StanzaKind};
 
 const PREFIX: &str = "switchyard-ping-";

@@ -10,7 +10,6 @@ mod policy_tests;
 mod workload;
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
@@ -25,6 +24,7 @@ use crate::component::registrar::{ConnectionId, Registrar};
 use crate::meter::PingStanding;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
+use crate::system;
 use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
@@ -101,7 +101,7 @@ impl Pings {
         policy.surroundings.needs_replacement = outbox.instance_options().needs_replacement;
         Arc::new(Self {
             key,
-            first: RandomState::new().hash_one(&to) >> 16,
+            first: system::random() >> 16,
             tail: format!("' from='{from}' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
             state: Mutex::new(State {
                 policy,
