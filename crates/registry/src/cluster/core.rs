@@ -22,6 +22,7 @@ use crate::pb::peer::membership_client::MembershipClient;
 use crate::raft::disk::{
     DataDir, LogStore, OpenError, RegistryEnvironment, StateMachine, corrupted, snapshot_error,
 };
+use crate::raft::runtime::with_seed;
 use crate::raft::wire::{ChannelKind, Channels, Network, NodeIdentity, Reachability};
 use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
 use crate::table::CommandBatch;
@@ -375,8 +376,14 @@ impl Core {
             path: path.clone(),
             error,
         };
+        environment.disk_ready().await;
         // Blocking I/O is harmless here: the registry runs no other task yet.
-        let dir = DataDir::open(&path, &config.cluster, &config.node, &*environment)?;
+        let dir = DataDir::open(
+            &path,
+            &config.cluster,
+            &config.node,
+            Arc::clone(&environment),
+        )?;
         let saved = dir.log.cluster();
         let saved = saved.map_err(|error| corrupted(&path, error.to_string()))?;
         let cluster = Arc::new(AtomicU64::new(saved.unwrap_or(0)));
@@ -400,7 +407,7 @@ impl Core {
         let store = if environment.has_threads() {
             LogStore::start(dir.log, dir.lock).map_err(io_error)?
         } else {
-            LogStore::inline(dir.log, dir.lock)
+            LogStore::start_task(dir.log, dir.lock, Arc::clone(&environment))
         };
         let identity = Arc::new(NodeIdentity::new(dir.node, cluster, store.clone()));
         let channels = Arc::new(Channels::new(Arc::clone(&config.dialer)));
@@ -420,8 +427,8 @@ impl Core {
             network,
             store.clone(),
             machine.clone(),
-        )
-        .await;
+        );
+        let raft = with_seed(environment.random().map_err(io_error)?, raft).await;
         let raft = raft.map_err(|error| OpenError::Start {
             path: path.clone(),
             detail: error.to_string(),

@@ -65,7 +65,7 @@ impl Core {
             return Ok(Vec::new());
         }
         let last = self.store.committed().min(applied + MAX_FETCHED_ENTRIES);
-        let entries = self.store.call(move |db| db.entries(first..=last)).await;
+        let entries = self.store.read(move |db| db.entries(first..=last)).await;
         let entries = entries.map_err(|error| Status::unavailable(error.to_string()))?;
         match entries.first() {
             Some(entry) if entry.log_id.index == first => Ok(entries),

@@ -9,6 +9,7 @@
 mod codec;
 pub(crate) mod disk;
 mod replica;
+pub(crate) mod runtime;
 mod type_config;
 pub(crate) mod wire;
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::runtime::SeededRuntime;
 use crate::table::CommandBatch;
 
 /// The types with which this crate instantiates openraft.
@@ -18,7 +19,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Node = RaftMember;
     type Entry = openraft::Entry<Self>;
     type SnapshotData = Bytes;
-    type AsyncRuntime = openraft::TokioRuntime;
+    type AsyncRuntime = SeededRuntime;
     type Responder = openraft::impls::OneshotResponder<Self>;
 }
 

@@ -86,7 +86,8 @@ impl Registry {
     ///
     /// The body of an `async fn` is compiled in the crate that polls it. This function and others
     /// that reach into Raft box their futures, so that the node does not compile openraft again.
-    pub(crate) fn open_in(
+    #[doc(hidden)]
+    pub fn open_in(
         config: Config,
         environment: Arc<dyn RegistryEnvironment>,
     ) -> BoxFuture<'static, Result<(Self, PeerServices), OpenError>> {

@@ -61,7 +61,7 @@ impl Registry {
     /// A counter in the data directory, which every release raises before it joins.
     #[doc(hidden)]
     pub async fn latest_boot(&self) -> io::Result<u64> {
-        let boot = self.core.store.call(|db| db.last_boot()).await;
+        let boot = self.core.store.read(|db| db.last_boot()).await;
         boot.map_err(io::Error::other)
     }
 }

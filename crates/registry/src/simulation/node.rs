@@ -3,11 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::ServerState;
 use parking_lot::Mutex;
 use tokio::task::spawn_local;
@@ -108,12 +110,18 @@ impl Node {
         }
     }
 
-    async fn serve(self: &Rc<Self>, mut rng: SeededRng) -> Result<(), String> {
+    async fn serve(self: &Rc<Self>, rng: SeededRng) -> Result<(), String> {
+        let stalls = self
+            .plan
+            .stalls
+            .iter()
+            .filter(|(node, _)| *node == self.index);
         let environment = SimulatedMachine {
             rng: Mutex::new(rng.fork(1)),
             disk: self.disk.clone(),
+            stalls: stalls.map(|(_, stall)| stall.clone()).collect(),
         };
-        let config = self.config(&mut rng);
+        let config = self.config();
         let opened = Registry::open_in(config, Arc::new(environment)).await;
         let (registry, services) =
             opened.map_err(|error| format!("{} cannot start: {error}", name(self.index)))?;
@@ -125,7 +133,6 @@ impl Node {
         let server = Server::builder().add_routes(routes.routes());
         tokio::spawn(server.serve_with_incoming(incoming));
         spawn_local(Rc::clone(self).watch(registry.clone()));
-        spawn_local(Rc::clone(self).stall_disk(registry.clone()));
         let joined = tokio::select! {
             biased;
             reason = registry.failed() => Err(reason),
@@ -138,16 +145,13 @@ impl Node {
         Err(format!("{} has failed: {reason}", name(self.index)))
     }
 
-    fn config(&self, rng: &mut SeededRng) -> Config {
+    fn config(&self) -> Config {
         let address = |index| format!("{}:{PORT}", name(index));
         let initial_members = (0..self.plan.initial_members).map(|index| InitialMember {
             name: name(index),
             address: address(index),
         });
         let is_initial = self.index < self.plan.initial_members;
-        // openraft draws its election timeout from an unseeded source, so draw it here and leave
-        // openraft no range.
-        let election = Duration::from_millis(rng.between(400, 800));
         Config {
             cluster: "simulated".to_owned(),
             node: name(self.index),
@@ -161,8 +165,8 @@ impl Node {
             timings: Timings {
                 lease: LEASE,
                 heartbeat: Duration::from_millis(100),
-                election_min: election,
-                election_max: election + Duration::from_millis(1),
+                election_min: Duration::from_millis(400),
+                election_max: Duration::from_millis(800),
                 snapshot_entries: self.plan.snapshot_entries,
                 ..Timings::default()
             },
@@ -170,20 +174,6 @@ impl Node {
                 has_certificates: self.plan.has_certificates,
             }),
             on_no_quorum: OnNoQuorum::Refuse,
-        }
-    }
-
-    async fn stall_disk(self: Rc<Self>, registry: Registry) {
-        let until = |at: Duration| at.saturating_sub(turmoil::sim_elapsed().unwrap_or_default());
-        for (node, stall) in &self.plan.stalls {
-            if *node == self.index && !until(stall.end).is_zero() {
-                sleep(until(stall.start)).await;
-                registry
-                    .core
-                    .store
-                    .stall_until(Instant::now() + until(stall.end))
-                    .await;
-            }
         }
     }
 
@@ -232,6 +222,7 @@ impl Node {
 struct SimulatedMachine {
     rng: Mutex<SeededRng>,
     disk: SimulatedDisk,
+    stalls: Vec<Range<Duration>>,
 }
 
 impl RegistryEnvironment for SimulatedMachine {
@@ -239,7 +230,7 @@ impl RegistryEnvironment for SimulatedMachine {
         Ok(self.rng.lock().next())
     }
 
-    fn open_log(&self, _path: &Path, node: u64) -> Result<LogDb, LogDbError> {
+    fn open_log(self: Arc<Self>, _path: &Path, node: u64) -> Result<LogDb, LogDbError> {
         // A new log is created under a temporary name, and then renamed.
         if self.disk.is_empty() {
             let unfinished = SimulatedDisk::default();
@@ -247,6 +238,15 @@ impl RegistryEnvironment for SimulatedMachine {
             self.disk.rename_from(&unfinished);
         }
         LogDb::open_on(self.disk.open(), node)
+    }
+
+    fn disk_ready(&self) -> BoxFuture<'_, ()> {
+        let now = || turmoil::sim_elapsed().unwrap_or_default();
+        Box::pin(async move {
+            while let Some(stall) = self.stalls.iter().find(|stall| stall.contains(&now())) {
+                sleep(stall.end - now()).await;
+            }
+        })
     }
 
     fn has_threads(&self) -> bool {

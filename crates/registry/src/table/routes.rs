@@ -161,7 +161,7 @@ impl Routes {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// All components, unordered. Not an atomic snapshot, which is enough for disco#items.
+    /// All components. Not an atomic snapshot, which is enough for disco#items.
     #[must_use]
     pub fn list(&self) -> Vec<Registration> {
         let mut all = Vec::with_capacity(self.count());
@@ -175,6 +175,8 @@ impl Routes {
                 all.extend(routes.cloned());
             }
         }
+        // The order of the maps differs from one process to the next.
+        all.sort_unstable_by_key(|route| (route.node, route.id));
         all
     }
 

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::environment::RegistryEnvironment;
 use super::log_db::{LogDb, LogDbError};
@@ -105,8 +106,11 @@ impl DataDir {
         path: &Path,
         cluster: &str,
         node: &str,
-        environment: &dyn RegistryEnvironment,
+        environment: Arc<dyn RegistryEnvironment>,
     ) -> Result<Self, OpenError> {
+        environment
+            .check_disk()
+            .map_err(|error| io_error(path, error))?;
         private_file::make_directory(path).map_err(|error| io_error(path, error))?;
         let lock = lock(path)?;
         let identity = path.join(IDENTITY);
@@ -117,7 +121,7 @@ impl DataDir {
                 if log.exists() {
                     return Err(corrupted(&identity, "it is missing"));
                 }
-                make_identity(&identity, cluster, node, environment)?
+                make_identity(&identity, cluster, node, &*environment)?
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 return Err(corrupted(&identity, "it is not text"));

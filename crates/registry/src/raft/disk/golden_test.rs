@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::{fs, io};
 
 use openraft::{CommittedLeaderId, EntryPayload};
@@ -32,8 +33,8 @@ impl RegistryEnvironment for FixedRandom {
         Ok(NODE << 16)
     }
 
-    fn open_log(&self, path: &Path, node: u64) -> Result<LogDb, LogDbError> {
-        OsEnvironment.open_log(path, node)
+    fn open_log(self: Arc<Self>, path: &Path, node: u64) -> Result<LogDb, LogDbError> {
+        LogDb::open(path, node)
     }
 
     fn has_threads(&self) -> bool {
@@ -121,7 +122,7 @@ fn state() -> ReplicaState {
 }
 
 fn write(path: &Path) {
-    let mut dir = DataDir::open(path, "test", "n1", &FixedRandom).unwrap();
+    let mut dir = DataDir::open(path, "test", "n1", Arc::new(FixedRandom)).unwrap();
     dir.log.save_cluster(1).unwrap();
     dir.log.begin_cluster(CLUSTER, log_id(0)).unwrap();
     dir.log.next_boot().unwrap();
@@ -162,7 +163,7 @@ async fn a_data_directory_is_written_and_read_as_before() {
         assert_eq!(present.get(&key), Some(&value), "{key}");
     }
 
-    let dir = DataDir::open(old.path(), "test", "n1", &OsEnvironment).unwrap();
+    let dir = DataDir::open(old.path(), "test", "n1", Arc::new(OsEnvironment)).unwrap();
     assert_eq!(dir.log.entries(..).unwrap(), entries());
     assert_eq!(
         dir.log.read_vote().unwrap(),

@@ -85,6 +85,15 @@ const KEY_TRANSACTION: &str = "transaction";
 impl LogDb {
     /// Opens the log at `path`, or creates one for `node`.
     pub(crate) fn open(path: &Path, node: u64) -> Result<Self, LogDbError> {
+        Self::open_with(path, node, |builder| builder.open(path))
+    }
+
+    /// Like [`Self::open`], with a function that opens the file once it exists.
+    pub(super) fn open_with(
+        path: &Path,
+        node: u64,
+        open: impl FnOnce(redb::Builder) -> Result<Database, redb::DatabaseError>,
+    ) -> Result<Self, LogDbError> {
         let mark = path.with_extension("mark");
         if !path.try_exists()? {
             // A new log would lack this node's vote.
@@ -93,7 +102,7 @@ impl LogDb {
             }
             create(path, node)?;
         }
-        let db = builder().open(path).map_err(redb::Error::from)?;
+        let db = open(builder()).map_err(redb::Error::from)?;
         let mut log = Self::read(db, node)?;
         log.check_end(&mark)?;
         Ok(log)

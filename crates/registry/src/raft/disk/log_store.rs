@@ -11,12 +11,12 @@ use std::{io, thread};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
-use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::environment::RegistryEnvironment;
 use super::log_db::{LogDb, LogDbError};
 use super::stall::DiskStall;
 use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
@@ -42,19 +42,16 @@ pub(crate) struct LogStore {
 enum JobRunner {
     /// On the storage thread.
     Thread(mpsc::Sender<Job>),
-    /// On the caller's thread; see [`super::Environment::has_threads`].
-    Inline(Arc<Mutex<InlineLog>>),
+    /// On a task; see [`RegistryEnvironment::has_threads`].
+    Task(UnboundedSender<Job>),
 }
 
-#[derive(Debug)]
-struct InlineLog {
-    open: Option<(LogDb, File)>,
-    /// Takes the jobs during a simulated stall.
-    stalled: Option<UnboundedSender<Job>>,
-}
+type Work = Box<dyn FnOnce(&mut LogDb) + Send>;
 
 enum Job {
-    Run(Box<dyn FnOnce(&mut LogDb) + Send>),
+    Write(Work),
+    /// Writes nothing, so a stalled disk delays it only behind another job.
+    Read(Work),
     Close(oneshot::Sender<()>),
 }
 
@@ -85,39 +82,23 @@ impl LogStore {
         Ok(store)
     }
 
-    /// Creates a store without a thread, which runs each job inline.
-    pub(crate) fn inline(db: LogDb, lock: File) -> Self {
-        let (open, stalled) = (Some((db, lock)), None);
-        Self::new(JobRunner::Inline(Arc::new(Mutex::new(InlineLog {
-            open,
-            stalled,
-        }))))
-    }
-
-    /// Postpones the jobs of an inline store until `end`.
-    #[cfg(test)]
-    pub(crate) async fn stall_until(&self, end: Instant) {
-        let JobRunner::Inline(log) = &self.jobs else {
-            panic!("only an inline store can be stalled");
-        };
-        let (sender, mut jobs) = tokio::sync::mpsc::unbounded_channel();
-        log.lock().stalled = Some(sender);
-        let first = tokio::time::timeout_at(end, jobs.recv())
-            .await
-            .ok()
-            .flatten();
-        if first.is_some() {
-            self.stall.step();
-            tokio::time::sleep_until(end).await;
-            self.stall.step();
-        }
-        log.lock().stalled = None;
-        for job in first
-            .into_iter()
-            .chain(std::iter::from_fn(|| jobs.try_recv().ok()))
-        {
-            let _closed = self.jobs.send(job);
-        }
+    /// Like [`Self::start`], with a task in place of the thread.
+    pub(crate) fn start_task(
+        db: LogDb,
+        lock: File,
+        environment: Arc<dyn RegistryEnvironment>,
+    ) -> Self {
+        let (jobs, queue) = unbounded_channel();
+        let store = Self::new(JobRunner::Task(jobs));
+        let stall = store.stall.clone();
+        tokio::spawn(async move {
+            let closer = run_task(db, queue, &stall, &*environment).await;
+            drop(lock);
+            if let Some(closer) = closer {
+                let _ = closer.send(());
+            }
+        });
+        store
     }
 
     fn new(jobs: JobRunner) -> Self {
@@ -139,8 +120,24 @@ impl LogStore {
         &self,
         job: impl FnOnce(&mut LogDb) -> Result<T, LogDbError> + Send + 'static,
     ) -> Result<T, AnyError> {
+        self.submit(Job::Write, job).await
+    }
+
+    /// Like [`Self::call`], for a job that does not write to the disk.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut LogDb) -> Result<T, LogDbError> + Send + 'static,
+    ) -> Result<T, AnyError> {
+        self.submit(Job::Read, job).await
+    }
+
+    async fn submit<T: Send + 'static>(
+        &self,
+        kind: fn(Work) -> Job,
+        job: impl FnOnce(&mut LogDb) -> Result<T, LogDbError> + Send + 'static,
+    ) -> Result<T, AnyError> {
         let (sender, receiver) = oneshot::channel();
-        let job = Job::Run(Box::new(move |db| {
+        let job = kind(Box::new(move |db| {
             // The job runs even if the caller has stopped waiting.
             let _ = sender.send(job(db).map_err(|error| db.with_cause(error)));
         }));
@@ -167,25 +164,38 @@ impl JobRunner {
     fn send(&self, job: Job) -> Result<(), Ended> {
         match self {
             Self::Thread(jobs) => jobs.send(job).map_err(|_| Ended),
-            Self::Inline(log) => run_inline(&mut log.lock(), job),
+            Self::Task(jobs) => jobs.send(job).map_err(|_| Ended),
         }
     }
 }
 
-fn run_inline(InlineLog { open, stalled }: &mut InlineLog, job: Job) -> Result<(), Ended> {
-    if let Some(postponed) = stalled {
-        return postponed.send(job).map_err(|_| Ended);
-    }
-    let (db, _lock) = open.as_mut().ok_or(Ended)?;
-    match job {
-        Job::Run(job) => job(db),
-        Job::Close(closer) => {
-            flush(db);
-            *open = None;
-            let _ = closer.send(());
+/// Like [`run`], for a simulated disk.
+async fn run_task(
+    mut db: LogDb,
+    mut queue: UnboundedReceiver<Job>,
+    stall: &DiskStall,
+    environment: &dyn RegistryEnvironment,
+) -> Option<oneshot::Sender<()>> {
+    let closer = loop {
+        let job = match db.committed_is_dirty() {
+            true => timeout(FLUSH_DELAY, queue.recv()).await,
+            false => Ok(queue.recv().await),
+        };
+        match job.unwrap_or_else(|_| Some(Job::Write(Box::new(flush)))) {
+            Some(Job::Read(job)) => job(&mut db),
+            Some(Job::Write(job)) => {
+                stall.step();
+                environment.disk_ready().await;
+                job(&mut db);
+                stall.step();
+            }
+            Some(Job::Close(closer)) => break Some(closer),
+            None => break None,
         }
-    }
-    Ok(())
+    };
+    environment.disk_ready().await;
+    flush(&mut db);
+    closer
 }
 
 /// The storage thread's loop. Returns the sender to notify once the files are closed.
@@ -201,7 +211,7 @@ fn run(
             queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
         };
         match job {
-            Ok(Job::Run(job)) => stall.during(|| job(&mut db)),
+            Ok(Job::Read(job) | Job::Write(job)) => stall.during(|| job(&mut db)),
             Err(RecvTimeoutError::Timeout) => stall.during(|| flush(&mut db)),
             Ok(Job::Close(closer)) => {
                 flush(&mut db);
@@ -237,7 +247,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<LogEntry>, StorageError> {
         let range: (Bound<u64>, Bound<u64>) =
             (range.start_bound().cloned(), range.end_bound().cloned());
-        let entries = self.call(move |db| db.entries(range)).await;
+        let entries = self.read(move |db| db.entries(range)).await;
         entries.map_err(|error| StorageIOError::read_logs(error).into())
     }
 }
@@ -247,7 +257,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
         let state = self
-            .call(|db| {
+            .read(|db| {
                 Ok(LogState {
                     last_purged_log_id: db.purged(),
                     last_log_id: db.last(),
@@ -268,7 +278,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let vote = self.call(|db| db.read_vote()).await;
+        let vote = self.read(|db| db.read_vote()).await;
         vote.map_err(|error| StorageIOError::read_vote(error).into())
     }
 
@@ -276,7 +286,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let index = committed.map_or(0, |log_id| log_id.index);
         self.committed.store(index, Ordering::Relaxed);
         let saved = self
-            .call(move |db| {
+            .read(move |db| {
                 db.save_committed(committed);
                 Ok(())
             })
@@ -285,7 +295,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        let committed = self.call(|db| Ok(db.committed())).await;
+        let committed = self.read(|db| Ok(db.committed())).await;
         committed.map_err(|error| StorageIOError::read_logs(error).into())
     }
 
@@ -300,7 +310,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
         let fsync_time = self.fsync_time.clone();
-        let job = Job::Run(Box::new(move |db| {
+        let job = Job::Write(Box::new(move |db| {
             let start = Instant::now();
             let appended = db.append(&entries).map_err(|error| db.with_cause(error));
             fsync_time.observe(start.elapsed().as_secs_f64());

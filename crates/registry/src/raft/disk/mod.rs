@@ -16,7 +16,8 @@ mod store_test;
 
 pub use self::data_dir::OpenError;
 pub(crate) use self::data_dir::{DataDir, corrupted, snapshot_error};
-pub(crate) use self::environment::{OsEnvironment, RegistryEnvironment, run_blocking};
+pub use self::environment::RegistryEnvironment;
+pub(crate) use self::environment::{OsEnvironment, run_blocking};
 #[cfg(test)]
 pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use openraft::CommittedLeaderId;
@@ -42,7 +43,7 @@ impl RecoveryDir {
         if !has_log.map_err(|error| io_error(path, error))? {
             return Ok(None);
         }
-        let dir = DataDir::open(path, cluster, node, &OsEnvironment)?;
+        let dir = DataDir::open(path, cluster, node, Arc::new(OsEnvironment))?;
         let state = replay(path, &dir)?;
         let cluster = dir.log.cluster().map_err(in_log(path))?;
         let cluster = cluster.filter(|_| state.applied.is_some());

@@ -110,6 +110,7 @@ impl StateMachine {
         let (meta, bytes) = self.replica.read(|state| snapshot::encode(cluster, state));
         drop(logged);
         let blocked = start.elapsed();
+        self.environment.check_disk()?;
         self.file.store(meta.last_log_id, &bytes)?;
         let revision = meta.last_log_id.map_or(0, |log_id| log_id.index);
         let (size, took) = (bytes.len(), start.elapsed());
@@ -181,8 +182,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let failed =
             |error: AnyError| StorageIOError::write_snapshot(Some(meta.signature()), error);
         let (file, bytes) = (self.file.clone(), *snapshot);
+        self.environment.disk_ready().await;
+        let environment = Arc::clone(&self.environment);
         let stored = run_blocking(&*self.environment, move || {
             let content = SnapshotContent::decode(&bytes)?;
+            environment.check_disk()?;
             file.store(content.last_log_id, &bytes)?;
             Ok::<_, SnapshotError>((content, bytes))
         });
@@ -208,6 +212,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         let failed = |error: AnyError| StorageIOError::write_snapshot(None, error);
         let (meta, bytes) = loop {
             let machine = self.clone();
+            self.environment.disk_ready().await;
             let saved = run_blocking(&*self.environment, move || machine.save_snapshot()).await;
             let saved = saved.map_err(|error| failed(AnyError::new(&error)))?;
             match saved.map_err(|error| failed(AnyError::new(&error)))? {
