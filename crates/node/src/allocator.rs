@@ -3,6 +3,8 @@
 use std::time::Duration;
 use std::{io, thread};
 
+use crate::process::is_simulated;
+
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a thread that releases pages once they have been free for a few seconds.
@@ -10,6 +12,9 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// mimalloc does this only while the process allocates, so a node that goes idle after a burst
 /// would keep them.
 pub(crate) fn start_purging() -> io::Result<()> {
+    if is_simulated() {
+        return Ok(());
+    }
     let purge = || {
         loop {
             thread::sleep(PURGE_INTERVAL);

@@ -22,6 +22,7 @@ mod golden;
 mod instances;
 mod logging;
 mod peer;
+mod process;
 mod rooms;
 mod router;
 mod serve;
@@ -36,4 +37,4 @@ mod units;
 mod uplink;
 mod version;
 
-pub use cli::main;
+pub use cli::{main, run};

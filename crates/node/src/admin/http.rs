@@ -16,11 +16,13 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
-use switchyard_listener::{ConnectionLimiter, accept};
-use tokio::net::{TcpListener, TcpStream};
+use switchyard_listener::ConnectionLimiter;
+use switchyard_listener::internal::accept_on;
+use switchyard_listener::internal::system::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::process::with_repeatable_date;
 use crate::task::spawn;
 use crate::telemetry::metrics::{MetricsRegistry, TextFormat};
 
@@ -83,21 +85,24 @@ impl HttpServer {
         shutdown: CancellationToken,
     ) -> std::io::Result<()> {
         // The listener may have been bound on another runtime, which can stop earlier.
-        self.listener = TcpListener::from_std(self.listener.into_std()?)?;
+        self.listener = self.listener.move_to_this_runtime()?;
         let pages = Router::new()
             .route("/healthz", get(healthz))
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
             .with_state(state)
             .merge(self.extra_routes.clone());
-        let serving = self.accept(pages, ConnectionLimiter::new("HTTP", max_connections));
+        let serving = self.accept(
+            with_repeatable_date(pages),
+            ConnectionLimiter::new("HTTP", max_connections),
+        );
         shutdown.run_until_cancelled(serving).await;
         Ok(())
     }
 
     async fn accept(self, pages: Router, limiter: Arc<ConnectionLimiter>) {
         loop {
-            let (stream, address) = accept(&self.listener, || ()).await;
+            let (stream, address) = accept_on(&self.listener, || ()).await;
             let permit = limiter.admit(address.ip()).await;
             let serving = serve_one(stream, address, pages.clone(), self.connection_timeout);
             spawn(async move {
@@ -247,7 +252,7 @@ mod tests {
     use super::*;
 
     async fn server() -> HttpServer {
-        HttpServer::new(TcpListener::bind(("127.0.0.1", 0)).await.unwrap())
+        HttpServer::new(TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap())
     }
 
     #[tokio::test]

@@ -1,8 +1,7 @@
 //! Limits concurrent API calls and the response bytes that they buffer (contract G3).
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::hash::{BuildHasher, Hash, RandomState};
+use std::hash::{BuildHasher, Hash};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,6 +12,7 @@ use axum::body::Bytes;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use switchyard_listener::SourceNetwork;
+use switchyard_listener::internal::system::{HashMap, RandomState};
 use switchyard_registry::Caller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;

@@ -6,8 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
-use futures::FutureExt;
+use anyhow::anyhow;
 use switchyard_listener::{Domain, Secret};
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::domains_client::DomainsClient;
@@ -17,7 +16,7 @@ use switchyard_registry::cluster_api::{
 };
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{Component, ListRequest};
-use switchyard_registry::{Connector, Dialer, PeerAddress, TcpDialer};
+use switchyard_registry::{Connector, Dialer, PeerAddress};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 use tonic::metadata::AsciiMetadataValue;
@@ -42,6 +41,7 @@ use crate::api_access::BEARER;
 use crate::config::HostPort;
 use crate::events::proto::events_client::EventsClient;
 use crate::events::proto::{ListEventsRequest, ListEventsResponse};
+use crate::process::{PlainDialer, ProcessRuntime};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -478,7 +478,7 @@ impl ApiTarget {
             host,
             is_tls: false,
         };
-        let dialer = Arc::new(TcpDialer);
+        let dialer = Arc::new(PlainDialer);
         Self {
             nodes: vec![ApiNode { address, dialer }],
             token: None,
@@ -548,10 +548,5 @@ pub(crate) fn parse_address(text: &str, default_port: u16) -> Result<ApiAddress,
 /// Runs `work` on a single-threaded runtime. Used by the commands that call the API or wait for
 /// other I/O.
 pub(super) fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    // Boxed, so that the scheduler is not compiled again for each command.
-    runtime.block_on(work.boxed_local())
+    ProcessRuntime::start(&mut Builder::new_current_thread())?.block_on(work)
 }

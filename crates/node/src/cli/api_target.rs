@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail};
 use switchyard_listener::Secret;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
-use switchyard_registry::{Dialer, TcpDialer};
+use switchyard_registry::Dialer;
 
 use super::api_client::{ApiAddress, ApiNode, ApiTarget, block_on};
 use super::args::ApiArgs;
@@ -16,6 +16,7 @@ use super::exit::CommandError;
 use crate::api_access::ApiRole;
 use crate::config::packaged::{self, UnitVariables};
 use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort, LoadError};
+use crate::process::{PlainDialer, stderr_line};
 use crate::tls::{ApiDialer, ServerTrust};
 
 /// The environment variable for the token, which keeps it out of the process list.
@@ -47,7 +48,7 @@ fn default_or_packaged(args: &ApiArgs) -> anyhow::Result<ApiTarget> {
         }
         Err(error) => {
             if !default.as_ref().is_ok_and(responds) {
-                eprintln!("warning: using the default API address: {error}");
+                stderr_line!("warning: using the default API address: {error}");
             }
             return default;
         }
@@ -103,7 +104,7 @@ fn dialer(
         if args.cacert.is_some() || identity.is_some() {
             bail!("certificate options need --api https://{}", address.host);
         }
-        return Ok(Arc::new(TcpDialer));
+        return Ok(Arc::new(PlainDialer));
     }
     let own = local.and_then(|api| Some(api.tls.as_ref()?.value.trust.clone()));
     let trust = match (&args.cacert, own) {

@@ -19,6 +19,7 @@ use crate::config::{
     Bootstrap, COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, KeyTable, LoadError, NodeConfig,
     SERVER_KEYS, ServerListener, UnusedKeys,
 };
+use crate::process::{print_stderr, stderr_line};
 
 /// Checks a configuration file and shows what would be served.
 pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), CommandError> {
@@ -38,21 +39,21 @@ pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), CommandError> {
             && !error.warnings.is_empty()
         {
             let warnings = summarise(file, &error.warnings, &error.unused);
-            eprintln!("Warnings:\n{warnings}\nErrors:");
+            stderr_line!("Warnings:\n{warnings}\nErrors:");
         }
     })?;
-    eprint!("{}", summarise(file, &loaded.warnings, &loaded.unused));
+    print_stderr(&summarise(file, &loaded.warnings, &loaded.unused));
     for note in &loaded.notes {
-        eprintln!("{note}");
+        stderr_line!("{note}");
     }
     let config = &loaded.config;
     // Only a warning: the node may run as another user, or on another machine.
     if let Some(why) = why_not_writable(&config.node.data_dir) {
-        eprintln!("{}: \"node.data_dir\": {why}", file.display());
+        stderr_line!("{}: \"node.data_dir\": {why}", file.display());
     }
     if let Some(error) = service_user::load_error(file) {
         let user = packaged::USER;
-        eprintln!("warning: the service runs as user {user}, and would fail:\n{error}");
+        stderr_line!("warning: the service runs as user {user}, and would fail:\n{error}");
     }
     Ok(print(&ConfigSummary { file, config }.to_string())?)
 }

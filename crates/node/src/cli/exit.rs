@@ -1,7 +1,5 @@
 //! The error type of all commands, and its exit codes.
 
-use std::process::ExitCode;
-
 use switchyard_listener::escape_bidi;
 
 use crate::config::LoadError;
@@ -27,25 +25,25 @@ pub(crate) enum CommandError {
 
 impl CommandError {
     /// Prints the error to standard error, and returns the exit code.
-    pub(crate) fn report(self) -> ExitCode {
+    pub(crate) fn report(self) -> u8 {
         match self {
             Self::Configuration(error) => {
                 log_fatal(&error.to_string());
-                ExitCode::from(EX_USAGE)
+                EX_USAGE
             }
             Self::Usage(message) => {
                 log_fatal(&format!("switchyard: {message}"));
-                ExitCode::from(2)
+                2
             }
             Self::Option(error) => {
                 log_fatal(&format!("switchyard: {}", one_line(&error)));
-                ExitCode::from(EX_USAGE)
+                EX_USAGE
             }
             Self::Other(error) => {
                 log_fatal(&format!("switchyard: {}", escape_bidi(&one_line(&error))));
                 match error.is::<NodeRemoved>() || error.is::<FormerSingleNode>() {
-                    true => ExitCode::from(EX_USAGE),
-                    false => ExitCode::FAILURE,
+                    true => EX_USAGE,
+                    false => 1,
                 }
             }
         }

@@ -2,8 +2,8 @@
 //!
 //! Owns argument parsing, the API client, terminal output and exit codes. Calls `config` to load
 //! files, `serve` to run a node, and `admin` for the API's types and views; also `allocator`,
-//! `api_access`, `logging`, `telemetry`, `tls`, `units`, `uplink` and `version`. Start at [`main`],
-//! then read `args.rs`, whose doc comments are the `--help` text.
+//! `api_access`, `logging`, `process`, `telemetry`, `tls`, `units`, `uplink` and `version`. Start
+//! at [`main`], then read `args.rs`, whose doc comments are the `--help` text.
 
 mod api_client;
 mod api_target;
@@ -26,6 +26,7 @@ mod status;
 mod top;
 mod trace;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -33,9 +34,25 @@ use clap::Parser;
 use args::{Args, CliCommand};
 use exit::CommandError;
 
+use crate::process::print_usage;
+
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
-    let outcome = match Args::parse().command {
+    run(std::env::args_os().collect()).into()
+}
+
+/// Runs a command line, which starts with the program's name, and returns the exit code.
+#[doc(hidden)]
+#[must_use]
+pub fn run(arguments: Vec<OsString>) -> u8 {
+    let command = match Args::try_parse_from(arguments) {
+        Ok(args) => args.command,
+        Err(usage) => {
+            print_usage(&usage);
+            return u8::try_from(usage.exit_code()).unwrap_or(u8::MAX);
+        }
+    };
+    let outcome = match command {
         CliCommand::CheckConfig(args) => check_config::run(&args),
         CliCommand::Cluster(command) => cluster::run(&command),
         CliCommand::Completions { shell } => manual::print_completions(shell),
@@ -51,5 +68,5 @@ pub fn main() -> ExitCode {
         CliCommand::Top(args) => top::run(&args),
         CliCommand::Trace(args) => trace::run(&args),
     };
-    outcome.map_or_else(CommandError::report, |()| ExitCode::SUCCESS)
+    outcome.map_or_else(CommandError::report, |()| 0)
 }

@@ -1,11 +1,13 @@
 //! Printing to standard output: text, JSON, wrapped paragraphs and tables.
 
 use std::fmt;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 
 use anyhow::Context;
 use serde::Serialize;
 use switchyard_listener::escape_bidi;
+
+use crate::process::write_stdout;
 
 /// The terminal width that text is wrapped to.
 pub(crate) const COLUMNS: usize = 80;
@@ -15,11 +17,7 @@ pub(crate) const MAX_ROW_WIDTH: usize = 160;
 /// Writes `text` to standard output, with bidirectional controls escaped. A closed pipe, such as
 /// after `head`, is not an error.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
-    let mut stdout = std::io::stdout().lock();
-    match stdout
-        .write_all(escape_bidi(text).as_bytes())
-        .and_then(|()| stdout.flush())
-    {
+    match write_stdout(&escape_bidi(text)) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(error).context("cannot write to standard output")
         }

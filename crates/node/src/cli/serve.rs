@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
 use super::exit::CommandError;
+use crate::process::{ProcessRuntime, is_simulated};
 use crate::serve::{self, Signals, StartOptions};
 use crate::{allocator, config, logging};
 
@@ -20,11 +21,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until a signal stops it.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
-    let runtime = Builder::new_multi_thread()
-        .event_interval(EVENT_INTERVAL)
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
+    let runtime =
+        ProcessRuntime::start(Builder::new_multi_thread().event_interval(EVENT_INTERVAL))?;
     let signals = {
         let _runtime = runtime.enter();
         Signals::install()?
@@ -41,7 +39,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
         logging,
         signals,
     };
-    let served = match args.exit_with_parent {
+    let served = match args.exit_with_parent && !is_simulated() {
         true => runtime.block_on(async {
             tokio::select! {
                 served = serve::run(start) => served,
@@ -50,7 +48,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
         }),
         false => runtime.block_on(serve::run(start)),
     };
-    runtime.shutdown_timeout(EXIT_TIMEOUT);
+    runtime.shut_down(EXIT_TIMEOUT);
     Ok(served?)
 }
 

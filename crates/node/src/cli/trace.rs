@@ -1,12 +1,12 @@
 //! `switchyard trace`: follows stanzas through the cluster (contract A5). Steps go to standard
 //! output, and messages about the trace itself to standard error.
 
-use std::collections::HashMap;
 use std::error::Error;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use switchyard_listener::internal::system::HashMap;
 use tokio::time::{Instant, timeout};
 
 use super::api_client::{ApiClient, ApiTarget, block_on};
@@ -14,6 +14,7 @@ use super::api_target;
 use super::args::TraceArgs;
 use super::exit::CommandError;
 use crate::admin::traffic::proto::{TraceRequest, TraceResponse, TraceStep};
+use crate::process::{stderr_line, write_stdout};
 use crate::units;
 
 /// A tracing node sends a message every second, so this much silence means that it is gone.
@@ -42,7 +43,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<(), CommandError> {
     block_on(async {
         let (began, mut seconds) = (Instant::now(), args.seconds);
         while seconds > 0 && !viewer.follow(target.clone(), seconds).await? {
-            eprintln!("lost the connection to the node, so steps may be missing: reconnecting");
+            stderr_line!("lost the connection to the node, so steps may be missing: reconnecting");
             seconds = args
                 .seconds
                 .saturating_sub(began.elapsed().as_secs() as u32)
@@ -51,9 +52,9 @@ pub(crate) fn run(args: &TraceArgs) -> Result<(), CommandError> {
         Ok(())
     })?;
     match (viewer.steps, viewer.omitted) {
-        (0, 0) => eprintln!("no matching stanza in {} s", args.seconds),
-        (steps, 0) => eprintln!("{steps} steps"),
-        (steps, omitted) => eprintln!("{steps} steps, and up to {omitted} left out"),
+        (0, 0) => stderr_line!("no matching stanza in {} s", args.seconds),
+        (steps, 0) => stderr_line!("{steps} steps"),
+        (steps, omitted) => stderr_line!("{steps} steps, and up to {omitted} left out"),
     }
     Ok(())
 }
@@ -85,7 +86,7 @@ impl TraceViewer<'_> {
                 Ok(Err(status)) if status.source().is_none() => bail!("{}", status.message()),
                 Ok(Err(_)) | Err(_) => return Ok(false),
             };
-            match std::io::stdout().write_all(self.show(message)?.as_bytes()) {
+            match write_stdout(&self.show(message)?) {
                 // The reader, such as `head`, has closed the pipe.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(true),
                 written => written.context("cannot write to standard output")?,
@@ -97,9 +98,9 @@ impl TraceViewer<'_> {
     fn show(&mut self, message: TraceResponse) -> serde_json::Result<String> {
         let nodes = (message.nodes, message.silent);
         if self.nodes.as_ref() != Some(&nodes) {
-            eprintln!("tracing on {}; times are UTC", nodes.0.join(", "));
+            stderr_line!("tracing on {}; times are UTC", nodes.0.join(", "));
             if !nodes.1.is_empty() {
-                eprintln!(
+                stderr_line!(
                     "no answer from {}: steps there are missing",
                     nodes.1.join(", ")
                 );
@@ -107,7 +108,7 @@ impl TraceViewer<'_> {
             self.nodes = Some(nodes);
         }
         if self.omitted == 0 && message.omitted > 0 {
-            eprintln!(
+            stderr_line!(
                 "steps may be left out: too many match (see --from, --to, --id), or a sender \
                  floods"
             );

@@ -1,12 +1,12 @@
 //! `[[uplink]]`: connections on which the cluster acts as a component of an XMPP server.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
@@ -66,7 +66,7 @@ pub(super) struct UplinkChecks<'a> {
 
 impl<'a> UplinkChecks<'a> {
     pub(super) fn new(hosts: &'a [Domain], own: impl Iterator<Item = SocketAddr>) -> Self {
-        let (own, known) = (own.collect(), HashSet::new());
+        let (own, known) = (own.collect(), HashSet::default());
         Self { hosts, own, known }
     }
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::spawn_blocking;
 use switchyard_registry::{Registration, Routes};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use super::disco_items::ItemList;

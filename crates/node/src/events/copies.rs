@@ -1,11 +1,11 @@
 //! Pulls the other nodes' copies of the events, and serves this node's.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{self, HashMap};
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -41,7 +41,7 @@ impl EventCopier {
         Self {
             log,
             registry,
-            process: fastrand::u64(1..),
+            process: system::random().max(1),
             cursors: Arc::default(),
         }
     }
@@ -54,7 +54,7 @@ impl EventCopier {
     pub(crate) async fn run(self) -> Infallible {
         let mut nodes = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
-        let mut followers = HashMap::new();
+        let mut followers = HashMap::default();
         while let Some(change) = nodes.recv().await {
             match change {
                 NodeEvent::Joined { id, .. } if id == self.registry.node_id() => {}

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use switchyard_listener::internal::system;
 use switchyard_registry::{Incarnation, NodeId, RegistrationId};
 
 use super::proto::Event;
@@ -46,7 +47,7 @@ impl EventKind {
             Self::NodeLeft | Self::NodeLost | Self::NodeRemoved => "end",
             Self::Draining | Self::Takeover => self.as_ref(),
             Self::JoinDropped | Self::NodeDrained | Self::NodeUndrained => {
-                return format!("{node}/{:016x}", fastrand::u64(..));
+                return format!("{node}/{:016x}", system::random());
             }
         };
         format!("{node}/{incarnation}/{registration}/{step}")

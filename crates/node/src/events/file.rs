@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
+use switchyard_listener::internal::system::{self, spawn_blocking};
 use switchyard_registry::internal::replace_private_file;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::log::EventLog;
@@ -98,6 +98,7 @@ impl EventFile {
     /// The number of bytes written, or `None` after a failure.
     async fn write(&self, syncs: bool) -> Option<usize> {
         let this = self.clone();
+        system::disk_ready().await;
         let writing = spawn_blocking(move || {
             let mut writer = this.writer.lock();
             let written = writer.write(&this.log, syncs);
@@ -126,12 +127,14 @@ impl Writer {
                 return Ok(0);
             }
             let bytes = [FORMAT, &encode(&all)].concat();
+            system::check_disk()?;
             replace_private_file(&self.path, &bytes)?;
             self.file = Some(OpenOptions::new().append(true).open(&self.path)?);
             (self.position, self.records) = (position, all.len());
             return Ok(bytes.len());
         };
         let bytes = encode(&changes);
+        system::check_disk()?;
         file.write_all(&bytes)?;
         if syncs {
             file.sync_data()?;

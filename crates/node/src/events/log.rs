@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
+use switchyard_listener::internal::system;
 use switchyard_registry::{Incarnation, NodeId, RegistrationId, Registry};
 
 use super::contacts::Contacts;
@@ -123,7 +124,7 @@ impl EventLog {
             instance: String::new(),
             address: String::new(),
         };
-        self.record(kind, &node, cause, SystemTime::now());
+        self.record(kind, &node, cause, system::now());
     }
 
     /// The link to `peer` has opened, or has ended after its last response at `lost_at`.

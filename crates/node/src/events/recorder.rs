@@ -1,8 +1,9 @@
 //! Records the events that the table shows, and logs and counts takeovers.
 
 use std::collections::VecDeque;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use switchyard_listener::internal::system;
 use switchyard_registry::Registry;
 use switchyard_registry::internal::{TableFeed, TableUpdate};
 use tokio::time::{Instant, sleep_until};
@@ -53,12 +54,12 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
             None => return,
             Some(TableUpdate::Whole(table)) => {
                 (roles, silences) = (RoleTracker::new(&table), Silences::default());
-                silences.apply(&table, Vec::new(), SystemTime::now());
+                silences.apply(&table, Vec::new(), system::now());
             }
             Some(TableUpdate::Entry(delta)) => {
-                let found = roles.apply(&delta, SystemTime::now());
-                let returned = returns.apply(&delta, SystemTime::now());
-                let events = silences.apply(&delta, found.events, SystemTime::now());
+                let found = roles.apply(&delta, system::now());
+                let returned = returns.apply(&delta, system::now());
+                let events = silences.apply(&delta, found.events, system::now());
                 if delta.revision >= first.0 {
                     log.merge(returned);
                     for mut event in events {

@@ -1,9 +1,9 @@
 //! Delays the `uplink_up` of a silent connection until its server responds. The table lists it as
 //! open as soon as packets get through, which can be minutes earlier. No I/O.
 
-use std::collections::HashMap;
 use std::time::SystemTime;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::internal::{Delta, FullRow, TableChange};
 
 use super::event::EventKind;

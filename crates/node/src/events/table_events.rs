@@ -1,8 +1,8 @@
 //! Derives events from the changes of the table. Every node derives the same ones. No I/O.
 
-use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
 
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_registry::internal::{Delta, FullRow, IncarnationEnd, TableChange};
 use switchyard_registry::{
     Incarnation, InstanceRole, Name, NodeId, Policy, Registration, RegistrationId,
@@ -69,7 +69,7 @@ impl RoleTracker {
 
     pub(super) fn apply(&mut self, delta: &Delta, now: SystemTime) -> TableEvents {
         let mut found = TableEvents::default();
-        let mut lost = HashMap::new();
+        let mut lost = HashMap::default();
         for change in &delta.changes {
             found.events.extend(node_event(change, now));
             if let TableChange::NodeGone {
@@ -83,7 +83,7 @@ impl RoleTracker {
             }
         }
         // An instance that is removed and added in one entry has only changed its connection.
-        let mut left = HashSet::new();
+        let mut left = HashSet::default();
         for change in &delta.changes {
             found.events.extend(row_event(delta, change, &lost, now));
             match change {

@@ -1,7 +1,8 @@
 //! A bounded set of events. Copies that exchange their changes in any order become equal. No I/O.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+
+use switchyard_listener::internal::system::HashMap;
 
 use super::event::EventKind;
 use super::proto::Event;
@@ -58,7 +59,7 @@ impl Timeline {
     pub(super) fn new(retention: Retention) -> Self {
         Self {
             retention,
-            events: HashMap::new(),
+            events: HashMap::default(),
             position: 0,
             trimmed: 0,
             horizon: 0,
@@ -129,7 +130,7 @@ impl Timeline {
     /// resumed elsewhere. Every copy gives that end the time of the resumption.
     fn backdate_late_ends(&mut self) {
         let events = || self.events.values().map(|(_, event)| event);
-        let mut resumptions = HashMap::<_, Vec<_>>::new();
+        let mut resumptions = HashMap::<_, Vec<_>>::default();
         for event in events().filter(|event| event.is(EventKind::Resumed)) {
             resumptions
                 .entry((&event.domain, &event.instance))
@@ -164,7 +165,7 @@ impl Timeline {
         if !has_changed || self.events.len() <= self.retention.latest {
             return;
         }
-        let (mut groups, mut reserved) = (HashMap::new(), [0, 0]);
+        let (mut groups, mut reserved) = (HashMap::default(), [0, 0]);
         let mut discarded = Vec::new();
         for (newer, event) in self.newest_first(|_| true).into_iter().enumerate() {
             let (is_major, owner) = match &*event.domain {

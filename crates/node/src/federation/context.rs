@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{
     Claim, ConnectionLimiter, DialbackSecret, Domain, LimiterKey, ListenerMetrics, LogLimit,
@@ -21,6 +20,7 @@ use super::dns::ServerResolver;
 use super::failure::{S2sFailure, S2sFailureKind};
 use super::outgoing::{DomainPair, PairState, RemoteStream, StreamGeneration};
 use super::settings::FederationSettings;
+use crate::process::ShardedMap;
 use crate::telemetry::meters::Meters;
 
 /// How long a stanza waits for a stream to its server (contract F8).
@@ -34,7 +34,7 @@ pub(super) struct FederationContext {
     pub(super) settings: ArcSwapOption<FederationSettings>,
     pub(super) keys: DialbackKeys,
     pub(super) resolver: ServerResolver,
-    pub(super) streams: DashMap<DomainPair, PairState>,
+    pub(super) streams: ShardedMap<DomainPair, PairState>,
     /// Limiters for connection attempts and for established streams. At a limit, the local domain
     /// with the most connections loses its oldest (contract F9).
     pub(super) dialing: Arc<ConnectionLimiter<LocalDomainKey>>,
@@ -82,7 +82,7 @@ impl FederationContext {
             settings: ArcSwapOption::empty(),
             keys,
             resolver: ServerResolver::default(),
-            streams: DashMap::default(),
+            streams: ShardedMap::default(),
             dialing: ConnectionLimiter::keyed("outgoing s2s connection attempts", dialing),
             established: ConnectionLimiter::keyed("outgoing s2s streams", connections - dialing),
             outboxes,

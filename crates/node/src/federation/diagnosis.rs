@@ -201,7 +201,7 @@ impl S2sDiagnosis {
         let options = dialer.dial_options(mode, &dialer.settings.tls.wanted);
         let options = options.map_err(|failure| ("TLS", at(failure)))?;
         let opened = options
-            .open(socket, self.context.keys.secret(), dialer.deadline)
+            .open_on(socket, self.context.keys.secret(), dialer.deadline)
             .await;
         let established = opened.map_err(|error| {
             let mut failure = at(S2sFailure::from(error));

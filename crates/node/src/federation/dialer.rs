@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{StreamExt, stream};
+use switchyard_listener::internal::system::TcpStream;
+use switchyard_listener::internal::verify_dialback_on;
 use switchyard_listener::tls::{CertificatePolicy, TlsMode, server_name};
-use switchyard_listener::{
-    Claim, Dial, DialbackSecret, Domain, Established, Verdict, verify_dialback,
-};
-use tokio::net::TcpStream;
+use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::dns::{self, DNS_TIMEOUT, ServerResolver, ServerTarget, TargetList};
@@ -112,13 +111,15 @@ impl ServerDialer<'_> {
                 let options = self.dial_options(mode, &self.settings.tls.wanted)?;
                 DialOutcome::Open(Box::new(
                     options
-                        .open(socket, DialbackSecret::clone(secret), self.deadline)
+                        .open_on(socket, DialbackSecret::clone(secret), self.deadline)
                         .await?,
                 ))
             }
             DialPurpose::Verify(claim) => {
                 let options = self.dial_options(mode, &CertificatePolicy::Any)?;
-                DialOutcome::Verified(verify_dialback(socket, &options, Claim::clone(claim)).await?)
+                DialOutcome::Verified(
+                    verify_dialback_on(socket, &options, Claim::clone(claim)).await?,
+                )
             }
         })
     }

@@ -11,12 +11,14 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
 use tokio::time::{sleep, timeout};
 
 use super::failure::{S2sFailure, S2sFailureKind};
 use super::settings::FederationSettings;
+use crate::process::{is_simulated, simulated_addresses};
 
 /// Time limit of a lookup, retries included. It is below the delivery timeout, so that the error
 /// names DNS.
@@ -153,7 +155,11 @@ impl ServerResolver {
         }
         let answers = (direct.peek().cloned(), starttls.peek().cloned());
         let is_partial = answers.0.is_none() || answers.1.is_none();
-        let ordered = |records| order_records(records, |max| fastrand::u32(..=max));
+        let ordered = |records| {
+            order_records(records, |max| {
+                fastrand::Rng::with_seed(system::random()).u32(..=max)
+            })
+        };
         let targets = match answers {
             (Some(SrvAnswer::Records(direct)), Some(SrvAnswer::Records(starttls))) => {
                 ordered([direct, starttls].concat())
@@ -187,6 +193,9 @@ impl ServerResolver {
         is_direct: bool,
         settings: &FederationSettings,
     ) -> SrvAnswer {
+        if is_simulated() {
+            return SrvAnswer::NoRecords;
+        }
         let resolver = match self.resolver(settings) {
             Ok(resolver) => resolver,
             Err(error) => return SrvAnswer::Failed(error),
@@ -271,6 +280,10 @@ impl ServerResolver {
         kind: RecordType,
         settings: &FederationSettings,
     ) -> Result<Vec<IpAddr>, S2sFailure> {
+        if let Some(mut addresses) = simulated_addresses(host) {
+            addresses.retain(|address| address.is_ipv4() == (kind == RecordType::A));
+            return Ok(addresses);
+        }
         let resolver = self
             .resolver(settings)
             .map_err(|error| lookup_failed(host, &error))?;

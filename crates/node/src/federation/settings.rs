@@ -1,10 +1,10 @@
 //! Federation settings, as read from `[s2s]`.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::tls::{CertificatePolicy, Certificates, DialTls, TlsMode};
 use switchyard_listener::{DialbackSecret, Domain};
 

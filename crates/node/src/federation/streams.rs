@@ -296,7 +296,7 @@ impl Federation {
     }
 
     fn close_all(&self) {
-        for stream in &self.context.streams {
+        for stream in self.context.streams.iter() {
             if let PairState::Open(stream) = stream.value() {
                 stream.outbox.close(CloseReason::SystemShutdown);
             }

@@ -1,13 +1,13 @@
 //! Runs the [`Lifecycle`] on this node's registry, router and peers.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, maybe_done};
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{self, HashMap};
 use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Outbox, Permit,
@@ -399,7 +399,7 @@ impl Driver {
         outbox.explain(why);
         let (source, _) = self.event_source(&instance.name, instance.registration, outbox);
         let cause = outbox.explanation().unwrap_or_else(|| why.to_owned());
-        (self.meters.events()).record(EventKind::Draining, &source, &cause, SystemTime::now());
+        (self.meters.events()).record(EventKind::Draining, &source, &cause, system::now());
         self.update(|it, cx| it.drain(instance.connection, limit, cx));
         Ok(())
     }
@@ -427,7 +427,7 @@ impl Driver {
         let previous = previous.and_then(|it| self.registry.routes().node(it));
         let cause = previous.map(|it| format!("its connection to {} ended", it.name));
         let events = self.meters.events();
-        events.record(kind, &source, &cause.unwrap_or_default(), SystemTime::now());
+        events.record(kind, &source, &cause.unwrap_or_default(), system::now());
         self.meters.add_component(source, outbox);
     }
 

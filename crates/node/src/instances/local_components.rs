@@ -4,7 +4,6 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{Delivery, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, Placement, Policy, RegistrationId};
@@ -12,6 +11,7 @@ use tokio::time::Instant;
 
 use super::local_instance::LocalInstance;
 use crate::peer::Destination;
+use crate::process::ShardedMap;
 use crate::signal::Signal;
 
 /// The result of looking up a domain among this node's components.
@@ -34,14 +34,14 @@ pub(crate) struct LocalComponent {
 pub(crate) struct LocalComponents {
     /// `general.hosts`.
     hosts: Arc<[Domain]>,
-    names: DashMap<Name, Vec<Arc<LocalInstance>>>,
+    names: ShardedMap<Name, Vec<Arc<LocalInstance>>>,
     /// The same instances, by the domains at which they are reached.
-    domains: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
+    domains: ShardedMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// The same instances by registration, plus those with a pending takeover, which other nodes
     /// may see first.
-    registrations: DashMap<RegistrationId, Arc<LocalInstance>>,
+    registrations: ShardedMap<RegistrationId, Arc<LocalInstance>>,
     /// Former instances of each domain, until their outboxes are settled.
-    leaving: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
+    leaving: ShardedMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// The instances that are draining, or were drained a moment ago.
     draining: Mutex<Vec<Arc<LocalInstance>>>,
     pub(crate) changes: Signal,
@@ -56,10 +56,10 @@ impl LocalComponents {
     pub(crate) fn new(hosts: Arc<[Domain]>, first: RegistrationId) -> Self {
         Self {
             hosts,
-            names: DashMap::default(),
-            domains: DashMap::default(),
-            registrations: DashMap::default(),
-            leaving: DashMap::default(),
+            names: ShardedMap::default(),
+            domains: ShardedMap::default(),
+            registrations: ShardedMap::default(),
+            leaving: ShardedMap::default(),
             draining: Mutex::default(),
             changes: Signal::default(),
             next_registration: AtomicU64::new(first.0),
@@ -295,7 +295,7 @@ impl LocalComponents {
 }
 
 fn attach<K: Hash + Eq>(
-    index: &DashMap<K, Vec<Arc<LocalInstance>>>,
+    index: &ShardedMap<K, Vec<Arc<LocalInstance>>>,
     key: K,
     instance: &Arc<LocalInstance>,
 ) {
@@ -306,7 +306,7 @@ fn attach<K: Hash + Eq>(
 }
 
 fn detach<K: Hash + Eq>(
-    index: &DashMap<K, Vec<Arc<LocalInstance>>>,
+    index: &ShardedMap<K, Vec<Arc<LocalInstance>>>,
     key: &K,
     instance: &Arc<LocalInstance>,
 ) {

@@ -5,9 +5,9 @@
 //! the request. Only the older instance's report proves this, because a newer connection may be the
 //! same component, reconnecting after its node died.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashSet;
 use tokio::time::Instant;
 
 /// The older instance sent its untagged requests before the overlap began. They are assumed to have
@@ -58,8 +58,8 @@ impl InstanceOverlap {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             until: now + DURATION,
-            own: HashSet::new(),
-            taken: Some(HashSet::new()),
+            own: HashSet::default(),
+            taken: Some(HashSet::default()),
         }
     }
 

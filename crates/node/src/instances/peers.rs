@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use switchyard_listener::internal::PingStanding;
+use switchyard_listener::internal::system::TcpStream;
 use switchyard_registry::{DomainKey, NodeId, Registration, Registry};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::{Code, Response};
 

@@ -1,20 +1,22 @@
 //! The log on standard error: exactly one line per event, whatever its values contain.
 //!
-//! Owns the `tracing` subscriber, the level filter and the line formats. Calls `config` and
-//! `version`. Start at [`init`] in this file.
+//! Owns the `tracing` subscriber, the level filter and the line formats. Calls `config`,
+//! `process`, `units` and `version`. Start at [`init`] in this file.
 
 mod line;
 mod output;
 
+use switchyard_listener::internal::system;
 use tracing::Level;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
+use tracing_subscriber::util::TryInitError;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::line::{LogLine, OWN_TARGET_PREFIX};
-use self::output::LineLayer;
+use self::output::{LineLayer, LogOutput};
 use crate::config::{LogFormat, LogLevel, NodeConfig};
+use crate::process::{install_logger, is_simulated, stderr_line};
 use crate::version::{COMMIT, VERSION};
 
 /// The target of the startup line, which is logged at every level so that warnings can be
@@ -24,6 +26,7 @@ const START_TARGET: &str = "switchyard::start";
 /// A handle to change the log level and format after [`init`].
 pub(crate) struct Logging {
     filter: reload::Handle<EnvFilter, Registry>,
+    output: LogOutput,
 }
 
 /// Installs the subscriber for `config`, and logs the startup line.
@@ -32,37 +35,40 @@ pub(crate) struct Logging {
 ///
 /// Fails if a subscriber is already installed.
 pub(crate) fn init(config: &NodeConfig) -> Result<Logging, TryInitError> {
-    output::set_format(config.log.format);
+    let output = LogOutput::new(config.log.format);
     let (layer, filter) = reload::Layer::new(filter(config.general.loglevel));
-    Registry::default().with(layer).with(LineLayer).try_init()?;
-    log_panics();
-    let (node, pid) = (&config.node.name, std::process::id());
+    let lines = LineLayer(output.clone());
+    install_logger(Registry::default().with(layer).with(lines).into())?;
+    log_panics(output.clone());
+    let (node, pid) = (&config.node.name, system::process_id());
     tracing::info!(
         target: START_TARGET,
         event = "starting",
         version = %VERSION, commit = %COMMIT, %node, pid,
         "Starting Switchyard"
     );
-    Ok(Logging { filter })
+    Ok(Logging { filter, output })
 }
 
 /// Installs a subscriber at `info` or the `RUST_LOG` level, for commands without a configuration
 /// file.
 pub(crate) fn init_default(format: LogFormat) -> Result<(), TryInitError> {
-    output::set_format(format);
-    log_panics();
+    let output = LogOutput::new(format);
+    log_panics(output.clone());
     let filter = filter(LogLevel::default());
-    Registry::default().with(filter).with(LineLayer).try_init()
+    let lines = LineLayer(output);
+    install_logger(Registry::default().with(filter).with(lines).into())
 }
 
 /// Reports why the program exits, regardless of the log level. If a machine reads the log, the
 /// message is formatted as log lines.
 pub(crate) fn log_fatal(message: &str) {
-    if !output::is_machine_read() {
-        return eprintln!("{message}");
+    let output = LogOutput::current();
+    if !output.is_machine_read() {
+        return stderr_line!("{message}");
     }
     for message in message.lines() {
-        output::write(&LogLine::new(
+        output.write(&LogLine::new(
             Level::ERROR,
             "switchyard",
             "fatal_error",
@@ -72,21 +78,24 @@ pub(crate) fn log_fatal(message: &str) {
 }
 
 /// Installs a hook that logs a panic as one line if a machine reads the log.
-fn log_panics() {
+fn log_panics(output: LogOutput) {
+    if is_simulated() {
+        return;
+    }
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if !output::is_machine_read() {
+        if !output.is_machine_read() {
             return default_hook(panic);
         }
         let message = format!("{panic}\n{}", std::backtrace::Backtrace::capture());
-        output::write(&LogLine::new(Level::ERROR, "switchyard", "panic", &message));
+        output.write(&LogLine::new(Level::ERROR, "switchyard", "panic", &message));
     }));
 }
 
 impl Logging {
     /// Applies the level and format of `config`.
     pub(crate) fn set(&self, config: &NodeConfig) {
-        output::set_format(config.log.format);
+        self.output.set_format(config.log.format);
         if let Err(error) = self.filter.reload(filter(config.general.loglevel)) {
             tracing::error!(
                 event = "log_level_change_failed",

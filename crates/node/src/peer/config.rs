@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::OutboxAccount;
-use switchyard_registry::{Dialer, NodeId, PeerGate, TcpDialer};
+use switchyard_registry::{Dialer, NodeId, PeerGate};
 use tonic::transport::{Endpoint, Server};
 
+use crate::process::PlainDialer;
 use crate::telemetry::meters::Meters;
 
 /// HTTP/2 stream window in bytes, sized for a path with a high bandwidth-delay product.
@@ -88,7 +89,7 @@ impl PeersConfig {
             outboxes: Arc::default(),
             frame_bytes: 256 * 1024,
             timings: LinkTimings::default(),
-            dialer: Arc::new(TcpDialer),
+            dialer: Arc::new(PlainDialer),
             gate: None,
             meters: Arc::default(),
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
+use switchyard_listener::internal::system;
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -46,6 +47,8 @@ impl Peers {
         local: Arc<dyn LocalDelivery>,
         returns: Arc<dyn ReturnSink>,
     ) -> Result<Self, getrandom::Error> {
+        let mut process = [0; 8];
+        system::fill_random(&mut process)?;
         Ok(Self {
             config: Arc::new(config),
             incarnation: watch::Sender::new(None),
@@ -56,7 +59,7 @@ impl Peers {
             returns,
             counters: Arc::default(),
             events: Arc::default(),
-            process: getrandom::u64()?,
+            process: u64::from_le_bytes(process),
             attempts: Arc::default(),
             tasks: TaskTracker::new(),
             closed: CancellationToken::new(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use switchyard_listener::internal::system;
 use switchyard_listener::{Decision, Domain, Outbox, Stanza, jid};
 use tokio::time::Instant;
 
@@ -105,7 +106,9 @@ impl Rejoin {
             .stanzas()
             .iter()
             .any(|stanza| is_inconclusive_check(&delivery.bytes, stanza));
-        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time = system::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
         // The lock is held throughout, so that the instance's response finds the join in the
         // record.

@@ -3,11 +3,12 @@
 //! Each goes to every occupant, so a large room can owe millions of stanzas. A room therefore keeps
 //! each nickname once, and its stanzas are built only as fast as their receivers take them.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use tokio::time::Instant;
 
 use super::join::{Join, JoinId};

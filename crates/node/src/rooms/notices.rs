@@ -1,10 +1,11 @@
 //! Remembers ended joins until the users concerned have been told (contract J3, J5).
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 

@@ -1,11 +1,12 @@
 //! One node's copy of the joins. Copies that have merged the same changes are equal, in whatever
 //! order they got them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::{HashMap, RandomState};
 use switchyard_registry::NodeId;
 
 use super::join::{Join, JoinChange, JoinId, JoinPhase};

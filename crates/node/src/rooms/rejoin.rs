@@ -1,6 +1,5 @@
 //! Connects [`Rooms`] to the router: shows it the routes, runs its timers and sends its output.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::mem::take;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Domain, LogLimit, jid};
 use tokio::time::{Instant, sleep_until};
 
@@ -261,7 +261,7 @@ impl Rejoin {
 
 /// Sends departures and session checks, and looks at each route once. Returns when to continue.
 fn send_paced(router: &dyn RoomRouter, rooms: &mut Rooms) -> Option<Instant> {
-    let mut routes = HashMap::new();
+    let mut routes = HashMap::default();
     let mut is_clear = |occupant: &Occupant| {
         let Ok(server) = jid::prepared_domain(occupant.user.as_bytes()) else {
             return true;

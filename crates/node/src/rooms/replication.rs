@@ -1,11 +1,11 @@
 //! Copies the record of room joins to the other nodes (contract J4).
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid;
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, RegistrationId, Registry};
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ impl Replication {
     pub(crate) async fn run(self) -> Infallible {
         let mut events = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
-        let mut senders = HashMap::new();
+        let mut senders = HashMap::default();
         while let Some(event) = events.recv().await {
             match event {
                 NodeEvent::Joined { id, .. } if id == self.registry.node_id() => {}

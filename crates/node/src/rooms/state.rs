@@ -1,11 +1,12 @@
 //! This node's copy of the record, with its timers and the stanzas that it must send.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
@@ -129,9 +130,9 @@ impl Rooms {
             gates: Gates::default(),
             replays: Replays::default(),
             notices: Notices::default(),
-            progress: HashMap::new(),
-            domains: HashMap::new(),
-            injected_leaves: HashMap::new(),
+            progress: HashMap::default(),
+            domains: HashMap::default(),
+            injected_leaves: HashMap::default(),
             injected_order: VecDeque::new(),
             waiting: JoinUsage::default(),
             wakeups: 0,

@@ -1,10 +1,10 @@
 //! Keeps the record and the users right when presence is not routed: it is uncertain, recalled,
 //! bounced or dropped (contract J1, J3).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use switchyard_listener::internal::system::HashMap;
 use tokio::time::Instant;
 
 use super::join::{Exposure, Join, JoinChange, JoinId, JoinPhase};

@@ -4,9 +4,10 @@
 //! Anybody may use free space. Each join is charged to its room's domain, within that to its user's
 //! server, and within that to its user. It is also charged to its user across all domains.
 
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
+use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 
+use switchyard_listener::internal::system::{HashMap, RandomState};
 use switchyard_registry::NodeId;
 
 use super::join::JoinId;

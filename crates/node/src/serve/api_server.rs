@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::StreamExt;
+use switchyard_listener::internal::system::TcpListener;
 use switchyard_registry::cluster_api::domains_server::SERVICE_NAME as DOMAINS;
 use switchyard_registry::{API_DESCRIPTOR_SET, API_SERVICES, MAX_REQUEST_BYTES};
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
 use tonic::transport::Server;
@@ -24,6 +24,7 @@ use crate::admin::traffic::proto::DESCRIPTOR_SET;
 use crate::admin::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
 use crate::api_access::{ApiGate, MAX_CALLS_PER_CONNECTION, guard};
 use crate::events::proto as events;
+use crate::process::with_repeatable_date;
 use crate::tls::{
     GrpcPortLimits, LivePortTls, authenticate_on_entry, authenticate_on_success, incoming,
 };
@@ -55,7 +56,7 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     // Moves the socket to this runtime. The one that bound it may end earlier.
-    let listener = TcpListener::from_std(listener.into_std()?)?;
+    let listener = listener.move_to_this_runtime()?;
     let (health, health_service) = HealthFollower::new(state).await;
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -75,16 +76,14 @@ pub(super) async fn serve(
         .add_service(reflection_v1.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(reflection_v1alpha.max_decoding_message_size(MAX_REQUEST_BYTES));
     let incoming = incoming(listener, tls, limits, "API");
+    let routes = authenticate_on_success(guard(authenticate_on_entry(services.routes()), gate));
     let serving = Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .add_routes(authenticate_on_success(guard(
-            authenticate_on_entry(services.routes()),
-            gate,
-        )))
+        .add_routes(with_repeatable_date(routes.into_axum_router()).into())
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     tokio::select! {
         served = serving => served.context("the API server failed"),

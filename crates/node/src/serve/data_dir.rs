@@ -4,13 +4,12 @@ use anyhow::anyhow;
 use std::time::Duration;
 
 use switchyard_registry::{Config, OpenError, PeerServices, Registry};
-use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 use super::settings::STANDALONE_NAME;
+use crate::process::open_registry;
 
 /// The configuration has `[cluster]`, but the data is that of a single node. A restart would fail
 /// the same way.
@@ -40,7 +39,7 @@ fn with_remedy(error: OpenError) -> anyhow::Error {
 /// Opens the registry on another thread, so that a node can be stopped while its disk stalls.
 pub(super) async fn open(config: Config) -> anyhow::Result<(Registry, PeerServices)> {
     let data_dir = config.data_dir.display().to_string();
-    let mut opening = spawn_blocking(|| Handle::current().block_on(Registry::open(config)));
+    let mut opening = open_registry(config);
     loop {
         match timeout(WARNING_INTERVAL, &mut opening).await {
             Ok(opened) => return opened?.map_err(with_remedy),

@@ -24,6 +24,7 @@ mod withdrawal;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use switchyard_listener::internal::system;
 use switchyard_registry::NodeSecret;
 
 pub(crate) use self::data_dir::FormerSingleNode;
@@ -79,7 +80,8 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
         ports,
         registry,
         peer_services,
-    )?;
+    )
+    .await?;
     let manager = ServiceManager::new(node.state());
     let outcome = tokio::select! {
         outcome = node.run() => outcome,
@@ -102,6 +104,7 @@ pub(crate) fn registry_settings(config: &NodeConfig) -> switchyard_registry::Con
 /// A random secret from which this incarnation derives its dialback keys.
 fn fresh_secret() -> anyhow::Result<NodeSecret> {
     let mut secret = [0; 32];
-    getrandom::fill(&mut secret).context("cannot get random numbers from the operating system")?;
+    system::fill_random(&mut secret)
+        .context("cannot get random numbers from the operating system")?;
     Ok(NodeSecret::new(&secret))
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -11,8 +10,7 @@ use switchyard_listener::{Domain, Listener, OutboxAccount};
 use switchyard_registry::{
     DomainKey, Incarnation, MAX_REQUEST_BYTES, NodeEvent, PeerServices, Registry,
 };
-use tokio::runtime::Builder;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -41,6 +39,7 @@ use crate::federation::{DialbackKeys, Federation};
 use crate::instances::Instances;
 use crate::logging::Logging;
 use crate::peer::{LinkPeer, LocalIncarnation, Peers};
+use crate::process::run_on_own_thread;
 use crate::rooms::{RecordKeeper, Replication};
 use crate::router::Switch;
 use crate::telemetry::metrics::MetricsRegistry;
@@ -95,7 +94,7 @@ impl RunningNode {
     /// Builds the subsystems and serves every port. Components are accepted at once, and refused
     /// with a stream error until the node has joined. Also returns the reloader for `config`, which
     /// was read from `file`.
-    pub(super) fn start(
+    pub(super) async fn start(
         config: NodeConfig,
         file: &Path,
         logging: Logging,
@@ -188,7 +187,7 @@ impl RunningNode {
         let mut node = Self {
             event_file: EventFile::open(events.clone(), data_dir),
             state: ServiceState::new(registry.clone()),
-            record: RecordKeeper::open(joins.clone(), registry.clone(), data_dir),
+            record: RecordKeeper::open(joins.clone(), registry.clone(), data_dir).await,
             joins,
             instances,
             registry,
@@ -533,39 +532,4 @@ fn local_incarnation(
         cluster_id: cluster.to_string(),
         incarnation,
     })
-}
-
-/// Runs `server` on its own thread and runtime. Its clients can then use at most one core, and
-/// cannot delay the threads that route stanzas (contract G3). Dropping the future stops it.
-///
-/// # Errors
-///
-/// When `server` fails, or the thread cannot be started.
-async fn run_on_own_thread<F>(
-    name: &str,
-    server: impl FnOnce() -> F + Send + 'static,
-) -> anyhow::Result<()>
-where
-    F: Future<Output = anyhow::Result<()>>,
-{
-    let (mut ended, end) = oneshot::channel();
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.with_context(|| format!("cannot start the runtime for the {name}"))?;
-    let run = move || {
-        let outcome = runtime.block_on(async {
-            tokio::select! {
-                outcome = server() => Some(outcome),
-                () = ended.closed() => None,
-            }
-        });
-        // Cancels the runtime's tasks. None of them blocks.
-        drop(runtime);
-        if let Some(outcome) = outcome {
-            // The caller may have dropped the future.
-            let _ = ended.send(outcome);
-        }
-    };
-    let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
-    thread.with_context(|| format!("cannot start the thread for the {name}"))?;
-    end.await.with_context(|| format!("the {name} panicked"))?
 }

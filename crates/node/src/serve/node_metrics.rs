@@ -1,11 +1,11 @@
 //! The Prometheus metrics of a node's subsystems (contract A4).
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use prometheus_client::metrics::info::Info;
 use strum::VariantArray;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::Registry;
 
 use super::ports::ComponentPorts;
@@ -61,7 +61,7 @@ pub(super) fn remotes(federation: &Arc<Federation>, scrape: &mut Scrape<'_>) {
     ]
     .map(counter(&streams));
     scrape.gauges("remote_streams", help, "state", counts);
-    let mut queues = HashMap::<_, u64>::new();
+    let mut queues = HashMap::<_, u64>::default();
     for stream in streams.iter().filter(|it| it.waiting_bytes > 0) {
         *queues.entry(stream.endpoints.domain()).or_default() += stream.waiting_bytes;
     }

@@ -7,8 +7,8 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use switchyard_listener::internal::system::TcpListener;
 use switchyard_registry::{Caller, PeerGate};
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -16,6 +16,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::peer::{self, LinkTimings};
+use crate::process::with_repeatable_date;
 use crate::tls::{
     GrpcPortLimits, LivePortTls, StayUnauthenticated, authenticate_on_success, incoming,
 };
@@ -34,8 +35,9 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let incoming = incoming(listener, tls, limits, "peers");
+    let routes = authenticate_on_success(guard(services, gate));
     peer::configure_server(Server::builder(), &LinkTimings::default())
-        .add_routes(authenticate_on_success(guard(services, gate)))
+        .add_routes(with_repeatable_date(routes.into_axum_router()).into())
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await
         .context("the server for peers failed")

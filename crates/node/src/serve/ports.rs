@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::TcpListener;
 use switchyard_listener::{BindError, ConnectionLimiter, Listener, ListenerHandle, OutboxAccount};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpSocket;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -91,14 +92,14 @@ pub(super) fn purpose(listener: &Listener) -> &'static str {
 }
 
 fn bind(address: SocketAddr, key: &str) -> anyhow::Result<TcpListener> {
-    listen(address).with_context(|| cannot_listen(address, key))
+    TcpListener::bind_with(address, || listen(address)).with_context(|| cannot_listen(address, key))
 }
 
 fn cannot_listen(address: SocketAddr, key: &str) -> String {
     format!("cannot listen on {address} ({key})")
 }
 
-fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
 use sd_notify::NotifyState;
+use switchyard_listener::internal::system::spawn_blocking;
 use switchyard_registry::Registry;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::http::{Readiness, ReadinessCheck};
+use crate::process::notify_service_manager;
 
 /// The node's readiness (contract A4): the one source for `/readyz`, gRPC health, metrics and
 /// systemd.
@@ -152,13 +153,14 @@ pub(crate) async fn send_keep_alives() -> Infallible {
     };
     loop {
         // It blocks while systemd does not read. A failure shows as systemd's timeout.
-        let _best_effort = spawn_blocking(|| sd_notify::notify(&[NotifyState::Watchdog])).await;
+        let _best_effort =
+            spawn_blocking(|| notify_service_manager(&[NotifyState::Watchdog])).await;
         sleep(limit / 3).await;
     }
 }
 
 fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+    if let Err(error) = notify_service_manager(states) {
         tracing::warn!(
             event = "service_notify_failed",
             %error,

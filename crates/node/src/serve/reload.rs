@@ -10,9 +10,9 @@ use anyhow::{Context, anyhow, bail};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use switchyard_listener::internal::system::{self, spawn_blocking};
 use switchyard_listener::{Listener, ListenerConfig};
 use switchyard_registry::Registry;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::descriptors::ServerReserve;
@@ -333,7 +333,11 @@ impl ReloadCounters {
 
     fn note_read(&self) {
         self.is_successful.set(1);
-        self.last_success
-            .set(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        self.last_success.set(
+            system::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_secs(),
+        );
     }
 }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use switchyard_registry::{Dialer, TcpDialer};
+use switchyard_registry::Dialer;
 use tokio::sync::watch;
 
 use crate::api_access::ApiGate;
 use crate::config::NodeConfig;
+use crate::process::PlainDialer;
 use crate::tls::expiry::CertificateFiles;
 use crate::tls::{LivePortTls, PeerTls, PortTls, TlsDialer};
 
@@ -48,7 +49,7 @@ impl PortSecurity {
                 let (tls, port) = (peers.tls.subscribe(), peers.port.subscribe());
                 Arc::new(TlsDialer::new(tls, port))
             }
-            None => Arc::new(TcpDialer),
+            None => Arc::new(PlainDialer),
         }
     }
 

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::withdrawal::{SAMPLE_INTERVAL, Sample, Withdrawal};
 use crate::peer::Peers;
+use crate::process::is_simulated;
 use crate::tls::expiry::CertificateFiles;
 
 pub(super) struct SelfCheck {
@@ -56,7 +57,7 @@ impl SelfCheck {
         Sample {
             log_fault: registry.log_fault(),
             is_disk_slow: registry.disk_stall() >= SAMPLE_INTERVAL,
-            lacks_descriptors: lacks_descriptors(),
+            lacks_descriptors: !is_simulated() && lacks_descriptors(),
             expired_certificate: self.expired_certificate(),
             links: is_joined.then(|| links.collect()),
             has_successor,

@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 
 use anyhow::Context;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::Signal;
 
 use super::readiness::ServiceManager;
 use super::reload::Reloader;
+use crate::process::SignalReceiver;
 
 /// The installed signal handlers. A signal that arrives before it is awaited is not lost.
 #[derive(Debug)]
@@ -18,13 +19,13 @@ pub(crate) struct Signals {
 /// SIGTERM and SIGINT.
 #[derive(Debug)]
 pub(super) struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
+    terminate: SignalReceiver,
+    interrupt: SignalReceiver,
 }
 
 /// SIGHUP.
 #[derive(Debug)]
-pub(super) struct ReloadSignal(Signal);
+pub(super) struct ReloadSignal(SignalReceiver);
 
 impl Signals {
     /// Installs the handlers for the life of the process. By default SIGHUP would kill it, even
@@ -36,10 +37,13 @@ impl Signals {
     pub(crate) fn install() -> anyhow::Result<Self> {
         Ok(Self {
             stop: StopSignals {
-                terminate: signal(SignalKind::terminate()).context("cannot handle SIGTERM")?,
-                interrupt: signal(SignalKind::interrupt()).context("cannot handle SIGINT")?,
+                terminate: SignalReceiver::install(Signal::TERM)
+                    .context("cannot handle SIGTERM")?,
+                interrupt: SignalReceiver::install(Signal::INT).context("cannot handle SIGINT")?,
             },
-            reload: ReloadSignal(signal(SignalKind::hangup()).context("cannot handle SIGHUP")?),
+            reload: ReloadSignal(
+                SignalReceiver::install(Signal::HUP).context("cannot handle SIGHUP")?,
+            ),
         })
     }
 

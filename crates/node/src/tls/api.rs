@@ -5,12 +5,12 @@ use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use switchyard_listener::internal::signature_methods;
+use switchyard_listener::internal::system::TcpStream;
 use switchyard_listener::tls::{
     CipherSuites, ClientVerification, Identity, RevocationLists, ServerTls, ServerTlsError,
     TlsVersion, TrustAnchors, provider,
 };
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};

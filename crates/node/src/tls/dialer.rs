@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use switchyard_listener::LogLimit;
+use switchyard_listener::internal::system::TcpStream;
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;

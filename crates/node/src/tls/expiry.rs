@@ -1,10 +1,10 @@
 //! Warns about expiring certificates, in the log and in `cluster status` (contract A6).
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::tls::rfc3339;
 use switchyard_registry::Findings;
 use tokio::sync::watch;

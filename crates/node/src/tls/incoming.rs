@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use switchyard_listener::internal::accept_on;
+use switchyard_listener::internal::system::{TcpListener, TcpStream};
 use switchyard_listener::tls::{self, dns_names};
-use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit, accept};
+use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit};
 use switchyard_registry::{Caller, PeerStream};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
@@ -77,7 +78,7 @@ pub(crate) fn incoming(
 impl GrpcPort {
     async fn accept(&self, listener: TcpListener) {
         loop {
-            let (stream, address) = accept(&listener, || ()).await;
+            let (stream, address) = accept_on(&listener, || ()).await;
             self.admit(stream, address).await;
         }
     }
@@ -210,7 +211,7 @@ mod tests {
         let key = PrivateKey::from_pem(own.signing_key.serialize_pem().as_bytes(), None).unwrap();
         let port = api_server(Identity::new(chain, key).unwrap(), None).unwrap();
         let (_live, tls) = watch::channel(port);
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+        let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let limits = GrpcPortLimits {
             authenticated: 2,
@@ -231,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn contract_g4_a_new_client_evicts_the_oldest_unauthenticated_one() {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+        let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let limits = GrpcPortLimits {
             authenticated: 2,

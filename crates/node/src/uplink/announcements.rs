@@ -5,13 +5,14 @@
 //! users on each connection. ejabberd sends its queries on each connection, waits 32 s, and sends
 //! no initial presence.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use bytes::Bytes;
 use memchr::memmem;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, Stanza, StanzaKind, Tree, jid};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -11,12 +11,12 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{self, TcpStream};
 use switchyard_listener::{
     ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
     ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
 };
 use switchyard_registry::{Claim, NodeId, Registry};
-use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -111,7 +111,7 @@ impl UplinkDriver {
     pub(super) async fn run(self, router: Arc<impl UplinkRouter>) {
         let (rows, cluster) = (&self.rows, &self.rows.cx.cluster);
         let (mut machine, mut resources) = (
-            UplinkMachine::new(fastrand::u64(..)),
+            UplinkMachine::new(system::random()),
             DriverResources::default(),
         );
         let mut incarnation = rows.cx.registry.incarnation();

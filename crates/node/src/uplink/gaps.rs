@@ -3,6 +3,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use switchyard_listener::internal::system;
+
 use super::machine::{StatusChange, UplinkCommand, UplinkEvent, UplinkRecord, UplinkView};
 use super::rows::{self, UplinkRows};
 use crate::events::{EventKind, EventSource};
@@ -24,11 +26,11 @@ impl GapRecorder {
     pub(super) fn note(&mut self, event: &UplinkEvent) {
         match event {
             UplinkEvent::Probed(_) => {
-                (self.worked_at, self.silent_since) = (Some(SystemTime::now()), None)
+                (self.worked_at, self.silent_since) = (Some(system::now()), None)
             }
             UplinkEvent::Silence(None) | UplinkEvent::Dialled(_) => self.silent_since = None,
             UplinkEvent::Silence(Some(_)) if self.silent_since.is_none() => {
-                self.silent_since = SystemTime::now().checked_sub(MAX_REPORT_DELAY);
+                self.silent_since = system::now().checked_sub(MAX_REPORT_DELAY);
             }
             _ => {}
         }
@@ -45,7 +47,7 @@ impl GapRecorder {
         let down = |cause: &str| (EventKind::UplinkDown, cause.to_owned());
         let (kind, cause) = match command {
             UplinkCommand::Notify(StatusChange::Opened | StatusChange::Resumed) => {
-                self.worked_at = Some(SystemTime::now());
+                self.worked_at = Some(system::now());
                 self.open = rows::find(cx, &uplink.name).map(|row| EventSource {
                     registration: row.id,
                     domain: uplink.domain.to_string(),
@@ -82,12 +84,7 @@ impl GapRecorder {
             let since = self
                 .silent_since
                 .and_then(|_| self.silent_since.max(self.worked_at));
-            (cx.meters.events()).record(
-                kind,
-                &source,
-                &cause,
-                since.unwrap_or_else(SystemTime::now),
-            );
+            (cx.meters.events()).record(kind, &source, &cause, since.unwrap_or_else(system::now));
         }
     }
 }

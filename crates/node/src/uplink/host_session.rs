@@ -1,7 +1,6 @@
 //! Routes the stanzas that the server of an uplink sends, and stores its announcements for
 //! instances that connect later (contract U5).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
@@ -79,7 +79,7 @@ impl<R: UplinkRouter> HostSession<R> {
             server,
             hosts: ServerHosts::new(Instant::now()),
             probes: Arc::clone(probes),
-            announced: HashMap::new(),
+            announced: HashMap::default(),
             is_replaced: false,
             overlap: Arc::clone(overlap),
             queries: QueryGate::new(cx),

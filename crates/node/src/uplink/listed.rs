@@ -1,10 +1,10 @@
 //! Follows the uplinks that the table lists, so that a node whose file lacks one, or has another
 //! `server` for it, still reaches the server through the holder (contract U14).
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::FutureExt;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::internal::{Delta, TableChange, TableUpdate};
 use switchyard_registry::{DomainKey, Name};
 use tokio::time::{Instant, sleep_until};
@@ -20,7 +20,7 @@ const RELOAD_GRACE: Duration = Duration::from_secs(2);
 pub(super) async fn watch_table(cx: UplinkContext) {
     let mut feed = cx.registry.table_feed();
     // When each uplink is forgotten, unless it has a row by then.
-    let mut expiries = HashMap::<Name, Instant>::new();
+    let mut expiries = HashMap::<Name, Instant>::default();
     loop {
         let next = expiries.values().min().copied();
         let connected = tokio::select! {

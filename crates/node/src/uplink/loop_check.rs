@@ -6,9 +6,9 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 
+use switchyard_listener::internal::system::TcpStream;
 use switchyard_listener::internal::{OWN_CLUSTER_TEXT, uplink_check_name};
 use switchyard_listener::{DialError, HostDial, HostError, HostFault, HostStream};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::context::UplinkContext;
@@ -61,7 +61,7 @@ async fn is_loop(
     let name = uplink_check_name(cluster, uplink);
     dial.joining.domain.clone_from(&name);
     let socket = TcpStream::connect(address).await.map_err(lost)?;
-    match HostStream::connect(socket, dial).await {
+    match HostStream::connect_on(socket, dial).await {
         // Releases up to 0.2.0 register the name.
         Ok(_registered) => {
             cx.registry.confirm().await.map_err(lost)?;

@@ -1,10 +1,10 @@
 //! Decides which commands started while an uplink was losing stanzas, and when to restart them
 //! (contract U9). No I/O: observations of the table and time are inputs.
 
-use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use tokio::time::Instant;
 
 use super::machine::RecordOwner;

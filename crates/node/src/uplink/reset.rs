@@ -1,12 +1,12 @@
 //! Ends the streams of this node's components after a gap in their uplink (`reset_components`,
 //! contract U6), and while a required uplink is down (contract U8).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::HashMap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -29,7 +29,7 @@ pub(super) async fn watch_gaps(
     mut domains: watch::Receiver<Vec<Domain>>,
 ) {
     let routes = cx.registry.routes();
-    let mut watched = HashMap::new();
+    let mut watched = HashMap::default();
     loop {
         let seen = routes.generation();
         for (domain, gaps) in &mut watched {

@@ -3,9 +3,8 @@
 //!
 //! Every node follows all commands of a domain, since one can move to any node.
 
-use std::collections::HashMap;
-
 use futures::FutureExt;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::internal::{InstanceRow, NodeView};
 use switchyard_registry::{DomainKey, Name, Policy, TokenDigest};
 use tokio::time::{Instant, sleep_until};
@@ -23,7 +22,7 @@ type Tracker = LossTracker<TokenDigest>;
 /// Never returns.
 pub(super) async fn watch_losses(cx: UplinkContext) {
     let mut incarnation = cx.registry.incarnation();
-    let mut trackers = HashMap::<Name, Tracker>::new();
+    let mut trackers = HashMap::<Name, Tracker>::default();
     loop {
         let (seen, mut deadline) = (cx.cluster.generation(), None);
         // Without a lease, the table may be out of date.

@@ -1,14 +1,14 @@
 //! The configured uplinks, and the state that their connections share with the router.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use dashmap::{DashMap, DashSet};
+use dashmap::DashSet;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Delivery, Domain, LogLimit, ProbeId, Probes};
 use switchyard_registry::{DomainKey, Name};
 use tokio::sync::oneshot;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::announcements::Announcements;
 use crate::config;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
+use crate::process::ShardedMap;
 use crate::stanzas::stanzas_in;
 
 /// The name to which a node sends the probes of another node's connection.
@@ -79,12 +80,12 @@ pub(crate) struct Uplinks {
     sources: Mutex<UplinkSources>,
     /// See `lease.rs`.
     pub(super) is_lease_ending: AtomicBool,
-    announced: DashMap<Domain, Vec<Arc<Announcements>>>,
+    announced: ShardedMap<Domain, Vec<Arc<Announcements>>>,
     /// The handovers in which this node waits for the previous holder, by
     /// [`Uplink::successor_name`].
-    reports: DashMap<Name, oneshot::Sender<Bytes>>,
+    reports: ShardedMap<Name, oneshot::Sender<Bytes>>,
     /// The probes of this node's connections, by [`ProbeId::connection`].
-    probes: DashMap<u64, Weak<Probes>>,
+    probes: ShardedMap<u64, Weak<Probes>>,
     /// The servers that have sent one domain's stanzas on another's connection.
     mixing: DashSet<String>,
     /// The limit of the warning about a missing uplink, for each name.
@@ -208,7 +209,7 @@ impl Uplinks {
     }
 
     fn rebuild(&self, sources: &UplinkSources) {
-        let mut by_domain = HashMap::<_, Vec<_>>::new();
+        let mut by_domain = HashMap::<_, Vec<_>>::default();
         for uplink in &sources.configured {
             by_domain
                 .entry(uplink.domain.clone())

@@ -1,13 +1,14 @@
 //! Follows the other nodes' symptoms, and serves this node's. Only changes are sent, so an idle
 //! cluster exchanges nothing for each domain.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -69,7 +70,7 @@ impl Exchange {
     pub(super) async fn run(self: &Arc<Self>) -> Infallible {
         let mut nodes = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
-        let mut followers = HashMap::new();
+        let mut followers = HashMap::default();
         while let Some(change) = nodes.recv().await {
             match change {
                 NodeEvent::Joined { id, .. } if id == self.registry.node_id() => {}

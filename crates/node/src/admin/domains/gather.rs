@@ -2,10 +2,11 @@
 //! longer to gather when there are more domains.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::time::{Duration, SystemTime};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::{self, HashMap, HashSet};
 use switchyard_registry::{DomainKey, InstanceRecord, NodeId, Policy, Registration};
 
 use super::exchange::Exchange;
@@ -34,7 +35,7 @@ pub(crate) struct FactSource<'a> {
 impl<'a> FactSource<'a> {
     /// With `only`, the source has the events of no other domain.
     pub(super) fn new(switch: &'a Switch, exchange: &'a Exchange, only: Option<&str>) -> Self {
-        let (registry, mut events) = (switch.registry(), HashMap::<_, Vec<_>>::new());
+        let (registry, mut events) = (switch.registry(), HashMap::<_, Vec<_>>::default());
         for event in switch.meters().events().recent(only, usize::MAX) {
             events.entry(event.domain.clone()).or_default().push(event);
         }
@@ -112,7 +113,7 @@ impl<'a> FactSource<'a> {
                 .is_some_and(|entry| entry.has_written_copies),
             is_at_join_limit: self.at_join_limit.contains(&address),
             waiting_joins: self.waiting_joins.get(&address).copied().unwrap_or(0),
-            history: History::new(events, unix_millis(SystemTime::now())),
+            history: History::new(events, unix_millis(system::now())),
             ..DomainFacts::default()
         };
         self.add_uplinks(&mut facts, name, configured.unwrap_or_default().servers);

@@ -1,11 +1,12 @@
 //! Finds the symptoms that only this node can see.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{self, HashMap};
 use switchyard_listener::internal::{CommandProgress, PingStanding};
 use switchyard_registry::RegistrationId;
 use tokio::sync::watch;
@@ -65,7 +66,7 @@ impl Observer {
             uplinks,
             report: watch::Sender::new(NodeReport {
                 // A peer may still have a version of this node's last process.
-                version: fastrand::u64(1..u64::MAX / 2),
+                version: (system::random() / 2).max(1),
                 symptoms: Some(Arc::default()),
                 ..NodeReport::default()
             }),

@@ -1,10 +1,11 @@
 //! What is known about each node, and which domains their configurations name. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault};
 use std::sync::Arc;
 
 use fnv::FnvHasher;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::NodeId;
 
 use crate::admin::traffic::RowKind;
@@ -39,7 +40,7 @@ pub(super) struct ClusterReports {
 impl NodeReport {
     /// The report of a released node, from its traffic API.
     pub(super) fn from_listings(rows: &[Connection], streams: &[Remote]) -> Self {
-        let (mut symptoms, mut listed) = (NodeSymptoms::default(), HashMap::new());
+        let (mut symptoms, mut listed) = (NodeSymptoms::default(), HashMap::default());
         symptoms.newest_resumable = u64::MAX;
         for row in rows {
             match row.kind() {

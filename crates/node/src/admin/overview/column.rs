@@ -1,10 +1,10 @@
 //! The columns of the connection table, and how its rows are searched and sorted.
 
 use std::cmp::Ordering;
-use std::collections::HashSet;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use switchyard_listener::internal::system::HashSet;
 
 use crate::admin::traffic::proto::Connection;
 use crate::admin::traffic::{Role, RowKind, RowState, is_default_policy};
@@ -90,7 +90,7 @@ impl Column {
     /// resumed.
     pub(crate) fn for_instances(rows: &[&Connection]) -> Vec<Self> {
         let (mut names, mut instances) = (
-            HashSet::new(),
+            HashSet::default(),
             rows.iter().filter(|it| !it.instance.is_empty()),
         );
         let is_replicated = instances.any(|it| {

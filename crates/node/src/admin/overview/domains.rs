@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::Serialize;
+use switchyard_listener::internal::system;
 
 use super::Level;
 use crate::admin::status::proto::{DomainStatus, Instance};
@@ -36,7 +37,10 @@ impl DomainSummary {
     pub(crate) fn new(domain: &DomainStatus) -> Self {
         let takeover = (domain.last_takeover_ms > 0).then(|| {
             let time = UNIX_EPOCH + Duration::from_millis(domain.last_takeover_ms);
-            format!("{} ago", duration(time.elapsed().unwrap_or_default()))
+            format!(
+                "{} ago",
+                duration(system::now().duration_since(time).unwrap_or_default())
+            )
         });
         let cells = [
             domain.domain.clone(),

@@ -1,12 +1,12 @@
 //! A snapshot of the cluster, with the node table and the findings derived from it.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
 use std::fmt::Display;
 use std::time::Duration;
 
 use serde::Serialize;
 use switchyard_listener::escape_bidi;
+use switchyard_listener::internal::system::HashSet;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
 
 use super::column::duration;
@@ -53,7 +53,7 @@ fn keep_one_row_per_uplink(rows: &mut Vec<Connection>) {
             .iter()
             .position(|state| *state == it.state())
     });
-    let mut seen = HashSet::new();
+    let mut seen = HashSet::default();
     uplinks.retain(|(_, it)| !seen.insert((&it.own, &it.name)));
     let repeated: HashSet<_> = uplinks.into_iter().map(|(index, _)| index).collect();
     let mut indexes = 0..;

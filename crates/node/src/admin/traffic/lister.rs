@@ -1,14 +1,14 @@
 //! Lists the connections of this node or the cluster. Concurrent callers share one round of
 //! requests.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::{HashMap, spawn_blocking};
 use switchyard_registry::Registry;
 use tokio::sync::Mutex;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 

@@ -1,10 +1,11 @@
 //! Builds the rows of the connection listing, and merges those of several nodes. No I/O.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use switchyard_listener::BlockReason;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
@@ -244,7 +245,7 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
         .extract_if(.., |row| row.kind() == RowKind::Departure)
         .collect();
     // A connector reports to every node.
-    let mut reports = HashSet::new();
+    let mut reports = HashSet::default();
     rows.retain(|row| {
         row.kind() != RowKind::Connector
             || reports.insert([&row.name, &row.address, &row.why].map(String::clone))

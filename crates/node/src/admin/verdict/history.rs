@@ -1,7 +1,8 @@
 //! What a domain's events say about its instances.
 
-use std::collections::{HashMap, HashSet};
 use std::time::Duration;
+
+use switchyard_listener::internal::system::{HashMap, HashSet};
 
 use super::ending::EndKind;
 use crate::events::EventKind;
@@ -37,7 +38,8 @@ pub(crate) struct InstanceEnd {
 impl History {
     /// `events` are those of one domain, oldest first.
     pub(crate) fn new(events: &[Event], now_ms: u64) -> Self {
-        let (mut history, mut new, mut ends) = (Self::default(), HashSet::new(), HashMap::new());
+        let (mut history, mut new, mut ends) =
+            (Self::default(), HashSet::default(), HashMap::default());
         for event in events {
             let age = Duration::from_millis(now_ms.saturating_sub(event.time_ms));
             if let Some(kind) = event.end_kind() {

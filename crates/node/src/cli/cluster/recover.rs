@@ -7,12 +7,14 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, bail, ensure};
+use switchyard_listener::internal::system;
 use switchyard_registry::Recovery;
 
 use crate::cli::api_client::block_on;
 use crate::cli::args::RecoverArgs;
 use crate::cli::exit::CommandError;
 use crate::cli::output::{paragraph, print};
+use crate::process::print_stderr;
 use crate::tls::expiry::CertificateFile;
 use crate::{config, serve};
 
@@ -30,7 +32,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
                 "{node} is already the only node of its cluster: start it\n"
             ));
         }
-        eprint!("{}", warning(node, &recovery));
+        print_stderr(&warning(node, &recovery));
         if !args.yes {
             confirm()?;
         }
@@ -45,7 +47,10 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
 /// Rejects recovery if a cluster certificate has expired, because that alone makes all other nodes
 /// look lost.
 fn check_certificates(files: &[CertificateFile]) -> anyhow::Result<()> {
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let now = system::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
     for it in files.iter().filter(|it| it.key.starts_with("cluster.")) {
         ensure!(
             it.days_left(now).is_some(),
@@ -93,11 +98,11 @@ fn warning(node: &str, recovery: &Recovery) -> String {
 }
 
 fn confirm() -> anyhow::Result<()> {
-    eprint!("Type \"yes\" to continue: ");
+    print_stderr("Type \"yes\" to continue: ");
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);
     if read.context("cannot read the answer")? == 0 {
-        eprintln!();
+        print_stderr("\n");
     }
     ensure!(
         answer.trim().eq_ignore_ascii_case("yes"),

@@ -1,8 +1,9 @@
 //! The text output of `switchyard components`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::registry_api::Component;
 
 use crate::admin::traffic::proto::Connection;

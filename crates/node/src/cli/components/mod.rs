@@ -24,6 +24,7 @@ use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DrainInstanceRequest,
     Queue, WaitingResponse,
 };
+use crate::process::stderr_line;
 use history::DomainHistory;
 
 /// Lists the registered components of the cluster, or runs a subcommand.
@@ -57,7 +58,8 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
         let (waiting, traffic, history) =
             tokio::join!(waiting, traffic, DomainHistory::fetch(&client, args));
         // The list is still useful without statistics, which an older node does not provide.
-        let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no statistics: {error}"));
+        let traffic =
+            traffic.inspect_err(|error| stderr_line!("switchyard: no statistics: {error}"));
         Ok((listing, waiting?, traffic.unwrap_or_default(), history))
     })?;
     traffic.connections.retain(|it| {

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use sd_notify::NotifyState;
+use switchyard_listener::internal::system::{TcpListener, simulator};
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::server_name;
-use switchyard_listener::{Connector, ConnectorConfig, Domain, NodeAddress, SecretSource};
-use tokio::net::TcpListener;
+use switchyard_listener::{Connector, ConnectorConfig, Domain, NodeAddress, Program, SecretSource};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +32,7 @@ use self::signals::ForwardedSignals;
 use super::exit::CommandError;
 use crate::admin::http::HttpServer;
 use crate::config::{HostPort, LogFormat, read_secret_file};
+use crate::process::{ProcessRuntime, notify_service_manager};
 use crate::serve::{Signals, raise_file_limit, send_keep_alives};
 use crate::tls::CaFile;
 use crate::{allocator, logging};
@@ -41,7 +42,7 @@ const CANNOT_EXECUTE: i32 = 127;
 const MAX_HTTP_CONNECTIONS: usize = 8;
 
 /// Arguments of `connect`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ConnectArgs {
     /// IP address and port for components
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:5347", value_parser = parse_listen)]
@@ -150,11 +151,10 @@ pub(super) fn check_nodes(args: &ConnectArgs) -> Result<(), CommandError> {
 }
 
 fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> Result<(), CommandError> {
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.context("cannot start the runtime")?;
+    let runtime = ProcessRuntime::start(&mut Builder::new_current_thread())?;
     let served = runtime.block_on(task);
     // A DNS lookup may still be blocked.
-    runtime.shutdown_background();
+    runtime.shut_down(Duration::ZERO);
     Ok(served?)
 }
 
@@ -176,7 +176,7 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
         None => None,
     };
     let command = args.domain.clone().map(|domain| {
-        let group = ProcessGroup::new(args.command.clone(), forwarded);
+        let group = program(args, &domain, forwarded);
         group.map(|group| (domain, group))
     });
     let command = command.transpose().context("cannot start the watchdog")?;
@@ -185,7 +185,7 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
         address = %connector.local_addr().unwrap_or(listen), version = %crate::version::VERSION,
         "Listening for components"
     );
-    let _without_systemd = sd_notify::notify(&[NotifyState::Ready]);
+    let _without_systemd = notify_service_manager(&[NotifyState::Ready]);
     let stop = CancellationToken::new();
     let (status, checks) = (connector.status(), connector.checks(args.domain.clone()));
     let monitoring = async {
@@ -211,6 +211,26 @@ async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()
         never = checks => match never {},
         never = send_keep_alives() => match never {},
     }
+}
+
+/// Prepares to run the command, and starts its watchdog.
+fn program(
+    args: &ConnectArgs,
+    domain: &Domain,
+    forwarded: ForwardedSignals,
+) -> std::io::Result<Box<dyn Program>> {
+    let command = args.command.clone();
+    let Some(simulator) = simulator() else {
+        return Ok(Box::new(ProcessGroup::new(command, forwarded)?));
+    };
+    let (args, domain) = (args.clone(), domain.clone());
+    let release = move |token: &str| {
+        let _lease_runs_out = block_on(async {
+            watchdog::release(configure(&args)?, &domain, token.to_owned()).await;
+            Ok(())
+        });
+    };
+    Ok(simulator.program(&command, Arc::new(release)))
 }
 
 async fn bind_http(address: SocketAddr) -> anyhow::Result<HttpServer> {

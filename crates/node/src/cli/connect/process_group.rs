@@ -11,13 +11,13 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use switchyard_listener::internal::boot_time;
 use switchyard_listener::{Program, ProgramEvent};
-use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::helper::Helper;
 use super::signals::ForwardedSignals;
 use super::watchdog::{KillOrder, Watchdog};
 use super::{executable, members};
+use crate::process::SignalReceiver;
 
 /// The group is polled, because no signal reports the exit of a process that is not the connector's
 /// child.
@@ -31,7 +31,7 @@ pub(super) struct ProcessGroup {
     order: KillOrder,
     /// The time in `order`, as the supervisor gave it.
     kill_at: Option<Instant>,
-    children: unix::Signal,
+    children: SignalReceiver,
     forwarded: ForwardedSignals,
     ticks: Interval,
 }
@@ -57,7 +57,7 @@ impl ProcessGroup {
         Ok(Self {
             command,
             run: None,
-            children: unix::signal(SignalKind::child())?,
+            children: SignalReceiver::install(Signal::CHILD)?,
             forwarded,
             watchdog: Some(Watchdog::start()?),
             order: KillOrder::default(),
@@ -148,7 +148,7 @@ impl Program for ProcessGroup {
                 let _best_effort = kill_process(run.leader, signal);
             }
         }
-        while let Poll::Ready(Some(())) = self.children.poll_recv(cx) {
+        while self.children.poll_recv(cx).is_ready() {
             if let Some(status) = self.reap() {
                 return Poll::Ready(ProgramEvent::Exited(status));
             }

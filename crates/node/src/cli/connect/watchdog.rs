@@ -159,8 +159,13 @@ async fn execute(
     if let Some(token) = order.token.clone()
         && let Some(config) = configure()
     {
-        let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;
+        release(config, domain, token).await;
     }
+}
+
+/// Tells a node that the command of the instance with `token` is gone.
+pub(super) async fn release(config: ConnectorConfig, domain: &Domain, token: String) {
+    let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;
 }
 
 /// Succeeds once all processes of the group have exited.

@@ -18,6 +18,9 @@ pub(super) fn main_command() -> Option<CliCommand> {
 fn command_lines() -> Vec<Vec<String>> {
     use std::fs::read_link;
 
+    if crate::process::is_simulated() {
+        return Vec::new();
+    }
     let own = read_link("/proc/self/ns/mnt").ok();
     let all = procfs::process::all_processes().into_iter().flatten();
     let mut found: Vec<_> = all

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use switchyard_listener::Domain;
+use switchyard_listener::internal::system::TcpStream;
 use switchyard_listener::tls::{TrustAnchors, provider, server_name};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;

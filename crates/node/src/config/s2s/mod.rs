@@ -8,9 +8,9 @@ mod listener;
 mod outgoing;
 mod policy;
 
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash};
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::tls::rustls::pki_types::UnixTime;
 use switchyard_listener::tls::{CertificateChain, Certificates};
 use switchyard_listener::{DialbackSecret, Secret};
@@ -96,7 +96,7 @@ fn mark_superseded<'a>(files: impl Iterator<Item = &'a mut ReferencedFile>) {
     });
     let parsed: Vec<_> = parsed.collect();
     let now = UnixTime::now();
-    let mut covered_until = HashMap::<String, u64>::new();
+    let mut covered_until = HashMap::<String, u64>::default();
     for (_, names, validity) in parsed
         .iter()
         .filter(|(.., validity)| validity.includes(now))

@@ -1,9 +1,9 @@
 //! `[s2s.outgoing]`: outbound federation. Uplinks reuse its `tls` table.
 
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash};
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::tls::{
     CertificatePolicy, Certificates, CipherSuites, DialTls, Identity, RevocationLists, ServerProof,
     TlsMode, TrustAnchors,
@@ -65,7 +65,7 @@ pub(super) fn read(
         policy: FederationPolicy::default(),
         shared: None,
         certificates: Certificates::default(),
-        addresses: HashMap::new(),
+        addresses: HashMap::default(),
         port: 5269,
         ip_versions: vec![4, 6],
         connection_timeout: Duration::from_secs(10),

@@ -1,8 +1,8 @@
 //! Exponential backoff for connections that keep replacing each other.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::DomainKey;
 use tokio::time::Instant;
 

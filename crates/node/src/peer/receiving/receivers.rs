@@ -1,10 +1,11 @@
 //! Receive state for each sender: ordering, duplicate detection and the fencing of old streams.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Receipt, ReceiptSink, Timestamp};
 use switchyard_registry::{Incarnation, NodeId};
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use switchyard_listener::internal::system::{OwnedWriteHalf, TcpStream};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::io::ReaderStream;

@@ -2,7 +2,7 @@
 //!
 //! Decides when a stream reports to its sender, so that one acknowledgement covers many stanzas.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, select};
 use futures::stream::{FuturesUnordered, StreamExt, unfold};
 use futures::{FutureExt, Stream, stream};
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::{ReceiptSink, WhenWoken};
 use switchyard_registry::{Caller, Incarnation, NodeId, PeerGate};
 use tokio::sync::watch;
@@ -221,7 +222,7 @@ impl InboundLinkStream {
             settlements,
             stream,
             responses: VecDeque::from([response(Frame::Welcome(welcome))]),
-            congested: HashSet::new(),
+            congested: HashSet::default(),
             relieved: FuturesUnordered::new(),
             schedule: AckSchedule::default(),
             timer: Box::pin(sleep(Duration::ZERO)),

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use hyper::rt::Executor;
 use switchyard_listener::WhenWoken;
+use switchyard_listener::internal::system;
 use switchyard_registry::{Connector, Dialer, Incarnation};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -73,7 +74,8 @@ impl LinkDriver {
             .with_max_delay(timings.backoff_max / 2)
             .without_max_times()
             .with_jitter();
-        let mut backoff = delays.build();
+        let new_backoff = || delays.with_jitter_seed(system::random()).build();
+        let mut backoff = new_backoff();
         let mut has_warned = false;
         let mut ended_at = None;
         let (mut via, mut relay_attempts) = (None, 0);
@@ -90,7 +92,7 @@ impl LinkDriver {
                 let (interval, timeout) = timings.keepalive;
                 self.note_contact(
                     ended_at
-                        .insert(SystemTime::now())
+                        .insert(system::now())
                         .checked_sub(interval + timeout),
                 );
             } else if let Some(at) = ended_at.take().filter(|_| error.has_response()) {
@@ -102,7 +104,7 @@ impl LinkDriver {
             let recovery = error.recovery();
             // A stream that ends in a sequence violation does not reset the backoff.
             if was_open && recovery != LinkRecovery::ResetSession {
-                backoff = delays.build();
+                backoff = new_backoff();
                 has_warned = false;
             }
             // Alternate with direct attempts, since the direct path may have recovered.

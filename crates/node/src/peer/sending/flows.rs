@@ -1,9 +1,9 @@
 //! Flow control for each destination within a link.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use slab::Slab;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::{Name, RegistrationId};
 use tokio::time::Instant;
 
@@ -56,9 +56,9 @@ impl Flows {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             flows: Slab::new(),
-            names: HashMap::new(),
+            names: HashMap::default(),
             limit,
-            congested: HashMap::new(),
+            congested: HashMap::default(),
             relieved: Vec::new(),
         }
     }

@@ -1,7 +1,6 @@
 //! The shared handle of an outgoing link, which adds locking, wake-ups and statistics to
 //! [`LinkState`].
 
-use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -9,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use strum::VariantArray;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Backlog, Meter, Outbox, Timestamp};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;

@@ -1,11 +1,11 @@
 //! The state of replayed joins: their attempts, and what the instance has sent meanwhile.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use bytes::Bytes;
 use memchr::memmem;
+use switchyard_listener::internal::system::{HashMap, RandomState};
 use switchyard_listener::{Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 

@@ -4,10 +4,10 @@
 //! biboumi discards a message without an error if it arrives while the IRC connection is still
 //! opening.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use memchr::memmem;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
 

@@ -3,7 +3,9 @@
 //! A replayed join makes biboumi connect to IRC. From then on it takes private messages, and loses
 //! them until the IRC server has admitted the user. Only an accepted join shows that it has.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
+
+use switchyard_listener::internal::system::HashMap;
 
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};

@@ -4,9 +4,10 @@
 //! follows the gaps and goes through the joins, but only the uplink's holder sends the checks, so
 //! that they continue after a handover.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashSet;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@
 //! has one, then every quorum has lost a member by the time of the newest, so that one is safe.
 //! Clocks cannot order files of the same revision, so those are merged.
 
-use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_registry::NodeId;
 
 use crate::rooms::proto::{Change, OfferResponse, SavedRecord};
@@ -90,7 +90,7 @@ pub(super) fn is_too_old<'a>(offers: impl Iterator<Item = &'a OfferResponse>, ti
 
 /// Keeps only the last change of each join.
 pub(super) fn latest_changes(mut changes: Vec<Change>) -> Vec<Change> {
-    let mut seen = HashSet::new();
+    let mut seen = HashSet::default();
     changes.reverse();
     changes.retain(|change| seen.insert((change.time, change.first_node)));
     changes.reverse();

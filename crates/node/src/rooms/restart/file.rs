@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use memchr::memmem;
 use prost::Message;
+use switchyard_listener::internal::system;
 use switchyard_registry::internal::replace_private_file;
 
 use crate::rooms::proto::SavedRecord;
@@ -23,6 +24,7 @@ const MARKER: &[u8] = b"\xff\xfeJ\xff";
 pub(super) fn write_stopped(path: &Path, mut body: Vec<u8>) -> io::Result<()> {
     let checksum = crc32fast::hash(&body).to_le_bytes();
     body.splice(..0, [STOPPED_FORMAT, &checksum].concat());
+    system::check_disk()?;
     replace_private_file(path, &body)
 }
 
@@ -30,6 +32,7 @@ pub(super) fn write_stopped(path: &Path, mut body: Vec<u8>) -> io::Result<()> {
 pub(super) fn write_running(path: &Path, body: Vec<u8>) -> io::Result<()> {
     let mut bytes = frame(body);
     bytes.splice(..0, RUNNING_FORMAT.iter().copied());
+    system::check_disk()?;
     replace_private_file(path, &bytes)
 }
 

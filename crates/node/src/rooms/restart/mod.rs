@@ -66,12 +66,16 @@ enum Origin {
 
 impl RecordKeeper {
     /// Reads the file in `data_dir`. Call it before the node joins.
-    pub(crate) fn open(replication: Replication, registry: Registry, data_dir: &Path) -> Self {
+    pub(crate) async fn open(
+        replication: Replication,
+        registry: Registry,
+        data_dir: &Path,
+    ) -> Self {
         let saver = RecordSaver::new(replication.clone(), registry.clone(), data_dir);
         Self {
             replication,
             registry,
-            phase: Arc::new(Mutex::new(RecordPhase::Starting(saver.load()))),
+            phase: Arc::new(Mutex::new(RecordPhase::Starting(saver.load().await))),
             saver: Arc::new(saver),
         }
     }

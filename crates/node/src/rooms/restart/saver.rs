@@ -5,12 +5,13 @@
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use prost::Message;
+use switchyard_listener::internal::system;
 use switchyard_registry::Registry;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::choice::latest_changes;
 use super::file;
 use super::writer::{ChangeSource, RecordWriter};
+use crate::process::spawn_disk_job;
 use crate::rooms::proto::{Change, SavedRecord};
 use crate::rooms::replication::{REQUEST_BYTES, Replication};
 
@@ -48,7 +50,7 @@ impl RecordSaver {
     }
 
     /// Reads the file, and keeps it valid for the incarnation that this node is about to begin.
-    pub(super) fn load(&self) -> Option<SavedRecord> {
+    pub(super) async fn load(&self) -> Option<SavedRecord> {
         let mut saved = file::read(&self.path).unwrap_or_else(|error| {
             self.warn_unused(&error.to_string());
             None
@@ -63,22 +65,14 @@ impl RecordSaver {
             return None;
         };
         (saved.boot, saved.changes) = (boot + 1, latest_changes(saved.changes));
-        self.report(self.renew(saved.encode_to_vec()));
+        self.report(self.renew(saved.encode_to_vec()).await);
         Some(saved)
     }
 
-    fn renew(&self, body: Vec<u8>) -> io::Result<()> {
-        let turn = Arc::clone(&self.writer)
-            .try_lock_owned()
-            .map_err(io::Error::other)?;
-        let (path, (done, result)) = (self.path.clone(), mpsc::channel());
-        spawn(move || {
-            let _timed_out = done.send(file::write_running(&path, body));
-            drop(turn);
-        })?;
-        result
-            .recv_timeout(WRITE_TIMEOUT)
-            .map_err(io::Error::other)?
+    async fn renew(&self, body: Vec<u8>) -> io::Result<()> {
+        let path = self.path.clone();
+        let writing = self.write(move |_| file::write_running(&path, body));
+        timeout(WRITE_TIMEOUT, writing).await?
     }
 
     pub(super) fn start_at(&self, revision: u64) {
@@ -175,7 +169,7 @@ impl RecordSaver {
     ) -> io::Result<()> {
         let mut writer = Arc::clone(&self.writer).lock_owned().await;
         let (done, result) = oneshot::channel();
-        spawn(move || drop(done.send(job(&mut writer))))?;
+        spawn_disk_job(file::NAME, move || drop(done.send(job(&mut writer))))?;
         result.await.map_err(io::Error::other)?
     }
 
@@ -241,15 +235,10 @@ impl ChangeSource for Replication {
     }
 }
 
-fn spawn(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    thread::Builder::new()
-        .name(file::NAME.to_owned())
-        .spawn(job)
-        .map(drop)
-}
-
 /// Microseconds since 1970.
 pub(super) fn wall_clock() -> u64 {
-    let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let time = system::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use prost::Message;
+use switchyard_listener::internal::system;
 use tokio::time::Instant;
 
 use super::file;
@@ -142,6 +143,7 @@ impl RecordWriter {
 
 /// `None` after a failure, which may leave part of a frame, and if `file` was deleted or replaced.
 fn append(mut file: File, body: Vec<u8>) -> Option<File> {
+    system::check_disk().ok()?;
     file.write_all(&file::frame(body)).ok()?;
     file.sync_data().ok()?;
     (file.metadata().ok()?.nlink() > 0).then_some(file)

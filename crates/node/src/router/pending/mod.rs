@@ -5,12 +5,12 @@ mod queue;
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, OutboxAccount, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -468,7 +468,7 @@ impl PendingQueues {
 
     /// A snapshot for each domain, the largest queue first.
     pub(crate) fn queues(&self) -> Vec<QueueStatus> {
-        let mut domains: HashMap<Domain, QueueStatus> = HashMap::new();
+        let mut domains: HashMap<Domain, QueueStatus> = HashMap::default();
         for (key, queue) in &self.inner.lock().queues {
             let domain = domains.entry(key.domain.clone());
             let waiting = domain.or_insert_with(|| QueueStatus {

@@ -1,9 +1,10 @@
 //! One pending queue, with an ordered lane for each sender.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -50,7 +51,7 @@ impl Queue {
     pub(super) fn new() -> Self {
         Self {
             since: Instant::now(),
-            lanes: HashMap::new(),
+            lanes: HashMap::default(),
             turns: VecDeque::new(),
             bytes: 0,
             stanzas: 0,
@@ -127,7 +128,9 @@ impl Queue {
 
     /// The bytes and the name of the connection that has the most queued.
     pub(super) fn largest_sender(&self) -> Option<(usize, String)> {
-        let lane = self.lanes.values().max_by_key(|lane| lane.bytes)?;
+        // The order of the map depends on addresses, so it must not break a tie.
+        let lanes = self.turns.iter().filter_map(|sender| self.lane(*sender));
+        let lane = lanes.max_by_key(|lane| lane.bytes)?;
         Some((lane.bytes, lane.sender()?.to_owned()))
     }
 

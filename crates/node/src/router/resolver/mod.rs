@@ -5,13 +5,13 @@ mod domains;
 mod outbound;
 mod targets;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::{Domain, Sender};
 use switchyard_registry::Listing;
 use tokio::time::Instant;

@@ -1,10 +1,10 @@
 //! The routes that one connection uses, the stanzas it is coalescing for each, and the runs of
 //! adjacent stanzas that share one.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid::domain_of;
 use switchyard_listener::{Domain, Stanza, filter, jid};
 
@@ -47,7 +47,7 @@ impl RouteCache {
     pub(super) fn new(on_node: Arc<AtomicUsize>) -> Self {
         Self {
             entries: Vec::new(),
-            names: HashMap::new(),
+            names: HashMap::default(),
             on_node,
         }
     }

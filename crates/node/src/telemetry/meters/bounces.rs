@@ -1,8 +1,8 @@
 //! Counts recently undelivered stanzas by destination domain.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Domain, Meter};
 use tokio::time::Instant;
 

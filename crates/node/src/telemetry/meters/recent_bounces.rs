@@ -1,9 +1,9 @@
 //! The latest undelivered stanzas from and to each domain, without their content (contract A5).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::SystemTime;
 
+use switchyard_listener::internal::system::{self, HashMap};
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Span, Stanza, StanzaCondition};
 
@@ -51,7 +51,7 @@ impl BounceReason<'_> {
             printable(&unescape_attribute(value), max_chars)
         };
         Arc::new(Bounce {
-            time_ms: unix_millis(SystemTime::now()),
+            time_ms: unix_millis(system::now()),
             node: String::new(),
             stanza: text(Some(stanza.name), MAX_ATTRIBUTE_CHARS),
             from: text(stanza.from, MAX_ADDRESS_CHARS),

@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Metric, Registry};
 
 use super::process::ProcessCollector;
+use crate::process::is_simulated;
 use crate::version::{COMMIT, VERSION};
 
 /// Names and values of the labels of one sample.
@@ -45,7 +46,9 @@ impl MetricsRegistry {
     /// Creates a registry with only the build and process metrics.
     pub(crate) fn new() -> Self {
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(ProcessCollector));
+        if !is_simulated() {
+            registry.register_collector(Box::new(ProcessCollector));
+        }
         let mut metrics = Self { registry };
         metrics.collect(|scrape| {
             // A gauge: in OpenMetrics, an info metric would have the same family name as

@@ -1,7 +1,6 @@
 //! The active traces of a node, with their limits on memory and CPU time (contract G3).
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
@@ -9,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use memchr::{memchr, memmem};
 use parking_lot::{Mutex, RwLock};
+use switchyard_listener::internal::system::{self, HashMap, RandomState};
 use switchyard_listener::{Delivery, Stanza, jid};
 use tokio::time::Instant;
 
@@ -116,7 +116,7 @@ impl Tracer {
     #[inline]
     pub(crate) fn record(&self, run: &[u8], count: u32, event: impl Fn() -> TraceEvent) {
         if self.is_on() && count > 0 {
-            self.search(SystemTime::now(), TracedRun::Whole(run, count), &event);
+            self.search(system::now(), TracedRun::Whole(run, count), &event);
         }
     }
 
@@ -129,11 +129,7 @@ impl Tracer {
         event: impl Fn() -> TraceEvent,
     ) {
         if self.is_on() {
-            self.search(
-                SystemTime::now(),
-                TracedRun::Framed(buffer, stanzas),
-                &event,
-            );
+            self.search(system::now(), TracedRun::Framed(buffer, stanzas), &event);
         }
     }
 
@@ -146,7 +142,7 @@ impl Tracer {
             bytes: delivery.bytes.clone(),
             count: delivery.count,
             stanzas: known.map(<[_]>::to_vec),
-            time: SystemTime::now(),
+            time: system::now(),
         }))
     }
 

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use switchyard_listener::Secret;
+use switchyard_listener::internal::system;
 use switchyard_listener::tls::rustls::DistinguishedName;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
 use switchyard_registry::certificate_has_name;
@@ -23,6 +24,7 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::ca::{CertificateAuthority, LOCAL_HOSTS, Subject};
+use crate::process::is_simulated;
 
 /// Any client of the peer port sees a certificate, and can test guesses against it offline.
 const MIN_CHARS: usize = 32;
@@ -61,7 +63,7 @@ impl ClusterSecret {
     /// The text of a new secret: 256 random bits in hexadecimal.
     pub(crate) fn generate() -> anyhow::Result<String> {
         let mut bytes = [0; 32];
-        getrandom::fill(&mut bytes)
+        system::fill_random(&mut bytes)
             .context("cannot get random numbers from the operating system")?;
         Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
     }
@@ -149,7 +151,11 @@ impl ClusterCa {
         subject: &Subject<'_>,
         validity: Range<SystemTime>,
     ) -> anyhow::Result<Identity> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        // The length of an ECDSA signature is random, which would change a simulated run.
+        let key = KeyPair::generate_for(match is_simulated() {
+            true => &PKCS_ED25519,
+            false => &PKCS_ECDSA_P256_SHA256,
+        })?;
         let chain = self.issuer.issue(subject, &key, validity)? + &self.cross_certificate;
         Ok(Identity::new(
             CertificateChain::from_pem(chain.as_bytes())?,

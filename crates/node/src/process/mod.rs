@@ -1,0 +1,38 @@
+//! What differs between a real process and a simulated one, beyond the listener's `system` module.
+//!
+//! Owns runtimes and threads, signals, standard output and error, and the registry's access to the
+//! system. Calls `task`. Start at `runtime.rs`.
+
+mod network;
+mod registry;
+mod runtime;
+mod sharded_map;
+mod signals;
+mod stdio;
+
+use std::io;
+
+use sd_notify::NotifyState;
+use switchyard_listener::internal::system::simulator;
+
+pub(crate) use self::network::{PlainDialer, simulated_addresses, with_repeatable_date};
+pub(crate) use self::registry::open_registry;
+pub(crate) use self::runtime::{ProcessRuntime, run_on_own_thread, spawn_disk_job};
+pub(crate) use self::sharded_map::ShardedMap;
+pub(crate) use self::signals::SignalReceiver;
+pub(crate) use self::stdio::{
+    install_logger, print_stderr, print_usage, stderr_line, write_stdout,
+};
+
+/// A simulated process shares its OS process with others, so it must leave that one's state alone.
+pub(crate) fn is_simulated() -> bool {
+    simulator().is_some()
+}
+
+/// Sends `states` to systemd, if it has started this process.
+pub(crate) fn notify_service_manager(states: &[NotifyState<'_>]) -> io::Result<()> {
+    match is_simulated() {
+        true => Ok(()),
+        false => sd_notify::notify(states),
+    }
+}
