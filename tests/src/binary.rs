@@ -16,6 +16,10 @@ use anyhow::{Context, Result, bail, ensure};
 /// When it does not exist or does not compile.
 pub fn switchyard() -> Result<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    if crate::simulation::is_active() {
+        // Only [`crate::os::Child`] can start this.
+        return Ok(Path::new("/simulated/switchyard"));
+    }
     match BINARY.get_or_init(|| find_or_build().map_err(|error| format!("{error:#}"))) {
         Ok(path) => Ok(path),
         Err(error) => bail!("{error}"),

@@ -1,13 +1,15 @@
 //! Runs the command line of the binary under test.
 
 use std::ffi::OsStr;
-use std::io::Read;
-use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use tempfile::NamedTempFile;
+
+use crate::os::{Child, Instant, thread};
 
 /// The result of a command.
 #[derive(Debug)]
@@ -28,21 +30,20 @@ const LIMIT: Duration = Duration::from_secs(60);
 ///
 /// When it does not start, or has to be killed because it does not end.
 pub fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<Output> {
-    let mut child = Command::new(crate::switchyard()?)
+    let (stdout, stderr) = (NamedTempFile::new()?, NamedTempFile::new()?);
+    let mut command = Command::new(crate::switchyard()?);
+    command
         .args(arguments)
         .env_remove("SWITCHYARD_API")
         .env_remove("RUST_LOG")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("the binary does not start")?;
-    let stdout = drain(child.stdout.take());
-    let stderr = drain(child.stderr.take());
-    let code = wait(&mut child);
-    let (Ok(stdout), Ok(stderr)) = (stdout.join(), stderr.join()) else {
-        bail!("a reader of the command's output panicked");
-    };
+        .stdin(Stdio::null());
+    let code = wait(Child::spawn(
+        "operator",
+        &mut command,
+        stdout.reopen()?,
+        stderr.reopen()?,
+    )?);
+    let (stdout, stderr) = (fs::read_to_string(stdout)?, fs::read_to_string(stderr)?);
     let code = code.with_context(|| format!("{stdout}{stderr}"))?;
     Ok(Output {
         code,
@@ -73,26 +74,13 @@ pub fn json<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<V
     value.with_context(|| format!("no JSON: {}", output.stdout))
 }
 
-fn drain(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> {
-    thread::spawn(move || {
-        let mut bytes = Vec::new();
-        if let Some(mut pipe) = pipe {
-            // Keep what was read before an error.
-            let _ = pipe.read_to_end(&mut bytes);
-        }
-        String::from_utf8_lossy(&bytes).into_owned()
-    })
-}
-
-fn wait(child: &mut Child) -> Result<i32> {
+fn wait(mut child: Child) -> Result<i32> {
     let deadline = Instant::now() + LIMIT;
     loop {
         if let Some(status) = child.try_wait()? {
             return status.code().context("ended by a signal");
         }
         if Instant::now() >= deadline {
-            child.kill()?;
-            child.wait()?;
             bail!("still running after {LIMIT:?}");
         }
         thread::sleep(Duration::from_millis(5));

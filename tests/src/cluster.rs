@@ -172,6 +172,10 @@ impl Cluster {
     }
 
     fn show_logs(&self) {
+        // A simulation prints its history, which has them in order.
+        if crate::simulation::is_active() {
+            return;
+        }
         for node in &self.nodes {
             eprintln!(
                 "--- the end of the log of {}\n{}",

@@ -1,15 +1,15 @@
 //! A blocking XEP-0114 client.
 
 use std::io::{ErrorKind, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
+use crate::os::{Instant, TcpStream, thread};
 use crate::{Element, History, SECRET, StreamReader, TIMEOUT, eventually};
 
 /// An XEP-0114 component on a raw socket. It sends exactly the bytes that it is given.
@@ -81,10 +81,14 @@ impl Component {
     ///
     /// As [`Self::connect`].
     pub fn connect_from(host: u8, address: SocketAddr, domain: &str) -> Result<Self> {
+        ensure!(
+            !crate::simulation::is_active(),
+            "source addresses are not simulated"
+        );
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into())?;
         socket.connect_timeout(&address.into(), TIMEOUT)?;
-        Self::open_on(socket.into(), domain, "")?.authenticate(SECRET)
+        Self::open_on(std::net::TcpStream::from(socket).into(), domain, "")?.authenticate(SECRET)
     }
 
     fn open_on(socket: TcpStream, domain: &str, attributes: &str) -> Result<Handshaking> {

@@ -1,15 +1,18 @@
 //! Polling with a deadline.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
+
+use crate::os::{Instant, thread};
+use crate::simulation;
 
 /// The default timeout for something that normally takes milliseconds. It is generous so that a
 /// busy machine does not fail a test.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 const INTERVAL: Duration = Duration::from_millis(10);
+const MAX_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Polls `condition` until it succeeds.
 ///
@@ -21,12 +24,17 @@ pub fn eventually<T>(
     timeout: Duration,
     mut condition: impl FnMut() -> Result<T>,
 ) -> Result<T> {
-    let deadline = Instant::now() + timeout;
+    let start = Instant::now();
+    let deadline = start + timeout;
     loop {
         match condition() {
             Ok(value) => return Ok(value),
             Err(error) if Instant::now() >= deadline => {
                 bail!("waited {timeout:?} in vain for {what}: {error:#}")
+            }
+            // Polling would otherwise take most of the real time of a simulated wait.
+            Err(_) if simulation::is_active() => {
+                thread::sleep((start.elapsed() / 8).clamp(INTERVAL, MAX_INTERVAL))
             }
             Err(_) => thread::sleep(INTERVAL),
         }

@@ -1,11 +1,11 @@
 //! The faults that `siege` and the chaos tests inject into nodes and links, and the log of when they did.
 
 use std::ops::RangeInclusive;
-use std::time::Instant;
 
 use anyhow::Result;
 use parking_lot::Mutex;
 
+use crate::os::Instant;
 use crate::{Cluster, Cut};
 
 /// Milliseconds since a [`FaultLog`] was made.

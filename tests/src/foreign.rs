@@ -1,13 +1,13 @@
 //! Mock remote servers with configurable behaviour, for inbound and outbound federation streams.
 
 use std::io::{Write, copy, sink};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::os::mpsc::{Receiver, Sender, channel};
+use crate::os::{TcpListener, TcpStream, thread};
 use crate::{Element, StreamReader, TIMEOUT};
 
 /// A mock remote server without TLS. It records the stanzas that it receives, and verifies its own

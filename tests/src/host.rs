@@ -1,17 +1,16 @@
 //! A mock XMPP server for uplinks.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
+use crate::os::mpsc::{Receiver, Sender, channel};
+use crate::os::{Mutex, TcpListener, TcpStream, thread};
 use crate::{Element, SECRET, StreamReader, TIMEOUT, eventually};
 
 /// A mock XMPP server that accepts components, as strict as Prosody: it refuses a second connection
@@ -72,7 +71,7 @@ struct State {
     /// Sent to each component after its handshake.
     greeting: String,
     /// Oldest first. Never an empty list.
-    connected: Mutex<HashMap<String, Vec<Arc<TcpStream>>>>,
+    connected: Mutex<BTreeMap<String, Vec<Arc<TcpStream>>>>,
     /// The number of connections accepted so far.
     accepted: Mutex<u64>,
     /// The conditions of the stream errors that components have caused.
@@ -213,7 +212,10 @@ impl Host {
     ///
     /// When that fails.
     pub fn hang_up(&self) -> Result<()> {
-        for socket in self.state.connected.lock().drain().flat_map(|(_, all)| all) {
+        for socket in std::mem::take(&mut *self.state.connected.lock())
+            .into_values()
+            .flatten()
+        {
             socket.shutdown(Shutdown::Both)?;
         }
         Ok(())

@@ -1,10 +1,12 @@
 //! A minimal HTTP client.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+
+use crate::os::TcpStream;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

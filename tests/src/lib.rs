@@ -15,8 +15,8 @@
 //!   accounts for every stanza.
 //!
 //! Apart from the async helpers, the fixtures use only threads, blocking sockets and deadlines, so
-//! they share no code with what they test. Every wait is bounded, and every process ends with its
-//! fixture.
+//! they share no protocol code with what they test. They get those from [`os`], and therefore also
+//! work in a [`simulation`]. Every wait is bounded, and every process ends with its fixture.
 
 mod authority;
 mod binary;
@@ -37,7 +37,9 @@ mod intruder;
 mod links;
 mod node;
 mod node_config;
+pub mod os;
 mod ports;
+pub mod simulation;
 mod skipped;
 mod small_disk;
 mod socket_owner;

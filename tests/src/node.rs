@@ -1,18 +1,21 @@
 //! One node process and its files.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::{Component, ConfigText, Listener, NodeConfig, TIMEOUT, cli, eventually, http};
+use crate::os::{self, Child};
+use crate::{
+    Component, ConfigText, Listener, NodeConfig, TIMEOUT, cli, eventually, http, simulation,
+};
 
 /// Lines of a node's log that are shown when a test fails.
 const TAIL: usize = 60;
@@ -115,10 +118,7 @@ impl Node {
             .create(true)
             .append(true)
             .open(&self.log_file)?;
-        let child = self
-            .command(log)?
-            .spawn()
-            .context("the binary does not start")?;
+        let child = Child::spawn(self.name(), &mut self.command()?, log.try_clone()?, log)?;
         self.process_id.store(child.id(), Ordering::Relaxed);
         self.process = Some(child);
         Ok(())
@@ -156,7 +156,7 @@ impl Node {
         self.binary = Some(binary.to_owned());
     }
 
-    fn command(&self, log: File) -> Result<Command> {
+    fn command(&self) -> Result<Command> {
         let binary = self.binary.as_deref().unwrap_or(crate::switchyard()?);
         let mut command = match self.wrapper.split_first() {
             None => Command::new(binary),
@@ -171,9 +171,7 @@ impl Node {
             .args(["serve", "--exit-with-parent", "--config"])
             .arg(&self.config_file)
             .env_remove("RUST_LOG")
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
-            .stderr(log);
+            .stdin(Stdio::piped());
         Ok(command)
     }
 
@@ -202,7 +200,7 @@ impl Node {
 
     fn poll_exit(&mut self) -> Result<Option<ExitStatus>> {
         let process = self.process.as_mut().context("it does not run")?;
-        Ok(process.try_wait()?)
+        process.try_wait()
     }
 
     /// Waits until the process ends by itself.
@@ -220,11 +218,7 @@ impl Node {
     /// Ends the process at once, as `kill -9` does. Nothing happens if it does not run.
     pub fn kill(&mut self) {
         self.process_id.store(0, Ordering::Relaxed);
-        if let Some(mut process) = self.process.take() {
-            // It may have exited already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.process = None;
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -247,6 +241,9 @@ impl Node {
     /// When it does not run.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
+        if simulation::is_active() {
+            return Ok(());
+        }
         let threads = format!("/proc/{}/task", self.pid().context("it does not run")?);
         eventually("the process to stand still", TIMEOUT, || {
             for thread in fs::read_dir(&threads)? {
@@ -295,7 +292,7 @@ impl Node {
     /// When it does not run.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let process = self.process.as_ref().context("it does not run")?;
-        Ok(kill_process(Pid::from_child(process), signal)?)
+        os::signal(process.pid(), signal)
     }
 
     /// Runs `switchyard ARGUMENTS --json` against this node's API.

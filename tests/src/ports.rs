@@ -1,9 +1,11 @@
 //! Reserves loopback ports across test processes.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process;
 
 use anyhow::{Context, Result};
+
+use crate::os::TcpListener;
 
 /// Below the kernel's ephemeral range, so that a node's port stays free while the node is down.
 const FIRST: u16 = 20_000;
@@ -27,7 +29,10 @@ impl PortBlock {
     /// When none is free.
     pub fn reserve() -> Result<Self> {
         // Programs that run at the same time start their search at different places.
-        let start = (process::id().wrapping_mul(37) % u32::from(BLOCKS)) as u16;
+        let start = match crate::simulation::is_active() {
+            true => 0,
+            false => (process::id().wrapping_mul(37) % u32::from(BLOCKS)) as u16,
+        };
         (0..BLOCKS)
             .map(|i| FIRST + (start + i) % BLOCKS * BLOCK)
             .find_map(Self::try_reserve)

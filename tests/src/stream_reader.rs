@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read};
 use std::mem;
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rxml::error::EndOrError;
@@ -12,6 +11,7 @@ use rxml::parser::{Options, WithOptions};
 use rxml::{Event, Parse, Parser};
 
 use crate::Element;
+use crate::os::{Instant, TcpStream};
 
 const CHUNK: usize = 64 * 1024;
 
@@ -231,7 +231,7 @@ impl StreamReader {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
-    use std::net::TcpListener;
+    use crate::os::TcpListener;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! TLS for fixtures that speak plain text, and a probe for the certificate of a port.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 
 use crate::TIMEOUT;
+use crate::os::TcpStream;
 
 /// Accepts direct TLS on loopback and forwards the plain text to another port.
 #[derive(Debug)]

@@ -1,21 +1,29 @@
 //! Runs `switchyard trace` in the background.
 
-use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
+use std::cell::Cell;
+use std::fs;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tempfile::NamedTempFile;
 
-use crate::{Node, TIMEOUT};
+use crate::os::Child;
+use crate::{Node, TIMEOUT, eventually};
 
 /// A running `switchyard trace --json`, which is killed on drop.
 #[derive(Debug)]
 pub struct Trace {
-    process: Child,
-    steps: Receiver<String>,
-    stderr: Receiver<String>,
+    _process: Child,
+    steps: Lines,
+    stderr: Lines,
+}
+
+/// A growing file, and how many of its lines have been taken.
+#[derive(Debug)]
+struct Lines {
+    file: NamedTempFile,
+    taken: Cell<usize>,
 }
 
 impl Trace {
@@ -30,7 +38,8 @@ impl Trace {
             .iter()
             .map(|node| node.config().api.to_string())
             .collect();
-        let mut process = Command::new(crate::switchyard()?)
+        let mut command = Command::new(crate::switchyard()?);
+        command
             .args([
                 "trace",
                 "--json",
@@ -39,14 +48,17 @@ impl Trace {
                 "--api",
                 &api.join(","),
             ])
-            .args(options)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()?;
+            .args(options);
+        let (steps, stderr) = (Lines::new()?, Lines::new()?);
         let trace = Self {
-            steps: lines(process.stdout.take().context("no output")?),
-            stderr: lines(process.stderr.take().context("no output")?),
-            process,
+            _process: Child::spawn(
+                "operator",
+                &mut command,
+                steps.file.reopen()?,
+                stderr.file.reopen()?,
+            )?,
+            steps,
+            stderr,
         };
         let names: Vec<_> = nodes.iter().map(Node::name).collect();
         trace.wait_for(&format!("tracing on {};", names.join(", ")))?;
@@ -61,7 +73,7 @@ impl Trace {
     pub fn wait_for(&self, words: &str) -> Result<()> {
         let mut printed = String::new();
         while !printed.contains(words) {
-            let next = self.stderr.recv_timeout(TIMEOUT);
+            let next = self.stderr.next();
             printed += &next.with_context(|| format!("no {words:?} in {printed:?}"))?;
         }
         Ok(())
@@ -76,7 +88,7 @@ impl Trace {
     pub fn expect(&self, expected: &[&str]) -> Result<Vec<Value>> {
         let mut steps: Vec<Value> = Vec::new();
         for _ in expected {
-            let line = self.steps.recv_timeout(TIMEOUT);
+            let line = self.steps.next();
             steps.push(serde_json::from_str(
                 &line.with_context(|| format!("{expected:?}, but only {steps:#?}"))?,
             )?);
@@ -97,21 +109,23 @@ impl Trace {
     }
 }
 
-fn lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
-    let (sender, lines) = channel();
-    thread::spawn(move || {
-        BufReader::new(pipe)
-            .lines()
-            .map_while(Result::ok)
-            .try_for_each(|line| sender.send(line))
-    });
-    lines
-}
+impl Lines {
+    fn new() -> Result<Self> {
+        Ok(Self {
+            file: NamedTempFile::new()?,
+            taken: Cell::new(0),
+        })
+    }
 
-impl Drop for Trace {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+    fn next(&self) -> Result<String> {
+        eventually("a line", TIMEOUT, || {
+            let text = fs::read_to_string(&self.file)?;
+            let line = text.split_inclusive('\n').nth(self.taken.get());
+            let line = line
+                .and_then(|line| line.strip_suffix('\n'))
+                .context("none is complete")?;
+            self.taken.update(|taken| taken + 1);
+            Ok(line.to_owned())
+        })
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
+use crate::os::thread::{self, JoinHandle};
 use crate::{
     Component, ComponentReceiver, ComponentSender, Element, History, ReceiverStatus, TIMEOUT,
     eventually,

@@ -128,7 +128,7 @@ fn connect_many(node: &Node, name: &str, count: usize) -> Result<Vec<TcpStream>>
         let numbers = (thread..count).step_by(THREADS);
         let connected = numbers.map(|number| {
             let component = node.connect(&format!("{name}{number}.example"))?;
-            Ok((number, component.into_socket()))
+            Ok((number, component.into_socket().into_std()))
         });
         connected.collect::<Result<Vec<_>>>()
     };

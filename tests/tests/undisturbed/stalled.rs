@@ -72,7 +72,12 @@ fn start(nodes: usize) -> Result<Cluster> {
 }
 
 fn connect(node: &Node, end: &str, pairs: usize) -> Result<Vec<TcpStream>> {
-    let one = |pair| Ok(node.connect(&format!("{end}{pair}.example"))?.into_socket());
+    let one = |pair| {
+        Ok(node
+            .connect(&format!("{end}{pair}.example"))?
+            .into_socket()
+            .into_std())
+    };
     (0..pairs).map(one).collect()
 }
 

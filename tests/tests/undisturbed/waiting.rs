@@ -64,7 +64,7 @@ fn contract_d4_queued_stanzas_take_at_most_twice_their_bytes() -> Result<()> {
 /// Writes to the domains round-robin, so that consecutive stanzas never share a queue.
 fn send_to_all(sender: Component) -> Result<TcpStream> {
     let from = sender.domain().to_owned();
-    let mut socket = sender.into_socket();
+    let mut socket = sender.into_socket().into_std();
     let turn: String = (0..DOMAINS)
         .map(|domain| {
             let tag = format!("<message from='{from}' to='away{domain}.example'><body>");

@@ -11,7 +11,7 @@ pub(super) fn accept(listener: &TcpListener) -> Result<TcpStream> {
     listener.set_nonblocking(true)?;
     let (mut socket, _) = eventually("a component to connect", TIMEOUT, || Ok(listener.accept()?))?;
     socket.set_nodelay(true)?;
-    let mut reader = StreamReader::new(socket.try_clone()?);
+    let mut reader = StreamReader::new(socket.try_clone()?.into());
     let header = format!(
         "<stream:stream xmlns='jabber:component:accept' \
          xmlns:stream='http://etherx.jabber.org/streams' from='{}' id='load'>",
