@@ -1,0 +1,124 @@
+//! Check 3: no two commands run under `standby`, and no working component is ended.
+
+use std::time::Duration;
+
+use super::report::{Anomaly, Exemption, Report};
+use super::timeline::{FAILOVER, NEVER, Run, STEP, Span, Timeline};
+use crate::campaign::plan::{SECOND, TRAFFIC_START};
+use crate::campaign::record::{Event, Exit, Fault, Host};
+
+/// A command's lease outlasts a shorter loss of the quorum, including the election after it.
+const SHORT_OUTAGE: Duration = Duration::from_secs(4);
+const UPLINK_HOLD: Duration = Duration::from_secs(30);
+/// Contract J7.
+const MAX_CRASHES: usize = 3;
+
+pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
+    let setup = timeline.plan.setup;
+    for (id, run) in &timeline.runs {
+        if setup.has_connectors && setup.is_standby() {
+            for (other, _) in timeline
+                .runs
+                .range(..id)
+                .filter(|(_, earlier)| earlier.span.1 > run.span.0)
+            {
+                report.judge(
+                    Anomaly::new("two commands ran", run.span.0, (other, id)),
+                    &[],
+                );
+            }
+        }
+        if let Some(exit) = &run.exit
+            && was_working(timeline, run)
+        {
+            report.judge(
+                Anomaly::new("a working gateway was ended", run.span.1, (id, exit)),
+                &reasons_to_end(timeline, run),
+            );
+        }
+    }
+    check_crashes(timeline, report);
+    for (at, event) in timeline.entries {
+        if let Event::Exited(host) = event {
+            let is_full = timeline.any(Span::before(*at, STEP), |outage| {
+                (outage.host, outage.fault) == (*host, Fault::FullDisk)
+            });
+            report.judge(
+                Anomaly::new("a process exited", *at, host),
+                &[(is_full, "A3: a node exits if it cannot write its log")],
+            );
+        }
+    }
+    let runs = timeline
+        .runs
+        .values()
+        .filter(|run| run.connected < NEVER && run.span.1 > TRAFFIC_START);
+    report.verified("gateway runs", runs.count(), 1);
+}
+
+fn was_working(timeline: &Timeline<'_>, run: &Run) -> bool {
+    let was_hit = timeline.outages.iter().any(|outage| {
+        outage.host == run.host
+            && run.span.contains(outage.span.0)
+            && match outage.fault {
+                Fault::CutFrom(_) => false,
+                Fault::Frozen => outage.span.length() >= 8 * SECOND,
+                _ => true,
+            }
+    });
+    run.connected < NEVER && run.exit != Some(Exit::Poisoned) && !was_hit
+}
+
+fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
+    // A busy gateway sees the end of its stream late.
+    let end = timeline.busy.iter().rev().fold(run.span.1, |end, busy| {
+        if busy.overlaps(Span::before(end, STEP)) {
+            busy.0
+        } else {
+            end
+        }
+    });
+    let since = |time| Span(end.saturating_sub(time), run.span.1);
+    let lost_node = run.node.map(Host::Node).is_some_and(|node| {
+        timeline.any(since(FAILOVER), |outage| {
+            outage.host == node || outage.fault == Fault::CutFrom(node)
+        })
+    });
+    let gap = since(UPLINK_HOLD + FAILOVER);
+    let had_no_uplink = timeline.time_without_quorum(&[Host::Server], gap)
+        >= UPLINK_HOLD - 3 * SECOND
+        && timeline.uplinks.iter().any(|(_, open)| open.1 <= gap.1);
+    [
+        (
+            lost_node,
+            "S12, R5, R8: without a connector, a connection ends with its node",
+        ),
+        (
+            timeline.time_without_quorum(&[run.host], since(2 * FAILOVER)) >= SHORT_OUTAGE,
+            "C7, R6: it could not reach a quorum",
+        ),
+        (had_no_uplink, "U8: the uplink's hold ended"),
+    ]
+}
+
+/// The cluster must not keep crashing a gateway with one input.
+fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
+    let mut counted = 0;
+    for (index, run) in timeline.poisonings().enumerate() {
+        let around = Span(run.span.1.saturating_sub(FAILOVER), run.span.1 + SECOND);
+        let is_uncounted = timeline.any(around, |outage| {
+            !matches!(outage.host, Host::Copy(_))
+                && (around.contains(outage.span.0) || !timeline.can_serve(run.span.1))
+        });
+        counted += usize::from(!is_uncounted);
+        if index >= MAX_CRASHES {
+            report.judge(
+                Anomaly::new("one input caused over three crashes", run.span.1, index + 1),
+                &[(
+                    counted <= MAX_CRASHES,
+                    "J7: a crash without a node, a quorum or an uplink does not count",
+                )],
+            );
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Check 2: a user is in a room exactly when their client believes so.
+//!
+//! The two may differ while a change is under way, but not for longer than the service limit, and
+//! no message may be discarded because of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::report::{Anomaly, Report};
+use super::timeline::{Span, TRANSIT, Timeline};
+use crate::campaign::plan::{SECOND, SERVICE_LIMIT};
+use crate::campaign::record::{Belief, Event, Fault, Host, Message, RunId, Session};
+
+#[derive(Default)]
+struct Occupant {
+    beliefs: Vec<(Duration, Belief)>,
+    stays: Vec<(RunId, Span)>,
+}
+
+impl Occupant {
+    fn is_inside(&self, timeline: &Timeline<'_>, time: Duration, ignore_isolated: bool) -> bool {
+        self.stays.iter().any(|(run, stay)| {
+            let run = &timeline.runs[run];
+            // Nobody can tell a frozen copy that a user has left.
+            stay.contains(time) && !(ignore_isolated && timeline.has(run.host, Fault::Frozen, time))
+        })
+    }
+
+    fn periods(&self, end: Duration) -> impl Iterator<Item = (Span, Belief)> {
+        let ends = self.beliefs.iter().skip(1).map(|(at, _)| *at).chain([end]);
+        self.beliefs
+            .iter()
+            .zip(ends)
+            .map(|((start, belief), end)| (Span(*start, end), *belief))
+    }
+}
+
+pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
+    let (occupants, mut verified) = (occupants(timeline), 0);
+    for (session, occupant) in &occupants {
+        for (period, belief) in occupant
+            .periods(timeline.end)
+            .filter(|(_, belief)| *belief != Belief::Joining)
+        {
+            let Some(wrong) = disagreement(timeline, occupant, period, belief == Belief::Inside)
+            else {
+                verified += usize::from(period.length() > 5 * SECOND);
+                continue;
+            };
+            let anomaly = |kind| Anomaly::new(kind, wrong.0, (session, belief, wrong)).of(*session);
+            let unsaved = (
+                is_unsaved(timeline, period.0),
+                "J4: a node crashed before it had passed on the change",
+            );
+            if belief == Belief::Inside {
+                report.judge(anomaly("out of the room without knowing"), &[unsaved]);
+            } else {
+                let is_lost = matches!(belief, Belief::Left(uplink) if uplink.is_none_or(|uplink| timeline.was_dead(uplink, period.0)));
+                report.judge(
+                    anomaly("in the room without knowing"),
+                    &[
+                        (is_lost, "J3: the leave was lost in a gap of the uplink"),
+                        unsaved,
+                    ],
+                );
+            }
+        }
+    }
+    report.verified("room states", verified, 5);
+    check_discards(timeline, &occupants, report);
+}
+
+fn occupants(timeline: &Timeline<'_>) -> BTreeMap<Session, Occupant> {
+    let mut occupants = BTreeMap::<_, Occupant>::new();
+    for (at, event) in timeline.entries {
+        let Some(session) = event.session() else {
+            continue;
+        };
+        let occupant = occupants.entry(session).or_default();
+        match event {
+            // A user who has left stays out, whatever happens to the session.
+            Event::Believes(..)
+                if matches!(occupant.beliefs.last(), Some((_, Belief::Left(_)))) => {}
+            Event::Believes(_, belief) => occupant.beliefs.push((*at, *belief)),
+            Event::Admitted(_, run) => occupant
+                .stays
+                .push((*run, Span(*at, timeline.runs[run].span.1))),
+            Event::Dismissed(_, run) => {
+                for (_, stay) in occupant.stays.iter_mut().filter(|(other, _)| other == run) {
+                    stay.1 = stay.1.min(*at);
+                }
+            }
+            _ => {}
+        }
+    }
+    occupants
+}
+
+/// The first part of `period` in which the gateway disagreed for too long, or until the run ended.
+fn disagreement(
+    timeline: &Timeline<'_>,
+    occupant: &Occupant,
+    period: Span,
+    believes_inside: bool,
+) -> Option<Span> {
+    let samples: Vec<_> = period
+        .steps()
+        .map(|time| (time, occupant.is_inside(timeline, time, !believes_inside)))
+        .collect();
+    samples
+        .chunk_by(|left, right| left.1 == right.1)
+        .filter(|same| same[0].1 != believes_inside)
+        .map(|same| Span(same[0].0, same[same.len() - 1].0))
+        .find(|wrong| {
+            wrong.1 + SECOND > timeline.end
+                || timeline.longest_calm(*wrong).length() > SERVICE_LIMIT
+        })
+}
+
+fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
+    let saving = Span(changed.saturating_sub(TRANSIT), changed + 2 * SECOND);
+    timeline.crashed(Span(saving.0, changed + TRANSIT), Host::is_node)
+        || timeline.crashed(saving, Host::is_node)
+            && !timeline.time_without_quorum(&[], saving).is_zero()
+}
+
+fn check_discards(
+    timeline: &Timeline<'_>,
+    occupants: &BTreeMap<Session, Occupant>,
+    report: &mut Report,
+) {
+    let bounced: BTreeSet<Message> = timeline
+        .entries
+        .iter()
+        .filter_map(|(_, event)| match event {
+            Event::Bounced(message, _) => Some(*message),
+            _ => None,
+        })
+        .collect();
+    let mut sent = BTreeMap::new();
+    for (at, event) in timeline.entries {
+        match event {
+            Event::Sent(message, _) => {
+                sent.insert(*message, *at);
+            }
+            Event::Discarded(message, _) if !bounced.contains(message) => {
+                let mut periods = occupants[&message.session].periods(timeline.end);
+                let (inside, _) = periods
+                    .find(|(period, belief)| {
+                        *belief == Belief::Inside && period.contains(sent[message])
+                    })
+                    .expect("only occupants write to a room");
+                report.judge(
+                    Anomaly::new("discarded by the room", *at, message).of(message.session),
+                    &[
+                        (
+                            inside.1 <= *at + 2 * SECOND,
+                            "J3: the join had ended, and its user knows",
+                        ),
+                        (
+                            is_unsaved(timeline, inside.0),
+                            "J4: a node crashed before it had passed on the change",
+                        ),
+                    ],
+                );
+            }
+            _ => {}
+        }
+    }
+}

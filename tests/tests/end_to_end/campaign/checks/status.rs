@@ -1,0 +1,87 @@
+//! Check 5: `status` agrees with what users experience (contract A9).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::report::{Anomaly, Report};
+use super::timeline::{Span, Timeline};
+use crate::campaign::plan::{SECOND, TRAFFIC_START};
+use crate::campaign::record::{Event, Host, Message};
+
+/// `status` must show an outage after this time.
+const OUTAGE: Duration = Duration::from_secs(20);
+/// It must show a recovery after this time.
+const RECOVERY: Duration = Duration::from_secs(10);
+/// Users write at least this often, so they notice a change this much later.
+const PAUSE: Duration = Duration::from_secs(3);
+
+pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
+    let (exchanges, mut verified) = (exchanges(timeline), 0);
+    for (at, event) in timeline.entries {
+        let Event::Status { node, state, .. } = event else {
+            continue;
+        };
+        let around = |time| Span(at.saturating_sub(time), *at + PAUSE);
+        let (long, short) = (around(OUTAGE), around(RECOVERY));
+        let is_out = long.0 >= TRAFFIC_START
+            && !exchanges
+                .iter()
+                .any(|(_, replied)| replied.is_some_and(|time| long.contains(time)));
+        let recent: Vec<_> = exchanges
+            .iter()
+            .filter(|(sent, _)| short.contains(*sent))
+            .collect();
+        let works = recent.len() >= 5
+            && short
+                .steps()
+                .all(|time| timeline.is_healthy(Host::Server, time))
+            && recent
+                .iter()
+                .all(|(sent, replied)| replied.is_some_and(|time| time < *sent + 2 * SECOND));
+        match &**state {
+            "ok" if is_out => report.judge(
+                Anomaly::new("status is ok in an outage", *at, event),
+                &[(
+                    timeline.has_undetectable_hang(long),
+                    "A9: a gateway that ignores pings looks idle",
+                )],
+            ),
+            "down" | "" if works => report.judge(
+                Anomaly::new("status is down while users are served", *at, event),
+                &[(
+                    short
+                        .steps()
+                        .any(|time| !timeline.is_in_quorum(*node, time)),
+                    "A9: the node has no quorum",
+                )],
+            ),
+            _ => verified += usize::from(is_out || works),
+        }
+    }
+    report.verified("status reports", verified, 1);
+}
+
+/// When each message was sent, and when its reply arrived.
+fn exchanges(timeline: &Timeline<'_>) -> Vec<(Duration, Option<Duration>)> {
+    let mut exchanges = BTreeMap::new();
+    for (at, event) in timeline.entries {
+        match event {
+            Event::Sent(message, _) if !message.is_reply => {
+                exchanges.insert(
+                    Message {
+                        is_reply: true,
+                        ..*message
+                    },
+                    (*at, None),
+                );
+            }
+            Event::Arrived(reply, _) => {
+                exchanges
+                    .entry(*reply)
+                    .and_modify(|(_, replied)| *replied = Some(*at));
+            }
+            _ => {}
+        }
+    }
+    exchanges.into_values().collect()
+}

@@ -1,0 +1,310 @@
+//! The periods that a record implies: faults, gateway runs, and who could reach whom.
+
+use std::collections::BTreeMap;
+use std::iter;
+use std::time::Duration;
+
+use crate::campaign::plan::{Behaviour, Plan, SECOND, TRAFFIC_START};
+use crate::campaign::record::{Entry, Event, Exit, Fault, Host, RunId, Uplink};
+
+/// The end of whatever outlasts the run.
+pub(super) const NEVER: Duration = Duration::from_secs(1_000_000);
+/// An upper bound on the time that a stanza or a signal takes if nothing delays it.
+pub(super) const TRANSIT: Duration = Duration::from_millis(100);
+/// The time in which the cluster replaces a silent node (contract B4).
+pub(super) const FAILOVER: Duration = Duration::from_secs(12);
+/// The interval at which conditions are sampled.
+pub(super) const STEP: Duration = Duration::from_millis(250);
+
+/// A period, including both ends.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span(pub(super) Duration, pub(super) Duration);
+
+impl Span {
+    pub(super) fn before(end: Duration, length: Duration) -> Self {
+        Self(end.saturating_sub(length), end)
+    }
+
+    pub(super) fn contains(self, time: Duration) -> bool {
+        self.0 <= time && time <= self.1
+    }
+
+    pub(super) fn overlaps(self, other: Self) -> bool {
+        self.0 <= other.1 && other.0 <= self.1
+    }
+
+    pub(super) fn length(self) -> Duration {
+        self.1.saturating_sub(self.0)
+    }
+
+    pub(super) fn steps(self) -> impl Iterator<Item = Duration> {
+        iter::successors(Some(self.0), |time| Some(*time + STEP))
+            .take_while(move |time| *time <= self.1)
+    }
+}
+
+pub(super) struct Outage {
+    pub(super) host: Host,
+    pub(super) fault: Fault,
+    pub(super) span: Span,
+}
+
+impl Outage {
+    /// Whether the process has lost its memory without warning.
+    pub(super) fn is_crash(&self) -> bool {
+        matches!(self.fault, Fault::Killed | Fault::PoweredOff)
+    }
+
+    /// Whether a host that `is_affected` selects has crashed, hangs or loses packets.
+    pub(super) fn is_failure_of(&self, is_affected: impl Fn(Host) -> bool) -> bool {
+        match self.fault {
+            Fault::CutFrom(peer) => is_affected(self.host) || is_affected(peer),
+            Fault::Killed | Fault::PoweredOff | Fault::Frozen => is_affected(self.host),
+            Fault::Stopped | Fault::StalledDisk | Fault::FullDisk => false,
+        }
+    }
+
+    pub(super) fn separates(&self, one: Host, other: Host) -> bool {
+        [(one, Fault::CutFrom(other)), (other, Fault::CutFrom(one))]
+            .contains(&(self.host, self.fault))
+    }
+
+    /// Includes TCP's backoff after lost packets, which can last as long as the loss did.
+    pub(super) fn effect(&self) -> Span {
+        match self.fault {
+            Fault::CutFrom(_) | Fault::PoweredOff => {
+                Span(self.span.0, self.span.1 + self.span.length() + SECOND)
+            }
+            _ => Span(self.span.0, self.span.1 + TRANSIT),
+        }
+    }
+}
+
+pub(super) struct Run {
+    pub(super) host: Host,
+    pub(super) span: Span,
+    pub(super) connected: Duration,
+    /// Its node, if it has no connector.
+    pub(super) node: Option<usize>,
+    pub(super) exit: Option<Exit>,
+}
+
+pub(super) struct Timeline<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) entries: &'a [Entry],
+    pub(super) outages: Vec<Outage>,
+    pub(super) runs: BTreeMap<RunId, Run>,
+    pub(super) uplinks: Vec<(Uplink, Span)>,
+    /// When a gateway was working through a backlog.
+    pub(super) busy: Vec<Span>,
+    pub(super) end: Duration,
+}
+
+impl<'a> Timeline<'a> {
+    pub(super) fn new(plan: &'a Plan, entries: &'a [Entry]) -> Self {
+        let mut timeline = Self {
+            plan,
+            entries,
+            outages: Vec::new(),
+            runs: BTreeMap::new(),
+            uplinks: Vec::new(),
+            busy: Vec::new(),
+            end: entries.last().map_or(TRAFFIC_START, |(at, _)| *at),
+        };
+        for (index, (at, event)) in entries.iter().enumerate() {
+            let until = |end: Event| {
+                Span(
+                    *at,
+                    entries[index..]
+                        .iter()
+                        .find(|(_, later)| *later == end)
+                        .map_or(NEVER, |(at, _)| *at),
+                )
+            };
+            match *event {
+                Event::Fault(host, fault) => timeline.outages.push(Outage {
+                    host,
+                    fault,
+                    span: until(Event::Healed(host, fault)),
+                }),
+                Event::Exited(host) => {
+                    // The supervisor notices an exit only at its next tick.
+                    let span = Span(
+                        at.saturating_sub(STEP),
+                        until(Event::Healed(host, Fault::FullDisk)).1,
+                    );
+                    timeline.outages.push(Outage {
+                        host,
+                        fault: Fault::Killed,
+                        span,
+                    });
+                }
+                Event::UplinkOpened(uplink) => timeline
+                    .uplinks
+                    .push((uplink, until(Event::UplinkClosed(uplink)))),
+                Event::Busy(_, time) => timeline.busy.push(Span(*at, *at + time)),
+                Event::Started { run, copy } => {
+                    timeline.runs.insert(
+                        run,
+                        Run {
+                            host: Host::Copy(copy),
+                            span: Span(*at, NEVER),
+                            connected: NEVER,
+                            node: None,
+                            exit: None,
+                        },
+                    );
+                }
+                Event::Connected { run, node } => {
+                    timeline
+                        .runs
+                        .entry(run)
+                        .and_modify(|run| (run.connected, run.node) = (*at, node));
+                }
+                Event::Ended(run, ref exit) => {
+                    timeline
+                        .runs
+                        .entry(run)
+                        .and_modify(|run| (run.span.1, run.exit) = (*at, Some(exit.clone())));
+                }
+                _ => {}
+            }
+        }
+        // A gateway's freeze ends with its process.
+        for outage in timeline
+            .outages
+            .iter_mut()
+            .filter(|outage| outage.fault == Fault::Frozen && matches!(outage.host, Host::Copy(_)))
+        {
+            let frozen = timeline
+                .runs
+                .values()
+                .find(|run| run.host == outage.host && run.span.contains(outage.span.0));
+            outage.span.1 = frozen.map_or(outage.span.0, |run| run.span.1.min(outage.span.1));
+        }
+        timeline
+    }
+
+    /// Whether a selected fault had an effect during `span`.
+    pub(super) fn any(&self, span: Span, select: impl Fn(&Outage) -> bool) -> bool {
+        self.outages
+            .iter()
+            .any(|outage| outage.effect().overlaps(span) && select(outage))
+    }
+
+    fn active(&self, time: Duration) -> impl Iterator<Item = &Outage> {
+        self.outages
+            .iter()
+            .filter(move |outage| outage.span.contains(time))
+    }
+
+    pub(super) fn has(&self, host: Host, fault: Fault, time: Duration) -> bool {
+        self.active(time)
+            .any(|outage| (outage.host, outage.fault) == (host, fault))
+    }
+
+    pub(super) fn is_healthy(&self, host: Host, time: Duration) -> bool {
+        self.active(time)
+            .all(|outage| outage.host != host || matches!(outage.fault, Fault::CutFrom(_)))
+    }
+
+    fn can_talk(&self, one: Host, other: Host, time: Duration) -> bool {
+        self.is_healthy(one, time)
+            && self.is_healthy(other, time)
+            && !self.active(time).any(|outage| outage.separates(one, other))
+    }
+
+    pub(super) fn is_in_quorum(&self, node: usize, time: Duration) -> bool {
+        let nodes = self.plan.setup.nodes;
+        (0..nodes)
+            .filter(|peer| self.can_talk(Host::Node(node), Host::Node(*peer), time))
+            .count()
+            > nodes / 2
+    }
+
+    /// Whether one node of a quorum, with a current file, can talk to all of `hosts`.
+    pub(super) fn quorum_reaches(&self, hosts: &[Host], time: Duration) -> bool {
+        (0..self.plan.setup.nodes).any(|node| {
+            self.plan.setup.stale_file(node).is_none()
+                && self.is_in_quorum(node, time)
+                && hosts
+                    .iter()
+                    .all(|host| self.can_talk(Host::Node(node), *host, time))
+        })
+    }
+
+    /// For how much of `span` no quorum could talk to `hosts`.
+    pub(super) fn time_without_quorum(&self, hosts: &[Host], span: Span) -> Duration {
+        STEP * Span(span.0, span.1.min(self.end))
+            .steps()
+            .filter(|time| !self.quorum_reaches(hosts, *time))
+            .count() as u32
+    }
+
+    pub(super) fn can_serve(&self, time: Duration) -> bool {
+        (0..self.plan.setup.copies)
+            .any(|copy| self.quorum_reaches(&[Host::Server, Host::Copy(copy)], time))
+    }
+
+    pub(super) fn poisonings(&self) -> impl Iterator<Item = &Run> {
+        self.runs
+            .values()
+            .filter(|run| run.exit == Some(Exit::Poisoned))
+    }
+
+    /// The longest part of `span` in which service was possible and nothing new went wrong.
+    pub(super) fn longest_calm(&self, span: Span) -> Span {
+        let faults: Vec<_> = self
+            .outages
+            .iter()
+            .map(|outage| outage.span.0)
+            .chain(self.poisonings().map(|run| run.span.1))
+            .collect();
+        let (mut start, mut longest) = (span.0, Span(span.0, span.0));
+        for time in span.steps() {
+            if !self.can_serve(time)
+                || faults
+                    .iter()
+                    .any(|at| Span::before(time, STEP).contains(*at))
+            {
+                start = time;
+            } else if time - start > longest.length() {
+                longest = Span(start, time);
+            }
+        }
+        longest
+    }
+
+    /// Whether a gateway that never replies to pings hung during `span`.
+    pub(super) fn has_undetectable_hang(&self, span: Span) -> bool {
+        self.plan.gateway.behaviour == Behaviour::DeafToPings
+            && self.any(span, |outage| {
+                matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
+            })
+    }
+
+    /// Whether the server wrote to a connection that was silent at `time`, and ended in that state.
+    pub(super) fn was_dead(&self, uplink: Uplink, time: Duration) -> bool {
+        let node = Host::Node(uplink.node);
+        let connection = self
+            .uplinks
+            .iter()
+            .find(|(other, span)| *other == uplink && span.contains(time));
+        connection.is_some_and(|(_, span)| {
+            span.1 < NEVER
+                && self.any(Span(time, time + TRANSIT), |outage| {
+                    let is_silent = outage.separates(node, Host::Server)
+                        || outage.host == node
+                            && (outage.is_crash() || outage.fault == Fault::Frozen);
+                    is_silent && span.contains(outage.span.0) && outage.effect().contains(span.1)
+                })
+        })
+    }
+
+    /// Whether a selected host crashed during `span`.
+    pub(super) fn crashed(&self, span: Span, select: impl Fn(Host) -> bool) -> bool {
+        self.outages
+            .iter()
+            .any(|outage| outage.is_crash() && select(outage.host) && span.contains(outage.span.0))
+    }
+}

@@ -1,0 +1,83 @@
+//! The deployment's names, addresses and configuration files.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::plan::{Setup, StaleFile};
+
+pub(super) const DOMAIN: &str = "irc.chat.example";
+pub(super) const SERVED_HOST: &str = "router.example";
+pub(super) const SECRET: &str = "the gateway's secret";
+/// The secret of [`Port::Shared`].
+pub(super) const SHARED_SECRET: &str = "another team's secret";
+
+#[derive(Clone, Copy)]
+pub(super) enum Port {
+    Peers = 7370,
+    Api = 7380,
+    Http = 7390,
+    /// A listener for declared components only.
+    Components = 8880,
+    /// A listener with a secret of its own.
+    Shared = 8890,
+    Connector = 5350,
+    Server = 5347,
+}
+
+impl Port {
+    /// The address on the node or copy with this index.
+    pub(super) fn of(self, index: usize) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self as u16 + index as u16).into()
+    }
+}
+
+/// The file of `node`. All timers have their defaults, unless [`Setup::key`] sets one.
+pub(super) fn node_file(
+    setup: &Setup,
+    node: usize,
+    stale: Option<StaleFile>,
+    secrets: &[&str],
+) -> String {
+    let mut sections = vec![
+        format!("[general]\nhosts = [\"{SERVED_HOST}\"]\nloglevel = \"info\""),
+        format!("[node]\nname = \"node{node}\"\ndata_dir = \"node{node}\""),
+    ];
+    if setup.has_small_budgets {
+        sections.push(
+            "max_outbox_bytes = 4194304\n[waiting]\nmax_bytes = 4194304\n\
+             max_bytes_per_domain = 2097152\nmax_bytes_per_sender = 1048576"
+                .to_owned(),
+        );
+    }
+    if setup.nodes > 1 {
+        let members =
+            (0..setup.nodes).map(|member| format!("node{member}={}", Port::Peers.of(member)));
+        sections.push(format!(
+            "[cluster]\nname = \"test\"\nlisten = \"{0}\"\nadvertise = \"{0}\"\nmembers = {1:?}",
+            Port::Peers.of(node),
+            members.collect::<Vec<_>>()
+        ));
+    }
+    let listener = |port: Port| {
+        let port = port.of(node).port();
+        format!("[[listen.component]]\nip_address = \"127.0.0.1\"\nport = {port}")
+    };
+    sections.extend([
+        format!("[api]\nlisten = \"{}\"", Port::Api.of(node)),
+        format!("[http]\nlisten = \"{}\"", Port::Http.of(node)),
+        listener(Port::Components),
+        listener(Port::Shared),
+        format!("password = {SHARED_SECRET:?}"),
+        "[[component]]\ndomain = \"unused.example\"\npassword = \"a third secret\"".to_owned(),
+    ]);
+    let (secrets, server) = match stale {
+        Some(StaleFile::NoTable) => return sections.join("\n"),
+        Some(StaleFile::OldSecret) => (&["an old secret"][..], Port::Server.of(0)),
+        Some(StaleFile::OldServer) => (secrets, Port::Server.of(1)),
+        None => (secrets, Port::Server.of(0)),
+    };
+    sections.push(format!(
+        "[[component]]\ndomain = \"{DOMAIN}\"\npassword = {secrets:?}\nserver = \"{server}\"\n{}",
+        setup.key
+    ));
+    sections.join("\n")
+}
