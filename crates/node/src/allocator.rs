@@ -1,5 +1,10 @@
 //! Returns freed memory to the operating system.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "only a real process starts the thread"
+)]
+
 use std::time::Duration;
 use std::{io, thread};
 

@@ -196,6 +196,7 @@ impl ReadBuffer {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
 mod tests {
     use super::*;
 

@@ -511,6 +511,7 @@ impl WriterTask {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
 mod tests {
     use tokio::net::TcpListener;
 

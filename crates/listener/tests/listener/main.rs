@@ -1,5 +1,10 @@
 //! Components on real sockets, with a router of one node in memory behind the listener.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "these tests are not simulated"
+)]
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
 mod accepting;

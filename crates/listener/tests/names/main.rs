@@ -2,6 +2,7 @@
 //! `docs/reference/limits.md`). The references are the library of slixmpp and tokio-xmpp, and
 //! Python's Unicode 3.2 tables.
 
+#![allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
 use std::io::{BufWriter, Read, Write};

@@ -1,5 +1,10 @@
 //! `switchyard serve`: sets up the runtime, signals and logging, and runs a node.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "only a real process starts the thread"
+)]
+
 use std::io::Read;
 use std::time::Duration;
 

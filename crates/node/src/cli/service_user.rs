@@ -1,5 +1,10 @@
 //! Finds the files that root can read, but the packaged service cannot.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "only a real process starts the thread"
+)]
+
 use std::path::Path;
 use std::process::Command;
 

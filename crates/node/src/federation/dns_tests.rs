@@ -1,5 +1,7 @@
 //! Finding a server through a DNS server on loopback that fails or ignores some queries.
 
+#![allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;

@@ -317,6 +317,7 @@ fn detach<K: Hash + Eq>(
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_types, reason = "these tests are not simulated")]
 mod tests {
     use std::collections::HashSet;
 

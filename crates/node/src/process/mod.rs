@@ -3,6 +3,12 @@
 //! Owns runtimes and threads, signals, standard output and error, and the registry's access to the
 //! system. Calls `task`. Start at `runtime.rs`.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "this module is part of the boundary"
+)]
+
 mod network;
 mod registry;
 mod runtime;

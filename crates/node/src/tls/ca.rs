@@ -1,5 +1,7 @@
 //! Issues X.509 certificates, for `cluster certs` and for the cluster secret.
 
+#![allow(clippy::disallowed_methods, reason = "certificates use the real clock")]
+
 use std::net::IpAddr;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};

@@ -1,5 +1,7 @@
 //! Runs the driver against a scripted node.
 
+#![allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
+
 use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;

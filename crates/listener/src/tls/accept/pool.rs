@@ -1,6 +1,11 @@
 //! The low-priority thread pool that processes incoming TLS handshakes. A simulated process has no
 //! threads, and processes them inline.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "only a real process starts the thread"
+)]
+
 use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, LazyLock, mpsc};

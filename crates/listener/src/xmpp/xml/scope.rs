@@ -1,5 +1,7 @@
 //! What stanzas inherit from their stream header, and which parts of it each stanza uses.
 
+#![allow(clippy::disallowed_types, reason = "the hashes affect no order")]
+
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 

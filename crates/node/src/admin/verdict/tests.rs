@@ -1,5 +1,7 @@
 //! Tables and a seeded model of the verdict.
 
+#![allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+
 use std::collections::HashSet;
 
 use super::proto::{CommandState, InstanceSymptoms, Responsiveness, UplinkHealth};

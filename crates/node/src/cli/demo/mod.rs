@@ -4,6 +4,8 @@
 //! The nodes are child processes of this executable, in temporary directories. The components use
 //! plain XEP-0114. Each message must arrive once and in order, or bounce after the kill.
 
+#![allow(clippy::disallowed_methods, reason = "this command is not simulated")]
+
 mod component;
 mod exchange;
 mod flow;

@@ -318,6 +318,7 @@ impl NodePlan {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_types, reason = "these tests are not simulated")]
 mod tests {
     use std::collections::HashSet;
 

@@ -258,6 +258,7 @@ fn parse(response: &str) -> Option<Response> {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
 mod tests {
     use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! `switchyard top`: the connections of the whole cluster, live (contract A5).
 
+#![allow(clippy::disallowed_methods, reason = "this command is not simulated")]
+
 mod screen;
 mod table;
 #[cfg(test)]

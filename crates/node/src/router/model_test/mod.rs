@@ -2,6 +2,8 @@
 //!
 //! `ROUTER_SEEDS=N` runs more seeds.
 
+#![allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+
 mod cluster;
 mod continuity;
 mod replicas;

@@ -168,6 +168,7 @@ fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_types, reason = "these tests are not simulated")]
 mod tests {
     use std::collections::HashMap;
 

@@ -1,6 +1,8 @@
 //! Certificates from `cluster.secret_file` (contract A2). Every node derives the same CA from the
 //! secret and issues its own certificate, so the handshake is ordinary mutual TLS.
 
+#![allow(clippy::disallowed_methods, reason = "certificates use the real clock")]
+
 #[cfg(test)]
 mod tests;
 
@@ -77,12 +79,13 @@ impl ClusterSecret {
             .expand(&[CONTEXT], HKDF_SHA256)
             .and_then(|key| key.fill(&mut seed))
             .map_err(|_| anyhow!("cannot derive a key from the secret"))?;
-        let der = [PKCS8_PREFIX, &seed].concat();
-        Ok(KeyPair::from_pkcs8_der_and_sign_algo(
-            &der.into(),
-            &PKCS_ED25519,
-        )?)
+        Ok(ed25519_key(seed)?)
     }
+}
+
+fn ed25519_key(seed: [u8; 32]) -> Result<KeyPair, rcgen::Error> {
+    let der = [PKCS8_PREFIX, &seed].concat();
+    KeyPair::from_pkcs8_der_and_sign_algo(&der.into(), &PKCS_ED25519)
 }
 
 /// The CA of a secret, or the two CAs of a rotation.
@@ -151,11 +154,15 @@ impl ClusterCa {
         subject: &Subject<'_>,
         validity: Range<SystemTime>,
     ) -> anyhow::Result<Identity> {
-        // The length of an ECDSA signature is random, which would change a simulated run.
-        let key = KeyPair::generate_for(match is_simulated() {
-            true => &PKCS_ED25519,
-            false => &PKCS_ECDSA_P256_SHA256,
-        })?;
+        let key = match is_simulated() {
+            // The lengths of ECDSA signatures are random, and would change a simulated run.
+            true => {
+                let mut seed = [0; 32];
+                system::fill_random(&mut seed)?;
+                ed25519_key(seed)?
+            }
+            false => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?,
+        };
         let chain = self.issuer.issue(subject, &key, validity)? + &self.cross_certificate;
         Ok(Identity::new(
             CertificateChain::from_pem(chain.as_bytes())?,

@@ -1,3 +1,5 @@
+#![allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
+
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 

@@ -1,5 +1,7 @@
 //! Takeovers and records with many joins.
 
+#![allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+
 use std::collections::HashSet;
 
 use super::{InstanceStreamId, Instant, NodeId, Rooms, Takeover, error, present};

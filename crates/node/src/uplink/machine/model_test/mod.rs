@@ -1,5 +1,7 @@
 //! Three machines against a model of the registry and the server, with random delays and faults.
 
+#![allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+
 mod sick_nodes;
 
 use std::collections::{BTreeMap, HashSet};
