@@ -1,5 +1,6 @@
 //! Queues for stanzas whose receiver is slow, restarting or moving (contract D2, D4, P2). No I/O.
 
+mod chunks;
 mod queue;
 #[cfg(test)]
 mod tests;

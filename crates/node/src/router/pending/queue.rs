@@ -9,6 +9,7 @@ use switchyard_listener::{Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::chunks::Chunks;
 use crate::peer::ConnectionRef;
 use crate::router::batch::RouteBatch;
 use crate::router::route::RouteSink;
@@ -151,9 +152,9 @@ const MAX_MERGED_BYTES: usize = 16 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct SenderLane {
     batches: VecDeque<RouteBatch>,
-    /// The last batch, while more can be merged into it. Its bytes are in `open`.
+    /// The last batch, while more can be merged into it. Its bytes continue in `merged`.
     last: Option<RouteBatch>,
-    open: Vec<u8>,
+    merged: Chunks,
     /// The size of all batches. [`Queue`] maintains it.
     pub(super) bytes: usize,
 }
@@ -185,34 +186,26 @@ fn detach(mut batch: RouteBatch) -> RouteBatch {
 
 impl SenderLane {
     /// Appends a new batch.
-    pub(super) fn push(&mut self, mut batch: RouteBatch) {
+    pub(super) fn push(&mut self, batch: RouteBatch) {
         let length = batch.len();
-        let fits = self.open.len() + length <= MAX_MERGED_BYTES;
         if let Some(last) = &mut self.last
-            && fits
+            && last.len() + self.merged.len() + length <= MAX_MERGED_BYTES
             && last.envelope.from == batch.envelope.from
             && last.envelope.stream == batch.envelope.stream
             && !is_tracked_apart(last, &batch)
         {
             last.envelope.ticket = last.envelope.ticket.max(batch.envelope.ticket);
             last.envelope.needs_inspection |= batch.envelope.needs_inspection;
-            // Grows to the allocator's next size class. Doubling would leave a third unused.
-            if self.open.capacity() - self.open.len() < length {
-                let capacity = mimalloc::good_size(self.open.len() + length);
-                self.open.reserve_exact(capacity - self.open.len());
-            }
-            self.open.extend_from_slice(&batch.delivery.bytes);
+            self.merged.append(&batch.delivery.bytes);
             last.delivery.count += batch.delivery.count;
             return;
         }
         self.close();
         if length > MAX_MERGED_BYTES / 2 {
-            self.batches.push_back(detach(batch));
+            self.with_room().push_back(detach(batch));
             return;
         }
-        self.open.extend_from_slice(&batch.delivery.bytes);
-        batch.delivery.bytes = Bytes::new();
-        self.last = Some(batch);
+        self.last = Some(detach(batch));
     }
 
     /// Inserts a returned batch ahead of those that were sent after it.
@@ -236,13 +229,13 @@ impl SenderLane {
                 .batches
                 .partition_point(|other| number_of(other) < number),
         };
-        self.batches.insert(at, batch);
+        self.with_room().insert(at, batch);
     }
 
     /// Puts back the batch that [`Self::pop`] returned last.
     pub(super) fn put_back(&mut self, batch: RouteBatch) {
         match number_of(&batch) {
-            0 => self.batches.push_front(batch),
+            0 => self.with_room().push_front(batch),
             _ => self.insert_sorted(batch),
         }
     }
@@ -274,10 +267,18 @@ impl SenderLane {
         self.batches.is_empty() && self.last.is_none()
     }
 
+    /// The batches, before one is added. Many lanes hold only one, and the default is room for four.
+    fn with_room(&mut self) -> &mut VecDeque<RouteBatch> {
+        if self.batches.is_empty() {
+            self.batches.reserve_exact(1);
+        }
+        &mut self.batches
+    }
+
     fn close(&mut self) {
         if let Some(mut last) = self.last.take() {
-            last.delivery.bytes = std::mem::take(&mut self.open).into_boxed_slice().into();
-            self.batches.push_back(last);
+            last.delivery.bytes = self.merged.take_after(last.delivery.bytes);
+            self.with_room().push_back(last);
         }
     }
 }
