@@ -33,9 +33,10 @@ pub(crate) struct Accounts {
 #[derive(Debug, Default)]
 struct Records {
     flows: Vec<Flow>,
-    /// By domain, when a connection last ended abruptly. Stanzas written to it count as delivered
-    /// although they were never read.
-    broken: HashMap<String, Moment>,
+    /// The connections that ended without the end of their stream.
+    broken: HashSet<usize>,
+    /// By domain, those of them that the component had begun to close.
+    closings: HashMap<String, Vec<Closing>>,
     /// Connections that ended their stream, or began to drop packets, with `ping_timeout` set.
     pinged_in_vain: HashSet<usize>,
     /// By domain, when it first connected, and the periods since in which one of its connections
@@ -50,6 +51,27 @@ struct Records {
     resumable: usize,
     /// By domain and connection, when the last request was sent that got its result.
     last_results: HashMap<String, HashMap<usize, Moment>>,
+}
+
+/// A connection whose node was responsible for its unacknowledged stanzas (contract D1).
+#[derive(Debug)]
+struct Closing {
+    receiver: Receiver,
+    period: RangeInclusive<Moment>,
+}
+
+impl Closing {
+    /// Whether the connection may have held this stanza. It did not if a later stanza had already
+    /// arrived there, or anywhere well before (contract D2).
+    fn may_have_held(&self, flow: &Flow, number: usize) -> bool {
+        let mut later = flow.stanzas[number..]
+            .iter()
+            .filter_map(|stanza| stanza.delivered);
+        flow.stanzas[number].sent <= *self.period.end()
+            && !later.any(|(at, receiver)| {
+                receiver == self.receiver || at + REPORT_DELAY < *self.period.start()
+            })
+    }
 }
 
 /// What one connection has sent to one domain.
@@ -72,6 +94,8 @@ struct Stanza {
     /// When, and to which connection.
     delivered: Option<(Moment, Receiver)>,
     answered: Option<Moment>,
+    /// It was in the socket of a component that died, so TCP may have acknowledged it.
+    is_unread: bool,
 }
 
 /// Identifies a connection across all rounds.
@@ -149,6 +173,7 @@ impl Accounts {
             is_spam,
             delivered: None,
             answered: None,
+            is_unread: false,
         });
         stanzas.len() - 1
     }
@@ -231,11 +256,10 @@ impl Accounts {
             let what = format!("was answered twice, at {before} and at {now}");
             records.note(flow, number, &what);
         }
-        let broken = records.broken.get(&records.flows[flow].to).copied();
         if let Some((at, Receiver { node, connection })) = delivered
             // Contract B6: a component that ends behind with its replies may have read what bounces.
             && !(matches!(class, Class::ComponentLost | Class::Unacknowledged) && records.pinged_in_vain.contains(&connection))
-            && broken.is_none_or(|broken| broken < at)
+            && !records.broken.contains(&connection)
             && !match node {
                 ANY_NODE => self.has_failed(at..=now),
                 node => self.may_have_lost_report(node, at),
@@ -335,7 +359,7 @@ impl Accounts {
     /// Whether a stanza between components behind connectors, sent up to `moment`, has no outcome yet.
     pub(crate) fn has_open_resumable(&self, moment: Moment) -> bool {
         let records = self.records.lock();
-        records.open().any(|(flow, number)| {
+        records.open(self).any(|(flow, number)| {
             let flow = &records.flows[flow];
             flow.is_resumable && flow.stanzas[number].sent <= moment
         })
@@ -351,9 +375,25 @@ impl Accounts {
     }
 
     /// Records that a connection of `domain` ended without closing its stream.
-    pub(crate) fn note_broken(&self, domain: &str) {
-        let now = self.now();
-        self.records.lock().broken.insert(domain.to_owned(), now);
+    pub(crate) fn note_broken(&self, domain: &str, inbox: &Inbox) {
+        let (now, mut records) = (self.now(), self.records.lock());
+        records.broken.insert(inbox.receiver.connection);
+        let closing = inbox.left.map(|left| Closing {
+            receiver: inbox.receiver,
+            period: left..=now + REPORT_DELAY,
+        });
+        records
+            .closings
+            .entry(domain.to_owned())
+            .or_default()
+            .extend(closing);
+    }
+
+    /// Records a stanza that a broken connection received but did not read. It need not bounce.
+    pub(crate) fn note_unread(&self, flow: usize, number: usize) {
+        if let Some(stanza) = self.records.lock().stanza(flow, number) {
+            stanza.is_unread = true;
+        }
     }
 
     /// Records that `domain` has connected, replacing a connection that was down since `left`.
@@ -405,14 +445,14 @@ impl Accounts {
 
     /// How many stanzas still need an outcome.
     pub(crate) fn open(&self) -> usize {
-        self.records.lock().open().count()
+        self.records.lock().open(self).count()
     }
 
     /// All violations, including stanzas without an outcome.
     pub(crate) fn faults(&self) -> Vec<String> {
         let records = self.records.lock();
         let open = records
-            .open()
+            .open(self)
             .map(|(flow, number)| records.describe(flow, number, "has no outcome"));
         records.faults.iter().cloned().chain(open).collect()
     }
@@ -443,21 +483,26 @@ impl Records {
         stanza
     }
 
-    fn open(&self) -> impl Iterator<Item = (usize, usize)> {
+    /// The stanzas without an outcome, except those that a failure took from a closing connection.
+    fn open(&self, accounts: &Accounts) -> impl Iterator<Item = (usize, usize)> {
         let flows = self
             .flows
             .iter()
             .enumerate()
             .filter(|(_, flow)| !flow.is_over);
-        flows.flat_map(|(number, flow)| {
-            let broken = self.broken.get(&flow.to).copied();
-            let is_open = move |stanza: &Stanza| {
-                let is_excused = broken.is_some_and(|broken| broken >= stanza.sent);
-                stanza.delivered.is_none() && stanza.answered.is_none() && !is_excused
+        flows.flat_map(move |(number, flow)| {
+            let is_excused = move |at| {
+                let mut closings = self.closings.get(&flow.to).into_iter().flatten();
+                closings.any(|closing| {
+                    closing.may_have_held(flow, at) && accounts.has_failed(closing.period.clone())
+                })
+            };
+            let is_open = |stanza: &Stanza| {
+                stanza.delivered.is_none() && stanza.answered.is_none() && !stanza.is_unread
             };
             let stanzas = flow.stanzas.iter().enumerate();
             stanzas
-                .filter(move |(_, stanza)| is_open(stanza))
+                .filter(move |(at, stanza)| is_open(stanza) && !is_excused(*at))
                 .map(move |(at, _)| (number, at))
         })
     }
@@ -592,9 +637,29 @@ mod tests {
     }
 
     #[test]
-    fn an_abrupt_disconnect_or_node_failure_excuses_unread_stanzas() {
-        let excused = faults(|accounts, _, _| accounts.note_broken("reader"));
-        assert!(excused.is_empty(), "{excused:?}");
+    fn contract_d1_a_broken_connection_excuses_only_what_it_held() {
+        let (accounts, mut inbox, flow) = begun();
+        inbox.left = Some(accounts.now());
+        accounts.note_broken("reader", &inbox);
+        assert_eq!(accounts.open(), 2);
+        accounts.note_unread(flow, 1);
+        assert_eq!(accounts.open(), 1);
+
+        let open_after_crash = |left, delivered| {
+            let (accounts, mut inbox, flow) = begun();
+            accounts.deliver(&mut inbox, flow, delivered);
+            accounts.log.record(NodeFault::Kill(0));
+            inbox.left = left;
+            accounts.note_broken("reader", &inbox);
+            accounts.open()
+        };
+        assert_eq!(open_after_crash(Some(0), 0), 0);
+        assert_eq!(open_after_crash(Some(0), 1), 1);
+        assert_eq!(open_after_crash(None, 0), 1);
+    }
+
+    #[test]
+    fn a_node_failure_excuses_the_bounce_of_a_delivered_stanza() {
         let troubled = faults(|accounts, inbox, flow| {
             accounts.log.record(NodeFault::Kill(0));
             for number in 0..2 {

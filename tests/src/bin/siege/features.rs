@@ -15,6 +15,8 @@ pub(crate) enum Feature {
     Uplink,
     /// The outbox budget is small, and stalled pairs fill it.
     Budgets,
+    /// The room service and the crowd's domains with a policy each have a `[[component]]` table.
+    Declared,
 }
 
 impl Feature {
@@ -35,7 +37,7 @@ mod tests {
     #[test]
     fn seeds_reach_every_subset_and_flags_change_only_their_features() {
         let mut subsets = HashSet::new();
-        for seed in 0..3000 {
+        for seed in 0..10_000 {
             let mut free = Feature::pick(&mut Rng::with_seed(seed), &[], &[]);
             subsets.insert(format!("{free:?}"));
             let (with, without) = (Feature::Rejoin, Feature::Pings);

@@ -79,7 +79,7 @@ fn run_seed(siege: &Siege, seed: u64) -> Result<()> {
     let mut rng = Rng::with_seed(seed);
     let features = Feature::pick(&mut rng, &siege.with, &siege.without);
     println!("seed {seed}: {features:?}");
-    let mut stage = Stage::start(&siege.balance, features, &mut rng)?;
+    let mut stage = Stage::start(siege, features, &mut rng)?;
     for round in 1..=siege.rounds {
         let outcome = run_round(siege, round, &mut stage, &mut rng);
         if outcome.is_err() {

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use fastrand::Rng;
 use switchyard_tests::Listener;
 use tokio::io::AsyncWriteExt;
@@ -151,6 +151,24 @@ impl Profile {
     }
 }
 
+fn crowd_domain(number: usize) -> String {
+    format!("c{number}.example")
+}
+
+fn shared_listeners(shared: &[(Policy, Listeners)], number: usize) -> &(Policy, Listeners) {
+    &shared[number / KINDS % shared.len()]
+}
+
+/// The domains of a crowd that have several instances under a policy.
+pub(crate) fn shared_domains(
+    crowd: usize,
+    shared: &[(Policy, Listeners)],
+) -> impl Iterator<Item = (String, Policy)> {
+    (0..crowd)
+        .filter(|number| Profile::of(*number).is_shared)
+        .map(|number| (crowd_domain(number), shared_listeners(shared, number).0))
+}
+
 impl Population {
     /// Connects all components. The senders start at once.
     pub(crate) fn start(
@@ -164,7 +182,7 @@ impl Population {
         let shared = &stage.shared;
         let (signals, _) = watch::channel(Signals::default());
         let mut tasks = JoinSet::new();
-        let domains: Arc<[String]> = (0..siege.crowd).map(|n| format!("c{n}.example")).collect();
+        let domains: Arc<[String]> = (0..siege.crowd).map(crowd_domain).collect();
         let mut actor = |domain: &str, listeners: &Listeners| Actor {
             domain: domain.to_owned(),
             source: wire::new_source(),
@@ -177,15 +195,23 @@ impl Population {
         let mut replicated = Vec::new();
         for (number, domain) in domains.iter().enumerate() {
             let profile = Profile::of(number);
-            let (policy, shared) = &shared[number / KINDS % shared.len()];
-            let listeners = if profile.is_shared { shared } else { listeners };
+            let (policy, shared) = shared_listeners(shared, number);
+            // A declaration must override a listener that allows only one instance.
+            let is_declared = profile.is_shared && stage.has(Feature::Declared);
+            let listeners = if profile.is_shared && !is_declared {
+                shared
+            } else {
+                listeners
+            };
             let is_replicated = profile.is_shared && profile.stays == FOREVER;
             if is_replicated {
                 replicated.push((domain.clone(), *policy));
             }
             for copy in 0..profile.copies {
                 let instance = is_replicated.then_some(copy);
-                tasks.spawn(actor(domain, listeners).listen(Profile {
+                let mut receiver = actor(domain, listeners);
+                receiver.has_pings |= is_declared;
+                tasks.spawn(receiver.listen(Profile {
                     instance,
                     is_continued: profile.is_shared && *policy != Policy::Local,
                     ..profile.clone()
@@ -286,7 +312,12 @@ impl Actor {
                 .await
                 .is_err()
             {
-                self.accounts.note_broken(&self.domain);
+                self.accounts.note_broken(&self.domain, &inbox);
+                for message in reader.take_unread().await {
+                    if message.round == self.accounts.round {
+                        self.accounts.note_unread(message.flow, message.number);
+                    }
+                }
             }
             self.accounts.note_end(&inbox.name, &reader);
             left = inbox.left.or_else(|| Some(self.accounts.now()));
@@ -317,10 +348,10 @@ impl Actor {
             let batch = tokio::select! {
                 batch = reader.read_batch() => batch?,
                 () = &mut leaving, if !is_leaving => {
+                    self.leave(inbox);
                     ensure!(!profile.is_abrupt, "it leaves without a word");
                     writer.write_all(b"</stream:stream>").await?;
                     is_leaving = true;
-                    self.leave(inbox);
                     continue;
                 }
                 _ = ticks.tick(), if profile.is_shared && !is_leaving && !is_dropping => {
@@ -332,7 +363,10 @@ impl Actor {
                 }
                 Ok(()) = self.signals.changed(), if profile.instance.is_some() => {
                     let signals = *self.signals.borrow();
-                    ensure!(profile.instance.is_none_or(|it| signals.crashes[it] == crashes[it]), "it was killed");
+                    if profile.instance.is_some_and(|own| signals.crashes[own] != crashes[own]) {
+                        self.leave(inbox);
+                        bail!("it was killed");
+                    }
                     if signals.blackout == profile.instance {
                         wire::drop_packets(writer.as_ref())?;
                         is_dropping = true;

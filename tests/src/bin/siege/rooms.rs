@@ -17,11 +17,13 @@ pub(crate) const SERVICE: &str = "rooms.example";
 pub(crate) const USERS: &str = "users.example";
 const MUC: &str = "http://jabber.org/protocol/muc";
 /// This many of the oldest occupants never leave, which would hide that a room has lost them.
-pub(crate) const RESIDENTS: usize = 8;
+const RESIDENTS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     users: Vec<User>,
+    /// The oldest occupants at the start of the round, whose joins meet all its faults.
+    residents: Vec<usize>,
     streams: Vec<Stream>,
     /// How many probes the users have sent to the service.
     pub(crate) probes: usize,
@@ -59,6 +61,8 @@ pub(crate) struct Stream {
     pub(crate) copy: usize,
     pub(crate) must_crash: bool,
     occupants: BTreeSet<usize>,
+    /// Occupants that it removed silently after a bounce. The next stream is checked for them again.
+    dropped: BTreeSet<usize>,
     output: String,
 }
 
@@ -78,6 +82,16 @@ impl Rooms {
 
     pub(crate) fn take_output(&mut self, stream: usize) -> String {
         mem::take(&mut self.streams[stream].output)
+    }
+
+    /// Chooses the residents of a round. Fails until enough users have joined.
+    pub(crate) fn begin_round(&mut self) -> Result<()> {
+        let present = self.present(false);
+        self.residents = present
+            .get(..RESIDENTS)
+            .context("too few have joined")?
+            .to_vec();
+        Ok(())
     }
 
     /// A node or the users' server begins to fail.
@@ -169,7 +183,10 @@ impl Rooms {
     pub(crate) fn copy_gets_presence(&mut self, stream: usize, presence: &str) -> Result<()> {
         let (user, kind) = self.read(presence, "from")?;
         let Stream {
-            occupants, output, ..
+            occupants,
+            dropped,
+            output,
+            ..
         } = &mut self.streams[stream];
         match kind {
             None => {
@@ -183,7 +200,7 @@ impl Rooms {
             // The connector bounces for itself only as it ends the stream, which ends no join.
             Some(_) if Class::of(presence) == Class::Other => {}
             // A room removes an occupant who bounces its presence, and may be unable to say so.
-            Some(_) => self.users[user].is_excused |= occupants.remove(&user),
+            Some(_) => dropped.extend(occupants.take(&user)),
         }
         Ok(())
     }
@@ -206,14 +223,17 @@ impl Rooms {
     pub(crate) fn check(&self) -> Result<String> {
         let (_, stream) = self.echo.context("no copy is active")?;
         let Stream {
-            copy, occupants, ..
+            copy,
+            occupants,
+            dropped,
+            ..
         } = &self.streams[stream];
         let (mut inside, mut outside) = (0, 0);
         for (user, it) in self
             .users
             .iter()
             .enumerate()
-            .filter(|(_, it)| !it.is_excused)
+            .filter(|(user, record)| !record.is_excused && !dropped.contains(user))
         {
             match it.state {
                 State::In => inside += 1,
@@ -227,9 +247,18 @@ impl Rooms {
                 "copy {copy} {verb} u{user}: {it:?}"
             );
         }
+        let excused = self
+            .residents
+            .iter()
+            .filter(|user| self.users[**user].is_excused)
+            .count();
+        ensure!(
+            excused <= RESIDENTS / 2,
+            "too few users are checked: {excused} of {RESIDENTS} residents are excused"
+        );
         let (all, lost) = (self.users.len(), self.lost);
         Ok(format!(
-            "of {all} users, {inside} checked in a room and {outside} outside; {lost} lost joins"
+            "of {all} users, {inside} checked in a room and {outside} outside; {excused} residents excused; {lost} lost joins"
         ))
     }
 
@@ -307,6 +336,20 @@ mod tests {
         take_over(&mut rooms, None).unwrap_err();
         rooms.disturb(REPORT_DELAY - 1);
         take_over(&mut rooms, None).unwrap();
+    }
+
+    #[test]
+    fn a_round_that_excuses_its_residents_fails() {
+        let (mut rooms, _) = joined();
+        while rooms.begin_round().is_err() {
+            let join = rooms.act(&mut Rng::with_seed(1), 0);
+            rooms.copy_gets_presence(0, &join).unwrap();
+            let confirmation = rooms.take_output(0);
+            rooms.user_gets_presence(&confirmation, 0).unwrap();
+        }
+        rooms.check().unwrap();
+        rooms.disturb(0);
+        rooms.check().unwrap_err();
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::connectors::Connector;
 use super::features::Feature;
 use super::people::Listeners;
-use super::rooms::{RESIDENTS, Rooms, SERVICE, USERS};
+use super::rooms::{Rooms, SERVICE, USERS};
 use super::wire::{self, Batch};
 
 /// The time between two actions of the users.
@@ -117,9 +117,11 @@ impl Service {
     pub(crate) fn begin_round(&self) -> Result<()> {
         self.active()?;
         self.shared.is_busy.store(self.has_rooms, Ordering::Relaxed);
+        if !self.has_rooms {
+            return Ok(());
+        }
         eventually("users in the rooms", TAKEOVER, || {
-            ensure!(!self.has_rooms || self.shared.rooms.lock().present(false).len() >= RESIDENTS);
-            Ok(())
+            self.shared.rooms.lock().begin_round()
         })
     }
 

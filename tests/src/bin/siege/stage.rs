@@ -8,9 +8,10 @@ use fastrand::Rng;
 use switchyard_tests::{Cluster, Host, Node, PortBlock, SECRET};
 use tokio::runtime::Runtime;
 
+use super::args::Siege;
 use super::connectors::Connector;
 use super::features::Feature;
-use super::people::{Listeners, SPAMMER};
+use super::people::{Listeners, SPAMMER, shared_domains};
 use super::policy::Policy;
 use super::rooms::SERVICE;
 use super::service::Service;
@@ -18,6 +19,7 @@ use super::uplink::UPLINKED;
 
 const NODES: usize = 3;
 const KEYS: &str = "lease = 5000";
+const SHARED_KEYS: &str = "hold = 5000";
 const PING_TIMEOUT: u64 = 6000;
 /// The smallest that a node accepts.
 const SMALL_BUDGET: u64 = 4 << 20;
@@ -36,17 +38,13 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    pub(crate) fn start(
-        policies: &[Policy],
-        features: Vec<Feature>,
-        rng: &mut Rng,
-    ) -> Result<Self> {
+    pub(crate) fn start(siege: &Siege, features: Vec<Feature>, rng: &mut Rng) -> Result<Self> {
         let has = |feature| features.contains(&feature);
         let mut cluster = Cluster::prepare_linked(NODES, KEYS)?;
         let mut ports = Vec::new();
         let mut shared = Vec::new();
-        for policy in policies {
-            let listeners = add_listeners(&cluster, *policy, "hold = 5000", &mut ports)?;
+        for policy in &siege.balance {
+            let listeners = add_listeners(&cluster, *policy, SHARED_KEYS, &mut ports)?;
             shared.push((*policy, listeners));
         }
         // A small crowd uses only the first policies.
@@ -56,6 +54,12 @@ impl Stage {
         let host = || has(Feature::Uplink).then(|| Host::start("")).transpose();
         let (server, users_server) = (host()?, host()?);
         for node in cluster.iter() {
+            if has(Feature::Declared) {
+                declare(node, SERVICE, Policy::Standby, &keys)?;
+                for (domain, policy) in shared_domains(siege.crowd, &shared) {
+                    declare(node, &domain, policy, SHARED_KEYS)?;
+                }
+            }
             if has(Feature::Pings) {
                 let keys = format!("\nping_timeout = {PING_TIMEOUT}\nhold = ");
                 node.edit(|text| text.replace("\nhold = ", &keys))?;
@@ -139,6 +143,14 @@ fn add_listeners(
     let listeners = cluster.iter().zip(0..).map(add).collect();
     reserved.push(ports);
     listeners
+}
+
+fn declare(node: &Node, domain: &str, policy: Policy, keys: &str) -> Result<()> {
+    let table = format!(
+        "\n[[component]]\ndomain = \"{domain}\"\npassword = \"{SECRET}\"\n{keys}\nbalance = \"{}\"\n",
+        policy.name()
+    );
+    node.edit(|text| text + &table)
 }
 
 /// Adds an access rule, which splits queued and in-flight batches (contract L2).

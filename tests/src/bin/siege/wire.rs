@@ -122,6 +122,17 @@ impl StanzaReader {
         }
     }
 
+    /// Refuses further input, as a closed socket does. Returns the messages that TCP has accepted.
+    pub(crate) async fn take_unread(&mut self) -> Vec<Message> {
+        // This fails only if the connection has already ended.
+        let _ = SockRef::from(self.reader.as_ref()).shutdown(std::net::Shutdown::Read);
+        let mut unread = Vec::new();
+        while let Ok(Some(batch)) = self.read_batch().await {
+            unread.extend(batch.messages);
+        }
+        unread
+    }
+
     /// What follows the last stanza, such as a stream error.
     pub(crate) fn rest(&self) -> String {
         String::from_utf8_lossy(&self.bytes[self.consumed..]).into_owned()
@@ -164,7 +175,7 @@ impl Batch {
             self.iqs.push(stanza.to_owned());
         } else if stanza.starts_with("<presence") {
             self.presences.push(stanza.to_owned());
-        } else {
+        } else if !is_session_check(stanza) {
             let message = Message::read(stanza).with_context(|| format!("what is {stanza}"))?;
             self.messages.push(message);
         }
@@ -183,6 +194,12 @@ impl Message {
             error: (attribute(tag, "type") == Some("error")).then(|| Class::of(message)),
         })
     }
+}
+
+/// A client that is online ignores a session check (contract J3).
+fn is_session_check(message: &str) -> bool {
+    ["type", "id"].map(|name| attribute(message, name))
+        == ["groupchat", "switchyard-rejoin"].map(Some)
 }
 
 /// The length of the stanza at the start of `bytes`, if it is complete.
