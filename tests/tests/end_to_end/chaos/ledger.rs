@@ -26,8 +26,6 @@ pub(crate) struct Ledger {
 struct Inner {
     connections: BTreeMap<u64, Connection>,
     next: u64,
-    /// As of the start of the round.
-    incarnations: Incarnations,
 }
 
 /// A component that has completed its handshake.
@@ -49,17 +47,6 @@ pub(crate) struct Row {
 }
 
 impl Ledger {
-    /// Starts a round with no faults and these incarnations.
-    pub(crate) fn begin_round(&self, incarnations: Incarnations) {
-        self.inner.lock().incarnations = incarnations;
-        self.faults.end_all();
-    }
-
-    /// The node's incarnation at the start of the round.
-    pub(crate) fn incarnation(&self, node: &str) -> Option<u64> {
-        self.inner.lock().incarnations.get(node).copied()
-    }
-
     /// Whether the node was killed, stopped, or cut off from any peer in this round.
     pub(crate) fn is_disturbed(&self, node: usize) -> bool {
         self.faults.current().iter().any(|it| it.affects(node))

@@ -83,7 +83,7 @@ fn run_round(
     rng: &mut Rng,
 ) -> Result<()> {
     let before = incarnations(&cluster[0])?;
-    ledger.begin_round(before.clone());
+    ledger.faults.end_all();
     let domains: Vec<String> = (0..cluster.len())
         .map(|i| format!("traffic{i}.{round}.example"))
         .collect();
@@ -116,6 +116,13 @@ fn run_round(
     })?;
 
     let after = converge(cluster, ledger, churners, &domains)?;
+    for node in (0..cluster.len()).filter(|node| !ledger.is_disturbed(*node)) {
+        let name = cluster[node].name();
+        ensure!(
+            before.get(name) == after.get(name),
+            "{name} lost its lease without a fault: {before:?}, then {after:?}"
+        );
+    }
     let killed: Vec<&str> = with(&domains, |node| {
         has_ended(cluster, ledger, node, &domains[node])
     });

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
-use switchyard_tests::{TIMEOUT, cli};
+use anyhow::{Result, ensure};
 
 use super::ledger::{Connection, Ledger, Row, rows};
 use super::visitors::is_exclusive;
@@ -22,9 +21,10 @@ pub(crate) fn observe(api: SocketAddr, ledger: &Ledger, is_over: &AtomicBool) ->
         if let Ok(listed) = rows(api, true) {
             check_owners(&listed)?;
             for connection in ledger.lasting(asked) {
-                if !has(&listed, &connection) {
-                    check_declared_dead(api, ledger, &connection)?;
-                }
+                ensure!(
+                    has(&listed, &connection),
+                    "connected and not listed: {connection:?}"
+                );
             }
         }
         thread::sleep(INTERVAL);
@@ -57,29 +57,4 @@ fn has(listed: &[Row], connection: &Connection) -> bool {
 
 fn name(node: usize) -> String {
     format!("node{}", node + 1)
-}
-
-/// Excuses a missing row if its node has a new incarnation: on a busy machine, a lease can expire
-/// without any fault.
-fn check_declared_dead(api: SocketAddr, ledger: &Ledger, connection: &Connection) -> Result<()> {
-    let node = name(connection.node);
-    let before = ledger.incarnation(&node);
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline {
-        if ledger.is_disturbed(connection.node) {
-            // The fault may explain the response. The next poll checks again.
-            return Ok(());
-        }
-        let status = cli::json(["cluster", "status", "--json", "--api", &api.to_string()]);
-        let status = status.unwrap_or_default();
-        let rows = status["nodes"].as_array().into_iter().flatten();
-        let mut own_rows = rows.filter(|row| row["node"] == node.as_str());
-        let incarnation = own_rows.find_map(|row| row["incarnation"].as_u64());
-        if incarnation.is_some_and(|incarnation| Some(incarnation) != before) {
-            eprintln!("{node} was given up though nothing has happened to it");
-            return Ok(());
-        }
-        thread::sleep(INTERVAL);
-    }
-    bail!("connected and not listed: {connection:?}")
 }
