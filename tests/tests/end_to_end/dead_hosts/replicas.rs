@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use socket2::SockRef;
 use switchyard_tests::{Cluster, Component, Cut, Node, SECRET, TIMEOUT, eventually};
 
@@ -97,9 +97,22 @@ fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
 
 #[test]
 fn contract_c2_a_node_whose_link_opens_during_a_handshake_is_not_silent() -> Result<()> {
+    const ATTEMPTS: usize = 10;
+    for _ in 0..ATTEMPTS {
+        if open_link_during_handshake()? {
+            return Ok(());
+        }
+    }
+    bail!("each of {ATTEMPTS} handshakes took as long as with a silent node")
+}
+
+/// Returns whether the handshake ended in time. A late one proves nothing, because on a busy
+/// machine the other node can really be silent.
+fn open_link_during_handshake() -> Result<bool> {
     /// How long a node may take to respond, and a link to reconnect.
     const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
     const LINK_GRACE: Duration = Duration::from_secs(3);
+    let mut is_in_time = false;
     start(Cluster::prepare_linked(3, "")?)?.run(|cluster| {
         let (links, new) = (cluster.links(), cluster.leader()?);
         let old = (new + 1) % 3;
@@ -120,12 +133,13 @@ fn contract_c2_a_node_whose_link_opens_during_a_handshake_is_not_silent() -> Res
 
         let mut second = second?;
         ensure!(second.receive()?.name == "handshake");
-        // On a busy machine, the other node can really be silent for that long.
-        let was_silent = sent.elapsed() >= PROBE_TIMEOUT || broken.elapsed() >= LINK_GRACE;
+        is_in_time = sent.elapsed() < PROBE_TIMEOUT && broken.elapsed() < LINK_GRACE;
+        eprintln!("the handshake took {:?}", sent.elapsed());
         let listed = cluster[new].query(&["components", "--domain", TWO_NODES])?;
         let rows = listed["components"].as_array().context("no rows")?;
         let is_active = rows.iter().map(|it| &it["role"]).eq(&["active"; 2]);
-        ensure!(is_active || was_silent, "{rows:?}");
+        ensure!(is_active || !is_in_time, "{rows:?}");
         wait_for_roles(&cluster[new], TWO_NODES, &["active"; 2]).map(drop)
-    })
+    })?;
+    Ok(is_in_time)
 }
