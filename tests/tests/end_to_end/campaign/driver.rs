@@ -48,7 +48,9 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         driver.run_until(step.at);
         driver.take(step)?;
     }
-    driver.run_until(plan.traffic.end + DRAIN_TIME);
+    while elapsed() < plan.traffic.end.max(driver.record.busy_until()) + DRAIN_TIME {
+        driver.run_until(elapsed() + SECOND);
+    }
     ensure!(
         driver.repairs.is_empty(),
         "a process does not stop: {:?}",

@@ -94,7 +94,7 @@ pub(super) struct Counters {
     /// For each pair of nodes.
     bytes: Vec<u64>,
     commit_index: u64,
-    queues: Vec<String>,
+    queues: Vec<(usize, &'static str)>,
 }
 
 impl Counters {
@@ -117,9 +117,7 @@ impl Counters {
                 .commit_index
                 .max(total(&page, "switchyard_raft_commit_index") as u64);
             let filled = QUEUES.iter().filter(|name| total(&page, name) > 0.0);
-            counters
-                .queues
-                .extend(filled.map(|name| format!("{name} on node{node}")));
+            counters.queues.extend(filled.map(|name| (node, *name)));
             counters.bytes.extend(
                 nodes[..index]
                     .iter()

@@ -146,14 +146,14 @@ pub(super) enum Exit {
     Disconnected(String),
 }
 
-/// The activity of the healthy nodes while users send nothing.
+/// The activity of the running nodes while users send nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Idle {
     /// Between the busiest pair of nodes.
     pub(super) bytes_per_second: u64,
     pub(super) registry_writes: u64,
-    /// The gauges of queues that are not empty.
-    pub(super) queues: Vec<String>,
+    /// The node and gauge of each queue that is not empty.
+    pub(super) queues: Vec<(usize, &'static str)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -229,6 +229,20 @@ impl Record {
             .iter()
             .rev()
             .find_map(|(_, event)| select(event))
+    }
+
+    /// When the gateways will have handled all that they have read.
+    pub(super) fn busy_until(&self) -> Duration {
+        let end = |(at, event): &Entry| match event {
+            Event::Busy(_, time) => Some(*at + *time),
+            _ => None,
+        };
+        self.0
+            .lock()
+            .iter()
+            .filter_map(end)
+            .max()
+            .unwrap_or_default()
     }
 
     pub(super) fn entries(&self) -> Vec<Entry> {

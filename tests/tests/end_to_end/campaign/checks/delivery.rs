@@ -9,6 +9,8 @@ use crate::campaign::plan::SECOND;
 use crate::campaign::record::{Event, Fault, Host, Message, Place, RunId, Uplink};
 
 struct Journey {
+    /// Its position in the record.
+    index: usize,
     sent: Duration,
     origin: Place,
     arrivals: Vec<Duration>,
@@ -89,12 +91,13 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
 
 fn journeys(timeline: &Timeline<'_>, report: &mut Report) -> BTreeMap<Message, Journey> {
     let (mut journeys, mut newest) = (BTreeMap::new(), BTreeMap::new());
-    for (at, event) in timeline.entries {
+    for (index, (at, event)) in timeline.entries.iter().enumerate() {
         match event {
             Event::Sent(message, origin) => {
                 journeys.insert(
                     *message,
                     Journey {
+                        index,
                         sent: *at,
                         origin: *origin,
                         arrivals: Vec::new(),
@@ -110,7 +113,7 @@ fn journeys(timeline: &Timeline<'_>, report: &mut Report) -> BTreeMap<Message, J
                 if let (Place::Gateway(run), _) | (_, Place::Gateway(run)) =
                     (*place, journey.origin)
                 {
-                    let position = (journey.sent, message.number);
+                    let position = journey.index;
                     let newest = newest
                         .entry((
                             Message {
@@ -167,7 +170,10 @@ fn is_undisturbed(timeline: &Timeline<'_>, time: Duration) -> bool {
     !timeline.any(past, |outage| {
         !(outage.host.is_node() && matches!(outage.fault, Fault::Stopped | Fault::StalledDisk))
     }) && !has_stream_end(timeline, past)
-        && timeline.time_without_quorum(&[], past).is_zero()
+        && timeline
+            .outages
+            .iter()
+            .all(|outage| outage.span.0 > time || timeline.quorum_reaches(&[], outage.span.0))
 }
 
 fn lost_message(timeline: &Timeline<'_>, uplink: Uplink, span: Span) -> Vec<Exemption> {

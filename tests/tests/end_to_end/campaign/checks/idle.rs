@@ -18,8 +18,23 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         .collect();
     report.verified("idle periods", periods.len(), 2);
     let [before, after] = periods[..] else { return };
+    for (node, gauge) in &after.queues {
+        let is_isolated = !timeline.is_in_quorum(*node, timeline.end);
+        report.judge(
+            Anomaly::new("a queue has not drained", timeline.end, (node, gauge)),
+            &[
+                (
+                    is_isolated && *gauge == "switchyard_waiting_stanzas",
+                    "U13: without a quorum, bounces wait for an uplink",
+                ),
+                (
+                    is_isolated && gauge.starts_with("switchyard_link"),
+                    "C5, R6: an isolated node cannot learn the outcome of what it has sent",
+                ),
+            ],
+        );
+    }
     for (is_wrong, kind) in [
-        (!after.queues.is_empty(), "a queue has not drained"),
         (
             after.registry_writes > 0,
             "idle nodes write to the registry",

@@ -52,8 +52,14 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 is_unsaved(timeline, period.0),
                 "J4: a node crashed before it had passed on the change",
             );
+            let is_resolved = wrong.1 + SECOND <= timeline.end;
+            let busy = (
+                is_resolved
+                    && timeline.time_not_busy(timeline.longest_calm(wrong)) <= SERVICE_LIMIT,
+                "B6: the gateway itself took the time",
+            );
             if belief == Belief::Inside {
-                report.judge(anomaly("out of the room without knowing"), &[unsaved]);
+                report.judge(anomaly("out of the room without knowing"), &[unsaved, busy]);
             } else {
                 let is_lost = matches!(belief, Belief::Left(uplink) if uplink.is_none_or(|uplink| timeline.was_dead(uplink, period.0)));
                 report.judge(
@@ -61,6 +67,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     &[
                         (is_lost, "J3: the leave was lost in a gap of the uplink"),
                         unsaved,
+                        busy,
                     ],
                 );
             }

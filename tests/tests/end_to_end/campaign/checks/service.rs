@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::{Anomaly, Report};
-use super::timeline::{STEP, Span, Timeline};
+use super::timeline::{Span, Timeline};
 use crate::campaign::plan::SERVICE_LIMIT;
 use crate::campaign::record::{Belief, Event, Session};
 
@@ -16,14 +16,12 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             verified += usize::from(timeline.can_serve(wait.1));
             continue;
         }
-        let idle = calm
-            .steps()
-            .filter(|time| !timeline.busy.iter().any(|busy| busy.contains(*time)));
+
         report.judge(
             Anomaly::new("not served", calm.0, (session, calm)).of(session),
             &[
                 (
-                    STEP * idle.count() as u32 <= SERVICE_LIMIT,
+                    timeline.time_not_busy(calm) <= SERVICE_LIMIT,
                     "B6: the gateway itself took the time",
                 ),
                 (

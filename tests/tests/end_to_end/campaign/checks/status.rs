@@ -38,13 +38,34 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             && recent
                 .iter()
                 .all(|(sent, replied)| replied.is_some_and(|time| time < *sent + 2 * SECOND));
+        // An interruption can be too short for any user to notice.
+        let moment = Span::before(*at, PAUSE);
+        let works = works
+            && !timeline
+                .runs
+                .values()
+                .any(|run| moment.contains(run.span.1))
+            && !timeline
+                .uplinks
+                .iter()
+                .any(|(_, open)| moment.contains(open.1));
+        let is_in_new_batch = timeline
+            .busy
+            .iter()
+            .any(|busy| long.contains(busy.0) && busy.1 > *at);
         match &**state {
             "ok" if is_out => report.judge(
                 Anomaly::new("status is ok in an outage", *at, event),
-                &[(
-                    timeline.has_undetectable_hang(long),
-                    "A9: a gateway that ignores pings looks idle",
-                )],
+                &[
+                    (
+                        timeline.has_undetectable_hang(long),
+                        "A9: a gateway that ignores pings looks idle",
+                    ),
+                    (
+                        is_in_new_batch,
+                        "A9: the gateway has been silent for less than 20 seconds",
+                    ),
+                ],
             ),
             "down" | "" if works => report.judge(
                 Anomaly::new("status is down while users are served", *at, event),

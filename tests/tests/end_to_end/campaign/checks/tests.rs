@@ -158,7 +158,7 @@ fn activity_after_the_traffic_is_found() {
     let busy = Idle {
         bytes_per_second: 1,
         registry_writes: 1,
-        queues: vec!["outbox".to_owned()],
+        queues: vec![(0, "outbox")],
     };
     let report = report(|second, _| second == 110, &[(110, Event::Idle(busy))]);
     for kind in ["a queue", "idle nodes write", "traffic has not"] {

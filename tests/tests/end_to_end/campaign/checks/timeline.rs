@@ -128,11 +128,16 @@ impl<'a> Timeline<'a> {
                     span: until(Event::Healed(host, fault)),
                 }),
                 Event::Exited(host) => {
+                    // A node that has failed to write shuts down, even if its disk is freed meanwhile.
+                    let cause = timeline.outages.iter_mut().find(|outage| {
+                        (outage.host, outage.fault) == (host, Fault::FullDisk)
+                            && outage.span.overlaps(Span::before(*at, FAILOVER))
+                    });
+                    if let Some(cause) = cause {
+                        cause.span.1 = cause.span.1.max(*at);
+                    }
                     // The supervisor notices an exit only at its next tick.
-                    let span = Span(
-                        at.saturating_sub(STEP),
-                        until(Event::Healed(host, Fault::FullDisk)).1,
-                    );
+                    let span = Span::before(*at, STEP);
                     timeline.outages.push(Outage {
                         host,
                         fault: Fault::Killed,
@@ -273,6 +278,12 @@ impl<'a> Timeline<'a> {
             }
         }
         longest
+    }
+
+    /// The length of `span` without the time that a gateway spent on a backlog.
+    pub(super) fn time_not_busy(&self, span: Span) -> Duration {
+        let is_free = |time: &Duration| !self.busy.iter().any(|busy| busy.contains(*time));
+        STEP * span.steps().filter(is_free).count() as u32
     }
 
     /// Whether a gateway that never replies to pings hung during `span`.
