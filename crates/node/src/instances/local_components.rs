@@ -316,8 +316,8 @@ fn detach<K: Hash + Eq>(
     });
 }
 
-#[cfg(test)]
 #[allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+#[cfg(test)]
 mod tests {
     use std::collections::HashSet;
 

@@ -4,11 +4,10 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, bail, ensure};
-use switchyard_listener::internal::system;
 use switchyard_registry::Recovery;
+use tokio_rustls::rustls::pki_types::UnixTime;
 
 use crate::cli::api_client::block_on;
 use crate::cli::args::RecoverArgs;
@@ -47,10 +46,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
 /// Rejects recovery if a cluster certificate has expired, because that alone makes all other nodes
 /// look lost.
 fn check_certificates(files: &[CertificateFile]) -> anyhow::Result<()> {
-    let now = system::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
+    let now = UnixTime::now().as_secs();
     for it in files.iter().filter(|it| it.key.starts_with("cluster.")) {
         ensure!(
             it.days_left(now).is_some(),

@@ -317,8 +317,8 @@ impl NodePlan {
     }
 }
 
-#[cfg(test)]
 #[allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+#[cfg(test)]
 mod tests {
     use std::collections::HashSet;
 

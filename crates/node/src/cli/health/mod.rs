@@ -257,8 +257,8 @@ fn parse(response: &str) -> Option<Response> {
     })
 }
 
-#[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
+#[cfg(test)]
 mod tests {
     use std::sync::Arc;
 

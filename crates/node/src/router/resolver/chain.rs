@@ -167,8 +167,8 @@ fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option
     }
 }
 
-#[cfg(test)]
 #[allow(clippy::disallowed_types, reason = "these tests are not simulated")]
+#[cfg(test)]
 mod tests {
     use std::collections::HashMap;
 
