@@ -81,14 +81,8 @@ impl Component {
     ///
     /// As [`Self::connect`].
     pub fn connect_from(host: u8, address: SocketAddr, domain: &str) -> Result<Self> {
-        ensure!(
-            !crate::simulation::is_active(),
-            "source addresses are not simulated"
-        );
-        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
-        socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into())?;
-        socket.connect_timeout(&address.into(), TIMEOUT)?;
-        Self::open_on(std::net::TcpStream::from(socket).into(), domain, "")?.authenticate(SECRET)
+        let socket = TcpStream::connect_from([127, 0, 0, host].into(), address, TIMEOUT)?;
+        Self::open_on(socket, domain, "")?.authenticate(SECRET)
     }
 
     fn open_on(socket: TcpStream, domain: &str, attributes: &str) -> Result<Handshaking> {

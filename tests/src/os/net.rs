@@ -1,7 +1,7 @@
 //! Blocking sockets. Their methods behave and fail like those in [`std::net`].
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::{self, Shutdown, SocketAddr, ToSocketAddrs};
+use std::net::{self, IpAddr, Ipv4Addr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -47,7 +47,9 @@ impl TcpStream {
     /// Connects to `address`.
     pub fn connect(address: impl ToSocketAddrs) -> io::Result<Self> {
         match simulation::is_active() {
-            true => try_each(address, |address| Self::connect_simulated(address, None)),
+            true => try_each(address, |address| {
+                Self::connect_simulated(None, address, None)
+            }),
             false => net::TcpStream::connect(address).map(Self::from),
         }
     }
@@ -55,13 +57,38 @@ impl TcpStream {
     /// Connects to `address` within `timeout`.
     pub fn connect_timeout(address: &SocketAddr, timeout: Duration) -> io::Result<Self> {
         match simulation::is_active() {
-            true => Self::connect_simulated(*address, nonzero(Some(timeout))?),
+            true => Self::connect_simulated(None, *address, nonzero(Some(timeout))?),
             false => net::TcpStream::connect_timeout(address, timeout).map(Self::from),
         }
     }
 
-    fn connect_simulated(address: SocketAddr, timeout: Option<Duration>) -> io::Result<Self> {
-        let socket = simulator().connect(address);
+    /// Connects to the IPv4 `address` from the address `source`.
+    pub fn connect_from(
+        source: Ipv4Addr,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        if simulation::is_active() {
+            return Self::connect_simulated(Some(source.into()), address, Some(timeout));
+        }
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from((source, 0)).into())?;
+        socket.connect_timeout(&address.into(), timeout)?;
+        Ok(Self(Real(socket.into())))
+    }
+
+    fn connect_simulated(
+        source: Option<IpAddr>,
+        address: SocketAddr,
+        timeout: Option<Duration>,
+    ) -> io::Result<Self> {
+        let process = simulation::Process::current();
+        let socket = simulation::network().connect_from(
+            process.machine().id(),
+            process.id(),
+            source,
+            address,
+        );
         simulation::wait(timeout, |cx| socket.poll_connected(cx)).ok_or(ErrorKind::TimedOut)??;
         Ok(Self(Simulated(socket, Arc::default())))
     }

@@ -8,8 +8,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use rustix::process::Signal;
-use switchyard_listener::internal::system::Release;
+use switchyard_listener::internal::system::{Release, Simulator};
 use switchyard_listener::{Program, ProgramEvent};
 use tokio::time::Instant;
 
@@ -21,7 +22,8 @@ type Main = Arc<dyn Fn(Vec<OsString>) -> u8 + Send + Sync>;
 
 static INSTALLED: Mutex<BTreeMap<OsString, Main>> = Mutex::new(BTreeMap::new());
 
-/// Lets connectors run `main` as the command `name`, which is also its first argument.
+/// Lets connectors run `main` as the command `name`, which is also its first argument. Only
+/// `sleep` is there from the start.
 pub fn install(name: &str, main: impl Fn(Vec<OsString>) -> u8 + Send + Sync + 'static) {
     INSTALLED.lock().insert(name.into(), Arc::new(main));
 }
@@ -60,8 +62,11 @@ impl SupervisedCommand {
     }
 
     fn main(&self) -> io::Result<Main> {
+        if self.arguments[0] == "sleep" {
+            return Ok(Arc::new(sleep));
+        }
         let main = INSTALLED.lock().get(&self.arguments[0]).cloned();
-        main.ok_or_else(|| io::ErrorKind::NotFound.into())
+        main.ok_or_else(|| Errno::NOENT.into())
     }
 }
 
@@ -128,6 +133,19 @@ impl KillOrder {
     fn deadline(&self) -> Duration {
         self.run.as_ref().and(self.kill_at).unwrap_or(Duration::MAX)
     }
+}
+
+/// `sleep SECONDS`
+fn sleep(arguments: Vec<OsString>) -> u8 {
+    let seconds = arguments[1]
+        .to_string_lossy()
+        .parse()
+        .expect("a number of seconds");
+    let (process, signal) = (Process::current(), Signal::TERM.as_raw());
+    let terminated = wait(Some(Duration::from_secs(seconds)), |cx| {
+        process.poll_signal(signal, cx)
+    });
+    u8::from(terminated.is_some())
 }
 
 /// The watchdog's main loop, which ends after the connector.

@@ -5,6 +5,8 @@ use std::time::Duration;
 use std::{env, fs, panic, thread};
 
 use anyhow::Result;
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 
 use super::history::{self, note};
 use super::machine::Machine;
@@ -24,6 +26,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(2 * 60 * 60);
 /// While this exists, the test's thread is a simulated process on the machine `test`.
 pub struct Simulation {
     _entered: Entered,
+    /// With a single subscriber, `tracing` lets the first process that reaches an event disable it.
+    _subscribers: [Dispatch; 2],
 }
 
 /// The result of [`run_test`].
@@ -55,13 +59,17 @@ impl Simulation {
         SimulatedThread::new(test.clone()).attach();
         Some(Self {
             _entered: test.enter(),
+            _subscribers: [NoSubscriber::new(); 2].map(Dispatch::new),
         })
     }
 }
 
 impl Drop for Simulation {
     fn drop(&mut self) {
-        note(format_args!("{END}; packets: {:016x}", network().fingerprint()));
+        note(format_args!(
+            "{END}; packets: {:016x}",
+            network().fingerprint()
+        ));
     }
 }
 
@@ -74,7 +82,13 @@ pub fn run_test(name: &str, seed: u64) -> Result<Outcome> {
     // In memory if possible, because each `fsync` stops the whole simulation.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
     let output = Command::new(env::current_exe()?)
-        .args([name, "--exact", "--include-ignored", "--nocapture", "--quiet"])
+        .args([
+            name,
+            "--exact",
+            "--include-ignored",
+            "--nocapture",
+            "--quiet",
+        ])
         .env(SEED_VARIABLE, seed.to_string())
         .env("TMPDIR", dir.path())
         // Any thread may run the tasks of a node.

@@ -192,7 +192,12 @@ impl Process {
         if self.status().is_some() {
             return;
         }
-        note(format_args!("{signal:?} to {}", self.name()));
+        let name = format!("{signal:?}").replace("Signal::", "SIG");
+        note(format_args!(
+            "{} to {}",
+            name.trim_matches('"'),
+            self.name()
+        ));
         match signal {
             Signal::KILL => self.end(ExitStatus::from_raw(signal.as_raw())),
             Signal::STOP => {
@@ -220,7 +225,11 @@ impl Process {
     }
 
     /// Starts a process on the same machine, which inherits the output files.
-    pub(super) fn spawn_child(&self, name: &str, main: impl FnOnce() -> u8 + Send + 'static) -> Self {
+    pub(super) fn spawn_child(
+        &self,
+        name: &str,
+        main: impl FnOnce() -> u8 + Send + 'static,
+    ) -> Self {
         let child = (self.machine()).spawn(&format!("{}/{name}", self.name()), main);
         child.0.stdout.lock().file = self.0.stdout.lock().file.clone();
         child.0.stderr.lock().file = self.0.stderr.lock().file.clone();

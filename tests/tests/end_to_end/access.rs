@@ -56,6 +56,7 @@ fn dropped(cluster: &Cluster) -> Result<f64> {
 
 #[test]
 fn contract_l2_a_listener_s_rule_decides_about_each_sender_on_every_node() -> Result<()> {
+    simulate!();
     start(2)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         for far in [0, 1] {
@@ -129,6 +130,7 @@ fn errors_obey_too(cluster: &Cluster, guarded: &mut Component, name: &str) -> Re
 
 #[test]
 fn contract_l3_a_shaper_pauses_reading_loses_nothing_and_blocks_no_other_component() -> Result<()> {
+    simulate!();
     start(1)?.run(|cluster| {
         let node = &cluster[0];
         let mut a = node.connect("a.example")?;
@@ -154,6 +156,7 @@ fn contract_l3_a_shaper_pauses_reading_loses_nothing_and_blocks_no_other_compone
 
 #[test]
 fn contract_l3_a_pause_ends_with_the_connection() -> Result<()> {
+    simulate!();
     start(1)?.run(|cluster| {
         let mut shaped = Component::connect(cluster[0].listener(Listener::Hidden), "s.example")?;
         // It would pause for minutes.

@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{
     Cluster, Component, ComponentReceiver, ComponentSender, Element, Node, TIMEOUT, eventually,
     http,
@@ -17,6 +17,7 @@ const BODY: usize = 4_000;
 
 #[test]
 fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()> {
+    simulate!();
     start_without_write_timeout(2)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         for far in [0, 1] {
@@ -33,6 +34,7 @@ fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()>
 /// A hung component does not block the other receivers of its sender.
 #[test]
 fn contract_d4_one_hung_component_blocks_no_other() -> Result<()> {
+    simulate!();
     start_without_write_timeout(2)?.run(|cluster| {
         for node in 0..2 {
             let _hung = cluster[node].connect("hung.example")?;
@@ -68,6 +70,7 @@ fn contract_d4_one_hung_component_blocks_no_other() -> Result<()> {
 /// One of two instances on other nodes does not read. The other's conversations continue.
 #[test]
 fn contract_d4_r2_one_hung_instance_blocks_no_conversation_of_another() -> Result<()> {
+    simulate!();
     const STANZAS: usize = 900;
     const TAKEN: usize = 200;
     start_without_write_timeout(3)?.run(|cluster| {
@@ -129,6 +132,7 @@ fn contract_d4_r2_one_hung_instance_blocks_no_conversation_of_another() -> Resul
 
 #[test]
 fn contract_d1_unwritten_stanzas_of_a_vanished_receiver_bounce_across_nodes() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         let flood = cluster[0].connect("flood.example")?;
         let stuck = cluster[1].connect("stuck.example")?;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::cli::{self, Output};
+use switchyard_tests::os::TcpListener;
 use switchyard_tests::{Cluster, Node, NodeConfig, switchyard};
 
 const FAILED: i32 = 1;

@@ -1,15 +1,16 @@
 //! Several claims to one name (contract R2, R3, R5, R6, S5, S8).
 
 use std::net::SocketAddr;
-use std::thread;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, Handshaking, Listener, SECRET, SERVED_HOST, TIMEOUT, eventually,
 };
 
 #[test]
 fn contract_s8_names_are_shared_by_listeners_and_the_newcomers_listener_decides() -> Result<()> {
+    simulate!();
     Cluster::start(1)?.run(|cluster| {
         let node = &cluster[0];
         let mut other = node.connect("other.example")?;
@@ -41,6 +42,7 @@ fn contract_s8_names_are_shared_by_listeners_and_the_newcomers_listener_decides(
 
 #[test]
 fn contract_s5_a_wrong_password_neither_registers_nor_kicks() -> Result<()> {
+    simulate!();
     Cluster::start(1)?.run(|cluster| {
         let node = &cluster[0];
         let mut holder = node.connect("a.example")?;
@@ -56,6 +58,7 @@ fn contract_s5_a_wrong_password_neither_registers_nor_kicks() -> Result<()> {
 
 #[test]
 fn contract_r3_of_handshakes_at_the_same_instant_exactly_one_wins_on_each_node() -> Result<()> {
+    simulate!();
     const ROUNDS: usize = 10;
     const CLAIMS: usize = 8;
     Cluster::start(2)?.run(|cluster| {
@@ -79,6 +82,7 @@ fn contract_r3_of_handshakes_at_the_same_instant_exactly_one_wins_on_each_node()
 
 #[test]
 fn contract_r3_with_cluster_scope_exactly_one_wins_in_the_cluster() -> Result<()> {
+    simulate!();
     const ROUNDS: usize = 10;
     const CLAIMS: usize = 9;
     start_exclusive(3)?.run(|cluster| {
@@ -109,6 +113,7 @@ fn contract_r3_with_cluster_scope_exactly_one_wins_in_the_cluster() -> Result<()
 
 #[test]
 fn contract_s8_with_cluster_scope_the_newcomer_kicks_a_connection_on_another_node() -> Result<()> {
+    simulate!();
     start_exclusive(3)?.run(|cluster| {
         let mut senders = cluster
             .iter()
@@ -147,6 +152,7 @@ fn contract_s8_with_cluster_scope_the_newcomer_kicks_a_connection_on_another_nod
 
 #[test]
 fn contract_r4_a_prefix_and_the_domain_under_it_are_one_name_in_both_orders() -> Result<()> {
+    simulate!();
     use Spelling::{Domain, Prefix};
     start_exclusive(2)?.run(|cluster| {
         let mut senders = [
@@ -230,6 +236,7 @@ fn has_all(
 
 #[test]
 fn contract_r4_a_prefix_is_one_name_with_a_domain_under_each_served_host() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(1)?;
     let hosts = format!("hosts = [\"{SERVED_HOST}\", \"x.{SERVED_HOST}\", \"two.example\"]");
     cluster[0].edit(|text| text.replace(&format!("hosts = [\"{SERVED_HOST}\"]"), &hosts))?;
@@ -275,6 +282,7 @@ fn contract_r4_a_prefix_is_one_name_with_a_domain_under_each_served_host() -> Re
 
 #[test]
 fn contract_r3_of_prefixes_and_domains_at_the_same_instant_exactly_one_wins() -> Result<()> {
+    simulate!();
     const ROUNDS: usize = 20;
     const CLAIMS: usize = 8;
     Cluster::start(1)?.run(|cluster| {
@@ -298,6 +306,7 @@ fn contract_r3_of_prefixes_and_domains_at_the_same_instant_exactly_one_wins() ->
 
 #[test]
 fn contract_r6_components_are_accepted_for_this_node_only_and_published_later() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(2)?;
     for node in cluster.iter() {
         let option = "\n[registry]\non_no_quorum = \"accept_local\"\n";

@@ -1,9 +1,9 @@
 //! Plain XEP-0114 instances that outlive their connections (contract C1, C2), and the ids of instances.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{Cluster, Component, SECRET, TIMEOUT, eventually};
 
 use crate::replicas::{BOT, expect_response, request, response, spread, wait_for_roles};
@@ -36,6 +36,7 @@ fn connect(cluster: &Cluster, node: usize, host: u8) -> Result<Component> {
 
 #[test]
 fn contract_c1_c2_a_copy_keeps_its_role_and_responses_when_its_node_stops_or_dies() -> Result<()> {
+    simulate!();
     start(3, "standby", LONG_HOLD, LONG_LEASE)?.run(|cluster| {
         let (mut active, mut standby) = (connect(cluster, 0, 11)?, connect(cluster, 2, 12)?);
         let mut peer = cluster[2].connect("peer.test")?;
@@ -69,6 +70,7 @@ fn contract_c1_c2_a_copy_keeps_its_role_and_responses_when_its_node_stops_or_die
 
 #[test]
 fn contract_c1_the_standby_takes_over_when_the_hold_ends() -> Result<()> {
+    simulate!();
     let hold = Duration::from_secs(6);
     start(3, "standby", hold.as_millis() as u32, "")?.run(|cluster| {
         let (_active, mut standby) = (connect(cluster, 0, 11)?, connect(cluster, 1, 12)?);
@@ -84,6 +86,7 @@ fn contract_c1_the_standby_takes_over_when_the_hold_ends() -> Result<()> {
 
 #[test]
 fn contract_c2_a_copy_that_leaves_a_frozen_node_gets_its_role_with_the_lease() -> Result<()> {
+    simulate!();
     start(3, "standby", LONG_HOLD, "lease = 5000")?.run(|cluster| {
         let leader = cluster.leader()?;
         let (frozen, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -103,6 +106,7 @@ fn contract_c2_a_copy_that_leaves_a_frozen_node_gets_its_role_with_the_lease() -
 
 #[test]
 fn contract_c2_a_second_copy_from_one_address_leaves_a_paused_node_its_instance() -> Result<()> {
+    simulate!();
     start(3, "sender", LONG_HOLD, LONG_LEASE)?.run(|cluster| {
         let leader = cluster.leader()?;
         let paused = (leader + 1) % 3;
@@ -122,6 +126,7 @@ fn contract_c2_a_second_copy_from_one_address_leaves_a_paused_node_its_instance(
 
 #[test]
 fn contract_b1_c1_copies_keep_their_shares_in_any_order_of_return() -> Result<()> {
+    simulate!();
     start(1, "recipient", LONG_HOLD, "")?.run(|cluster| {
         let shares = |cluster: &Cluster, copies: &mut [Component]| {
             let mut peer = cluster[0].connect("peer.test")?;
@@ -155,6 +160,7 @@ fn contract_b1_c1_copies_keep_their_shares_in_any_order_of_return() -> Result<()
 
 #[test]
 fn contract_b2_a_response_to_an_earlier_process_reaches_nobody() -> Result<()> {
+    simulate!();
     start(1, "local", 1000, "")?.run(|cluster| {
         let mut asked = None;
         for _ in 0..2 {
@@ -176,6 +182,7 @@ fn contract_b2_a_response_to_an_earlier_process_reaches_nobody() -> Result<()> {
 
 #[test]
 fn contract_b5_a_drain_waits_for_the_slow_response_to_a_sole_instance() -> Result<()> {
+    simulate!();
     start(1, "local", 1000, "")?.run(|cluster| {
         let (mut old, mut peer) = (connect(cluster, 0, 11)?, cluster[0].connect("peer.test")?);
         old.send(&request(0, "peer.test"))?;

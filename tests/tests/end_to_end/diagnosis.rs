@@ -1,10 +1,8 @@
 //! Diagnosing slow components, floods and missing stanzas (contract A5).
 
-use std::net::TcpStream;
-use std::thread;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use switchyard_tests::os::{TcpStream, thread};
 use switchyard_tests::{Cluster, Node, SERVED_HOST, TIMEOUT, Trace, eventually, http};
 
 /// Waits until `node` lists a connection of `domain` with all fields of `expected`, and returns it.
@@ -44,6 +42,7 @@ fn cluster_with(options: &str, more: &str) -> Result<Cluster> {
 
 #[test]
 fn contract_a5_each_connection_has_its_own_counts_and_each_bounce_two_names() -> Result<()> {
+    simulate!();
     cluster_with("keepalive = \"infinity\"", "")?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[1].connect("b.example")?;
@@ -70,6 +69,7 @@ fn contract_a5_each_connection_has_its_own_counts_and_each_bounce_two_names() ->
 
 #[test]
 fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() -> Result<()> {
+    simulate!();
     const STANZAS: usize = 400;
     cluster_with("write_timeout = 600000", "")?.run(|cluster| {
         let mut sender = cluster[0].connect("sender.example")?;
@@ -104,6 +104,7 @@ fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() ->
 
 #[test]
 fn contract_a5_s11_a_write_timeout_is_reported_with_its_node_and_reason() -> Result<()> {
+    simulate!();
     cluster_with("write_timeout = 2000", "")?.run(|cluster| {
         let _hung = cluster[1].connect("hung.example")?;
         let padding = "x".repeat(32 * 1024);
@@ -127,6 +128,7 @@ fn contract_a5_s11_a_write_timeout_is_reported_with_its_node_and_reason() -> Res
 
 #[test]
 fn contract_a5_a_flooding_component_is_named_with_what_throttles_it() -> Result<()> {
+    simulate!();
     cluster_with("shaper = \"slow\"", "\n[shaper.slow]\nmax_rate = 2000\n")?.run(|cluster| {
         let (mut sender, _bounces) = cluster[0].connect("flood.example")?.split();
         let flood = format!("<presence from='flood.example' to='{SERVED_HOST}'/>").repeat(5000);
@@ -154,6 +156,7 @@ fn contract_a5_a_flooding_component_is_named_with_what_throttles_it() -> Result<
 
 #[test]
 fn contract_a3_disconnect_ends_the_instances_that_are_named_and_no_others() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         let mut first = cluster[0].connect("bot.example")?;
         let mut second = cluster[1].connect("bot.example")?;
@@ -187,6 +190,7 @@ fn contract_a3_disconnect_ends_the_instances_that_are_named_and_no_others() -> R
 
 #[test]
 fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[1].connect("a.example")?;
         let mut b = cluster[2].connect("b.example")?;
@@ -228,6 +232,7 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
 
 #[test]
 fn contract_a5_a_trace_shows_why_a_stanza_waits_and_why_it_bounces() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(1)?;
     cluster[0].edit(|text| text.replace("hold = 2000", "hold = 600000"))?;
     cluster.start_all()?;

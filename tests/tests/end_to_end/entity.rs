@@ -7,6 +7,7 @@ use switchyard_tests::{Cluster, Component, Element, Listener, SERVED_HOST};
 
 #[test]
 fn contract_h1_h2_the_served_host_responds_to_disco_on_every_node() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let _hidden = Component::connect(cluster[1].listener(Listener::Hidden), "hidden.example")?;

@@ -40,6 +40,7 @@ fn wait_until_saved(node: &Node, words: &str) -> Result<()> {
 #[test]
 fn contract_a8_events_outlast_a_lost_machine_a_crash_of_all_nodes_and_a_damaged_file() -> Result<()>
 {
+    simulate!();
     let mut cluster = Cluster::prepare(3)?;
     for node in &mut cluster[..] {
         node.configure(|config| config.cluster_keys = SHORT_LEASE.to_owned())?;
@@ -83,6 +84,7 @@ fn contract_a8_events_outlast_a_lost_machine_a_crash_of_all_nodes_and_a_damaged_
 
 #[test]
 fn contract_a8_the_last_event_of_each_connection_is_true_after_its_node_was_paused() -> Result<()> {
+    simulate!();
     let (host, mut cluster) = (
         Host::start_with("", SecondConnection::KickOld)?,
         Cluster::prepare(3)?,
@@ -128,6 +130,7 @@ fn contract_a8_the_last_event_of_each_connection_is_true_after_its_node_was_paus
 
 #[test]
 fn contract_a8_a_graceful_stop_of_all_nodes_is_no_loss() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let _component = cluster[2].connect("a.test")?.into_socket();
         for node in &mut cluster[..] {
@@ -143,6 +146,7 @@ fn contract_a8_a_graceful_stop_of_all_nodes_is_no_loss() -> Result<()> {
 
 #[test]
 fn contract_a8_a_hung_copy_a_reload_and_a_drained_node_are_named_as_causes() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(1)?;
     let spare = cluster[0].config().spare;
     let listener = format!(
@@ -184,6 +188,7 @@ fn contract_a8_a_hung_copy_a_reload_and_a_drained_node_are_named_as_causes() -> 
 
 #[test]
 fn contract_a8_an_uplink_gap_has_one_start_and_one_end() -> Result<()> {
+    simulate!();
     let (host, mut cluster) = (Host::start("")?, Cluster::prepare(3)?);
     for node in cluster.iter() {
         node.edit(|text| text + &host.uplink("gw.test"))?;
@@ -219,6 +224,7 @@ fn contract_a8_an_uplink_gap_has_one_start_and_one_end() -> Result<()> {
 
 #[test]
 fn contract_a5_a_domain_shows_its_latest_bounces_from_all_nodes_without_content() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         let (mut a, mut b) = (cluster[0].connect("a.test")?, cluster[1].connect("b.test")?);
         let to_nobody = |from: &str, id| {

@@ -1,9 +1,10 @@
 //! Nodes that die, restart or lose their quorum under traffic (contract D1, D3, R5, R6).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use switchyard_tests::os::Instant;
 use switchyard_tests::{Cluster, Component, Listener, Node, SECRET, TIMEOUT, Traffic, eventually};
 
 /// A node's lease is 10 s. A loaded machine may need longer to notice its expiry.
@@ -77,6 +78,7 @@ fn incarnation(node: &Node) -> Result<u64> {
 #[test]
 fn contract_d3_r5_a_dead_nodes_components_time_out_and_are_forgotten_after_its_lease() -> Result<()>
 {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let victim = (cluster.leader()? + 1) % 3;
         let sender = (victim + 1) % 3;
@@ -126,6 +128,7 @@ fn contract_d1_r5_a_node_that_hung_comes_back_with_its_components_and_delivers_n
 
 #[test]
 fn everything_comes_back_after_all_nodes_were_killed_at_once() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let _a = cluster[0].connect("a.example")?;
         let _b = cluster[1].connect("b.example")?;
@@ -153,6 +156,7 @@ fn everything_comes_back_after_all_nodes_were_killed_at_once() -> Result<()> {
 
 #[test]
 fn contract_r6_without_quorum_local_routing_goes_on_and_new_names_are_refused() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[0].connect("b.example")?;
@@ -189,6 +193,7 @@ fn contract_r6_without_quorum_local_routing_goes_on_and_new_names_are_refused() 
 
 #[test]
 fn contract_s12_r5_a_terminated_node_notifies_its_components_and_leaves_at_once() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let mut leaver = cluster[1].connect("leaver.example")?;
         let mut a = cluster[0].connect("a.example")?;

@@ -30,6 +30,7 @@ fn unusual_messages(from: &str, to: &str) -> Vec<String> {
 
 #[test]
 fn contract_g2_unusual_stanzas_arrive_unchanged() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         let mut bot = cluster[0].connect("bot.example")?;
         for (node, from) in [(0, "near.example"), (1, "far.example")] {
@@ -51,6 +52,7 @@ fn contract_g2_unusual_stanzas_arrive_unchanged() -> Result<()> {
 
 #[test]
 fn contract_g2_v5_a_strict_listener_filters_without_bouncing_room_traffic() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(2)?;
     cluster[0].configure(|config| {
         let port = config.spare.port();

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::Cluster;
+use switchyard_tests::os::TcpListener;
 
 #[test]
 fn every_line_is_json_from_start_to_exit_and_none_comes_from_a_library() -> Result<()> {
@@ -13,7 +14,7 @@ fn every_line_is_json_from_start_to_exit_and_none_comes_from_a_library() -> Resu
         let node = &mut cluster[0];
         node.connect("a.example")?.close()?;
         node.terminate()?;
-        let _taken = std::net::TcpListener::bind(node.config().api)?;
+        let _taken = TcpListener::bind(node.config().api)?;
         node.start()?;
         node.wait_exit()?;
 

@@ -1,9 +1,13 @@
-//! End-to-end tests against clusters of real processes. They form one test program, so that their
-//! waits for leases and elections overlap.
+//! End-to-end tests of whole clusters. A test that starts with `simulate!()` runs in simulated time,
+//! and any other on real processes.
+
+#[macro_use]
+mod simulated;
 
 mod access;
 mod api_access;
 mod back_pressure;
+mod campaign;
 mod chaos;
 mod cli;
 mod component_tls;
@@ -44,6 +48,8 @@ mod restarts;
 mod resumable;
 mod routing;
 mod server_domains;
+#[cfg(target_os = "linux")]
+mod sockets;
 mod steering;
 mod unwritten;
 mod upgrade;
@@ -53,3 +59,5 @@ mod uplink_outages;
 mod uplink_sessions;
 mod uplinks;
 mod zombies;
+
+use simulated::{simulated, simulated_seeds};

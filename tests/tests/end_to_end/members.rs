@@ -85,6 +85,7 @@ fn exchange(a: &mut Component, b: &mut Component, body: &str) -> Result<()> {
 
 #[test]
 fn a_node_that_knows_a_seed_joins_serves_and_votes_when_an_operator_wants() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let new = cluster.add_node(&[1])?;
         cluster.start_all()?;
@@ -112,6 +113,7 @@ fn a_node_that_knows_a_seed_joins_serves_and_votes_when_an_operator_wants() -> R
 
 #[test]
 fn learners_vote_by_themselves_while_voters_are_fewer_than_wanted() -> Result<()> {
+    simulate!();
     start_with(1, "voters = 3")?.run(|cluster| {
         for _ in 0..3 {
             cluster.add_node(&[0])?;
@@ -142,6 +144,7 @@ fn learners_vote_by_themselves_while_voters_are_fewer_than_wanted() -> Result<()
 
 #[test]
 fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let new = cluster.add_node(&[])?;
         cluster[new].start()?;
@@ -283,6 +286,7 @@ fn ends_as_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
 
 #[test]
 fn a_node_that_the_quorum_needs_is_not_removed_and_typos_are_reported() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let leader = cluster.leader()?;
         let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -321,6 +325,7 @@ fn a_node_that_the_quorum_needs_is_not_removed_and_typos_are_reported() -> Resul
 
 #[test]
 fn the_leader_is_removed_and_the_others_go_on() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let leader = cluster.leader()?;
         let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -355,6 +360,7 @@ fn the_leader_is_removed_and_the_others_go_on() -> Result<()> {
 
 #[test]
 fn a_node_whose_disk_is_lost_takes_its_own_place_and_its_old_disk_never_does_again() -> Result<()> {
+    simulate!();
     start_with(3, SHORT_LEASE)?.run(|cluster| {
         let lost = (cluster.leader()? + 1) % 3;
         let (via, name) = ((lost + 1) % 3, cluster[lost].name().to_owned());
@@ -386,6 +392,7 @@ fn a_node_whose_disk_is_lost_takes_its_own_place_and_its_old_disk_never_does_aga
 
 #[test]
 fn clusters_pointed_at_each_other_keep_apart() -> Result<()> {
+    simulate!();
     let mut other = Cluster::start(1)?;
     Cluster::start(3)?.run(|ours| {
         let _a = ours[0].connect("a.example")?;

@@ -1,11 +1,11 @@
 //! Stanza order when a sender's traffic moves between the instances of a domain (contract D2).
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{
     Cluster, Component, ComponentReceiver, Cut, Element, History, Node, ReceiverStatus,
     SHORT_LEASE, TIMEOUT, eventually,
@@ -22,6 +22,7 @@ const DOMAIN: &str = "bot.example";
 
 #[test]
 fn contract_d2_stanzas_for_an_unreachable_instance_are_not_overtaken() -> Result<()> {
+    simulate!();
     with_two_instances(|cluster, scenario, mut preferred| {
         scenario.receive(&mut preferred)?;
         // For less than its lease, so that it stays an instance.
@@ -37,6 +38,7 @@ fn contract_d2_stanzas_for_an_unreachable_instance_are_not_overtaken() -> Result
 
 #[test]
 fn contract_d2_stanzas_left_by_a_closed_instance_are_not_overtaken() -> Result<()> {
+    simulate!();
     with_two_instances(|cluster, scenario, mut preferred| {
         for _ in 0..4 {
             scenario.receive(&mut preferred)?;
@@ -52,6 +54,7 @@ fn contract_d2_stanzas_left_by_a_closed_instance_are_not_overtaken() -> Result<(
 #[test]
 fn contract_d2_a_component_that_leaves_a_hanging_node_gets_no_old_stanza_after_newer_ones()
 -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let home = cluster.leader()?;
         let hanging = &cluster[(home + 1) % 3];
@@ -96,6 +99,7 @@ fn contract_d2_a_component_that_leaves_a_hanging_node_gets_no_old_stanza_after_n
 /// other's node hangs until it is declared dead.
 #[test]
 fn contract_d2_stanzas_queued_for_another_instance_are_not_overtaken() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -139,6 +143,7 @@ fn contract_d2_stanzas_queued_for_another_instance_are_not_overtaken() -> Result
 /// Stanzas of many users are queued for an instance that does not read, when a second one connects.
 #[test]
 fn contract_r2_queued_stanzas_are_redistributed_by_user() -> Result<()> {
+    simulate!();
     const USERS: usize = 64;
     const STANZAS: usize = 10_000;
     Cluster::start(3)?.run(|cluster| {

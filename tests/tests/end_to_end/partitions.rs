@@ -10,6 +10,7 @@ use switchyard_tests::{
 
 #[test]
 fn contract_r5_a_node_that_was_cut_off_comes_back_with_its_components() -> Result<()> {
+    simulate!();
     for cut in [Cut::Silent, Cut::Broken] {
         let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
         cluster.start_all()?;
@@ -59,6 +60,7 @@ const NOT_JOINED: &str = "\"name\":\"joined\",\"met\":false";
 
 #[test]
 fn contract_r6_everything_goes_on_when_quorum_was_lost_for_longer_than_a_lease() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(5, SHORT_LEASE)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -91,6 +93,7 @@ const EXCLUSIVE: Listener = Listener::Hidden;
 #[test]
 fn contract_r3_r6_one_of_several_locally_accepted_components_keeps_an_exclusive_name() -> Result<()>
 {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     for node in cluster.iter() {
         let option = "hidden_components = true\n";

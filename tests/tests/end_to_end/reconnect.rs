@@ -1,11 +1,11 @@
 //! A component that moves from node to node while it receives traffic (contract D1, R5, S10).
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, ComponentReceiver, Element, History, Node, ReceiverStatus, TIMEOUT, eventually,
 };
@@ -16,6 +16,7 @@ const ROUTE: (&str, &str) = ("a.example", "mover.example");
 
 #[test]
 fn contract_d1_every_stanza_has_one_outcome_while_its_receiver_moves_between_nodes() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let history = Mutex::new(History::unordered());
         let (stop, sent_all) = (AtomicBool::new(false), AtomicBool::new(false));

@@ -151,6 +151,7 @@ fn is_removal(stanza: &Element, user: &str) -> bool {
 
 #[test]
 fn contract_j4_a_full_record_is_reported_until_a_reload_raises_its_limit() -> Result<()> {
+    simulate!();
     const SMALL: &str = "max_join_bytes = 1048576";
     let host = Host::start("")?;
     start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
@@ -210,6 +211,7 @@ fn contract_j2_the_gateway_benchmark_takes_over_every_join() -> Result<()> {
 
 #[test]
 fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let mut old = connect(cluster, 0)?;
@@ -275,6 +277,7 @@ fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Resu
 
 #[test]
 fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> {
+    simulate!();
     const COUNT: usize = 24;
     let host = Host::start("")?;
     start(&host, "recipient", 600_000)?.run(|cluster| {
@@ -326,6 +329,7 @@ fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> 
 
 #[test]
 fn contract_j2_a_users_messages_wait_until_the_room_has_accepted_the_replayed_join() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -356,6 +360,7 @@ fn contract_j2_a_users_messages_wait_until_the_room_has_accepted_the_replayed_jo
 
 #[test]
 fn contract_j1_a_join_ends_when_the_server_no_longer_has_the_users_session() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -380,6 +385,7 @@ fn contract_j1_a_join_ends_when_the_server_no_longer_has_the_users_session() -> 
 #[test]
 fn contract_j3_occupants_are_told_when_no_instance_returns_or_a_running_one_drops_them()
 -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "local", 500)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -399,6 +405,7 @@ fn contract_j3_occupants_are_told_when_no_instance_returns_or_a_running_one_drop
 
 #[test]
 fn contract_j4_the_record_survives_a_rolling_restart_and_the_loss_of_a_node() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -468,6 +475,7 @@ fn expect_takeover(host: &Host, cluster: &Cluster, first: &str, rest: &[&str]) -
 
 #[test]
 fn contract_j1_j3_a_rooms_uncertain_presence_counts_and_removed_users_are_told() -> Result<()> {
+    simulate!();
     for node in [0, 1] {
         let host = Host::start("")?;
         start(&host, "standby", 600_000)?.run(|cluster| {
@@ -505,6 +513,7 @@ fn contract_j1_j3_a_rooms_uncertain_presence_counts_and_removed_users_are_told()
 
 #[test]
 fn contract_j1_a_users_uncertain_leave_ends_the_join_unless_a_join_follows() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -538,6 +547,7 @@ fn contract_j1_a_users_uncertain_leave_ends_the_join_unless_a_join_follows() -> 
 
 #[test]
 fn contract_j3_a_user_is_told_of_a_ban_that_was_fenced_or_has_bounced() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let (mut service, joins) = resumable_room(&host, cluster, &["bob", "eve", "amy"])?;

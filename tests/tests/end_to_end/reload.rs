@@ -1,10 +1,11 @@
 //! SIGHUP: the configuration is replaced while components exchange stanzas (contract A4, L4).
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::os::TcpListener;
 use switchyard_tests::{
     Cluster, Component, Listener, Node, SECRET, TIMEOUT, Traffic, eventually, http,
 };
@@ -156,6 +157,7 @@ fn remove_the_listener(node: &Node) -> Result<()> {
 
 #[test]
 fn a_reload_of_a_node_that_starts_or_stops_does_not_end_it() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(2)?;
     // Alone it has no quorum, so it stays in startup.
     cluster[0].start()?;

@@ -1,11 +1,11 @@
 //! Restarts and faults that cause no bounce (contract D4, P2), and order across them (contract D2).
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{
     Cluster, Component, Cut, History, Links, Listener, ReceiverStatus, TIMEOUT, eventually, http,
 };
@@ -331,6 +331,7 @@ fn contract_p2_a_rolling_restart_bounces_nothing() -> Result<()> {
 /// The stopping node has stanzas queued for a component that does not return.
 #[test]
 fn contract_d1_s12_a_stopping_node_bounces_its_queued_stanzas() -> Result<()> {
+    simulate!();
     const STANZAS: usize = 5000;
     let mut cluster = Cluster::prepare(2)?;
     for node in cluster.iter() {
@@ -371,6 +372,7 @@ fn contract_d1_s12_a_stopping_node_bounces_its_queued_stanzas() -> Result<()> {
 /// There is no other node on which its components could get their bounces.
 #[test]
 fn contract_d1_s12_the_last_node_sends_bounces_before_it_ends_a_stream() -> Result<()> {
+    simulate!();
     /// More than the sockets and outboxes can hold.
     const STANZAS: usize = 1000;
     Cluster::start(1)?.run(|cluster| {
@@ -412,6 +414,7 @@ fn contract_d1_s12_the_last_node_sends_bounces_before_it_ends_a_stream() -> Resu
 /// connection ends.
 #[test]
 fn contract_p2_the_hold_begins_only_when_a_slow_close_has_finished() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         thread::scope(|scope| {
             let cluster = &*cluster;
@@ -464,6 +467,7 @@ fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
 #[test]
 fn contract_d1_p2_a_component_that_leaves_a_hanging_node_gets_the_stanzas_in_flight() -> Result<()>
 {
+    simulate!();
     const STANZAS: usize = 100;
     Cluster::start(2)?.run(|cluster| {
         let mut sender = cluster[0].connect(SENDER)?;
@@ -498,6 +502,7 @@ fn contract_d1_p2_a_component_that_leaves_a_hanging_node_gets_the_stanzas_in_fli
 /// Every node shows the pending queues of the whole cluster.
 #[test]
 fn contract_a3_p1_p2_stanzas_queued_for_a_component_are_listed_and_arrive() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         let mut sender = cluster[0].connect(SENDER)?;
         cluster[1].connect(GATEWAY)?.close()?;
@@ -530,6 +535,7 @@ fn contract_a3_p1_p2_stanzas_queued_for_a_component_are_listed_and_arrive() -> R
 /// Contract P1: a name with its own secret counts as away even if it has never connected.
 #[test]
 fn contract_p1_a_domain_with_its_own_secret_is_away_and_not_unknown() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(3)?;
     for node in &cluster[1..] {
         node.edit(|text| text + "\n[listen.component.passwords]\n\"sms.example\" = \"hush\"\n")?;

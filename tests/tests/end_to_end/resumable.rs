@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::Instant;
 use switchyard_tests::{Component, Element, SECRET, TIMEOUT, eventually};
 
 const SM: &str = "urn:xmpp:sm:3";

@@ -1,9 +1,9 @@
 //! Stanzas between components on the nodes of a cluster (contract D, R, X5).
 
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, ComponentReceiver, ComponentSender, Listener, SECRET, SERVED_HOST, TIMEOUT,
     eventually,
@@ -13,6 +13,7 @@ const NUMBERED: usize = 10_000;
 
 #[test]
 fn contract_d1_d2_numbered_stanzas_each_way_arrive_once_and_in_order() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         exchange(
             cluster[0].connect("a.example")?,
@@ -69,6 +70,7 @@ fn receive_numbered(receiver: &mut ComponentReceiver) -> Result<()> {
 
 #[test]
 fn contract_x5_every_kind_of_stanza_arrives_as_it_was_sent() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[1].connect("b.example")?;
@@ -151,6 +153,7 @@ fn prefixes_and_language_of_the_header(cluster: &Cluster, b: &mut Component) -> 
 
 #[test]
 fn contract_d3_v5_undeliverable_stanzas_bounce_once_except_errors_and_results() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[1].connect("b.example")?;
@@ -184,6 +187,7 @@ fn contract_d3_v5_undeliverable_stanzas_bounce_once_except_errors_and_results() 
 #[test]
 fn contract_r4_a_subdomain_component_is_reached_under_the_served_host_from_every_node() -> Result<()>
 {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let address = cluster[1].listener(Listener::Disconnect);
         let mut chat = Component::connect_subdomain(address, "chat")?;
@@ -209,6 +213,7 @@ fn contract_r4_a_subdomain_component_is_reached_under_the_served_host_from_every
 #[test]
 fn contract_r2_of_several_instances_the_local_one_is_preferred_and_a_remote_choice_is_stable()
 -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let first = cluster[0].connect("bot.example")?;
         let second = cluster[1].connect("bot.example")?;
@@ -218,6 +223,7 @@ fn contract_r2_of_several_instances_the_local_one_is_preferred_and_a_remote_choi
 
 #[test]
 fn contract_r4_connections_by_name_and_by_prefix_are_instances_of_one_domain() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let domain = format!("bot.{SERVED_HOST}");
         let prefix = cluster[0].listener(Listener::Disconnect);
@@ -306,6 +312,7 @@ fn spread(
 #[test]
 fn contract_r7_a_component_is_reached_from_everywhere_as_soon_as_it_has_its_handshake() -> Result<()>
 {
+    simulate!();
     const ROUNDS: usize = 60;
     Cluster::start(3)?.run(|cluster| {
         let mut senders = cluster

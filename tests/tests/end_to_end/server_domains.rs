@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use switchyard_tests::os::Instant;
 use switchyard_tests::{
     Cluster, Component, Host, Listener, Node, SECRET, SERVED_HOST, TIMEOUT, eventually,
 };
@@ -53,6 +54,7 @@ fn leave(node: &Node, domain: &str) -> Result<()> {
 
 #[test]
 fn contract_u11_no_node_admits_a_servers_domain_even_after_a_restart() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let below = format!("chat.{SERVED_HOST}");
     start(2, &host.uplink(BOT))?.run(|cluster| {
@@ -89,6 +91,7 @@ fn contract_u11_no_node_admits_a_servers_domain_even_after_a_restart() -> Result
 
 #[test]
 fn contract_u11_a_new_uplink_takes_its_parent_unless_that_is_declared() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &declaration("gw.example"))?.run(|cluster| {
         let node = &cluster[0];
@@ -111,6 +114,7 @@ fn contract_u11_a_new_uplink_takes_its_parent_unless_that_is_declared() -> Resul
 
 #[test]
 fn contract_u11_a_forged_sender_or_an_error_displaces_no_component() -> Result<()> {
+    simulate!();
     const HELPER: &str = "helper.localhost";
     let host = Host::start("")?;
     start(2, &(declaration("sms.example") + &host.uplink(BOT)))?.run(|cluster| {
@@ -145,6 +149,7 @@ fn contract_u11_a_forged_sender_or_an_error_displaces_no_component() -> Result<(
 
 #[test]
 fn contract_p3_a_departed_name_yields_to_the_server_with_its_waiting_stanzas() -> Result<()> {
+    simulate!();
     const USERS: &str = "users.example";
     let host = Host::start("")?;
     start(2, &host.uplink(BOT))?.run(|cluster| {
@@ -168,6 +173,7 @@ fn contract_p3_a_departed_name_yields_to_the_server_with_its_waiting_stanzas() -
 
 #[test]
 fn contract_p3_an_operator_or_a_reload_releases_an_away_domain() -> Result<()> {
+    simulate!();
     let declared = declaration("sms.example");
     start(2, &declared)?.run(|cluster| {
         let (node, other) = (&cluster[0], &cluster[1]);
@@ -218,10 +224,11 @@ fn contract_p3_an_operator_or_a_reload_releases_an_away_domain() -> Result<()> {
 
 #[test]
 fn contract_u12_a_component_without_an_uplink_is_reported_at_a_limited_rate() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &host.uplink(BOT))?.run(|cluster| {
         let node = &cluster[0];
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         for domain in [BOT, "bott.localhost", "bott.localhost", "last.localhost"] {
             leave(node, domain)?;
         }
@@ -244,6 +251,7 @@ fn contract_u12_a_component_without_an_uplink_is_reported_at_a_limited_rate() ->
 
 #[test]
 fn contract_a5_the_domains_of_users_are_not_listed_as_components() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &host.uplink(BOT))?.run(|cluster| {
         holder(cluster)?;

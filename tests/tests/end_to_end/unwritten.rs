@@ -2,11 +2,11 @@
 //! killed or hung (contract D1).
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, ComponentReceiver, ComponentSender, Element, History, ReceiverStatus,
     SHORT_LEASE, TIMEOUT, eventually, http,
@@ -22,6 +22,7 @@ const LEASE_AND_MORE: Duration = Duration::from_secs(60);
 #[test]
 fn contract_d1_unwritten_stanzas_of_a_killed_node_bounce_once_from_the_senders_node() -> Result<()>
 {
+    simulate!();
     Cluster::start(3)?.run(|cluster| flood_and_kill(cluster)?.outcomes.verify())
 }
 
@@ -43,6 +44,7 @@ fn flood_and_kill(cluster: &mut Cluster) -> Result<Flood> {
 
 #[test]
 fn contract_d1_a_hung_node_does_not_write_bounced_stanzas_when_it_comes_back() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let victim = (cluster.leader()? + 1) % 3;
         let mut flood = Flood::start(cluster, victim)?;
@@ -64,6 +66,7 @@ fn contract_d1_a_hung_node_does_not_write_bounced_stanzas_when_it_comes_back() -
 /// The receiver's access rule denies every second stanza, so that batches are split.
 #[test]
 fn contract_d1_l2_stanzas_that_passed_a_killed_nodes_access_rule_bounce_too() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(3)?;
     for node in cluster.iter() {
         let rules = "[acl]\nbob = [{user = \"bob\"}]\n\
@@ -86,6 +89,7 @@ fn contract_d1_l2_stanzas_that_passed_a_killed_nodes_access_rule_bounce_too() ->
 /// The sender's node hangs until it is declared dead, and the receiver disconnects meanwhile.
 #[test]
 fn contract_d1_stanzas_from_a_node_declared_dead_bounce_when_it_comes_back() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     cluster.start_all()?;
     cluster.run(|cluster| {

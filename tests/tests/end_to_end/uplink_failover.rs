@@ -96,6 +96,7 @@ fn stop_during_traffic(host: &Host, uplink_keys: &str, gaps: u64) -> Result<()> 
 
 #[test]
 fn contract_u1_u6_a_handover_has_no_gap_loss_or_reset() -> Result<()> {
+    simulate!();
     for second in [SecondConnection::KickOld, SecondConnection::Share] {
         let host = Host::start_with("", second)?;
         stop_during_traffic(&host, RESET, 0)?;
@@ -105,11 +106,13 @@ fn contract_u1_u6_a_handover_has_no_gap_loss_or_reset() -> Result<()> {
 
 #[test]
 fn contract_u1_the_uplink_moves_if_the_server_refuses_a_second_connection() -> Result<()> {
+    simulate!();
     stop_during_traffic(&Host::start("")?, "", 1)
 }
 
 #[test]
 fn contract_u1_u5_a_drained_node_passes_on_the_announcements_for_its_successor() -> Result<()> {
+    simulate!();
     let host = Host::start_with(QUERY, SecondConnection::Share)?;
     let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
     cluster.run(|cluster| {
@@ -126,6 +129,7 @@ fn contract_u1_u5_a_drained_node_passes_on_the_announcements_for_its_successor()
 
 #[test]
 fn contract_u1_r5_a_killed_node_loses_its_uplink_before_its_lease_expires() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
     cluster.run(|cluster| {
@@ -153,6 +157,7 @@ fn contract_u1_r5_a_killed_node_loses_its_uplink_before_its_lease_expires() -> R
 
 #[test]
 fn contract_u1_a_silent_node_loses_its_uplink_with_its_lease() -> Result<()> {
+    simulate!();
     let host = Host::start_with("", SecondConnection::KickOld)?;
     let (cluster, holder, [other, _]) = start(&host, "", SHORT_LEASE)?;
     cluster.run(|cluster| {
@@ -165,6 +170,7 @@ fn contract_u1_a_silent_node_loses_its_uplink_with_its_lease() -> Result<()> {
 
 #[test]
 fn contract_u6_each_gap_resets_the_domains_components_on_all_nodes() -> Result<()> {
+    simulate!();
     for signal in [Signal::TERM, Signal::KILL] {
         let host = Host::start("")?;
         let (cluster, holder, others) = start(&host, RESET, LONG_LEASE)?;
@@ -191,6 +197,7 @@ fn contract_u6_each_gap_resets_the_domains_components_on_all_nodes() -> Result<(
 
 #[test]
 fn contract_u5_u6_a_reconnect_for_changed_features_has_no_gap_or_reset() -> Result<()> {
+    simulate!();
     let host = Host::start_with(QUERY, SecondConnection::Share)?;
     let (cluster, holder, _) = start(&host, RESET, LONG_LEASE)?;
     cluster.run(|cluster| {
@@ -211,6 +218,7 @@ fn contract_u5_u6_a_reconnect_for_changed_features_has_no_gap_or_reset() -> Resu
 
 #[test]
 fn contract_u5_queries_wait_until_another_domains_old_connection_has_closed() -> Result<()> {
+    simulate!();
     const SIBLING: &str = "sibling.host.test";
     let host = Host::start_with("", SecondConnection::Share)?;
     let (cluster, node, _) = start(&host, &host.uplink(SIBLING), LONG_LEASE)?;
@@ -234,6 +242,7 @@ fn contract_u5_queries_wait_until_another_domains_old_connection_has_closed() ->
 
 #[test]
 fn contract_u5_a_remote_domains_grant_does_not_cause_a_gap() -> Result<()> {
+    simulate!();
     let host = Host::start_with("", SecondConnection::Share)?;
     let (cluster, holder, [other, _]) = start(&host, RESET, LONG_LEASE)?;
     cluster.run(|cluster| {
@@ -250,6 +259,7 @@ fn contract_u5_a_remote_domains_grant_does_not_cause_a_gap() -> Result<()> {
 
 #[test]
 fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() -> Result<()> {
+    simulate!();
     let host = Host::start_with("", SecondConnection::Share)?;
     host.fail(HostFailure::Spreading);
     let (cluster, frozen, [other, _]) = start(&host, "", SHORT_LEASE)?;
@@ -273,6 +283,7 @@ fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() 
 
 #[test]
 fn contract_u1_u5_connections_do_not_overlap_if_ejabberd_grants_privileges() -> Result<()> {
+    simulate!();
     let host = Host::start_with(GRANT, SecondConnection::Share)?;
     let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
     cluster.run(|cluster| {

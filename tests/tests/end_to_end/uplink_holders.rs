@@ -2,15 +2,17 @@
 //! U14).
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_listener::internal::system::{self, SocketOption};
+use switchyard_tests::os::TcpListener;
 use switchyard_tests::{
     Cluster, Component, Host, Node, SECRET, SecondConnection, TIMEOUT, eventually,
 };
 
-use crate::dead_hosts::relay::drop_packets;
+use crate::dead_hosts::relay::deafen;
 use crate::events::expect;
 use crate::uplink_outages::{GATEWAY, USER};
 use crate::uplinks::holder;
@@ -58,7 +60,10 @@ fn receive_bounces(host: &Host, mut ids: BTreeSet<String>, conditions: &[&str]) 
 }
 
 pub(crate) fn now_ms() -> Result<u64> {
-    Ok(UNIX_EPOCH.elapsed()?.as_millis().try_into()?)
+    Ok(system::now()
+        .duration_since(UNIX_EPOCH)?
+        .as_millis()
+        .try_into()?)
 }
 
 /// The time of the latest `uplink_down`.
@@ -79,7 +84,7 @@ fn check_lost_quorum(distance: usize) -> Result<()> {
         let mut gateway = cluster[(survivor + distance) % 3].connect(GATEWAY)?;
         talk(&host, &mut gateway)?;
         let socket = gateway.into_socket();
-        drop_packets(&socket)?;
+        deafen(&socket)?;
         let mut ids = send(&host, "written")?;
         others.iter().try_for_each(|node| cluster[*node].pause())?;
         ids.extend(send(&host, "forwarded")?);
@@ -87,7 +92,7 @@ fn check_lost_quorum(distance: usize) -> Result<()> {
         ids.extend(send(&host, "queued")?);
         receive_bounces(&host, ids, &["remote-server-timeout"])?;
         // No message bounces again, or arrives, when the cluster is back.
-        socket2::SockRef::from(&socket).set_linger(Some(std::time::Duration::ZERO))?;
+        socket.set(SocketOption::ResetOnClose)?;
         drop(socket);
         for node in others {
             cluster[node].start()?;
@@ -102,16 +107,19 @@ fn check_lost_quorum(distance: usize) -> Result<()> {
 
 #[test]
 fn contract_u13_messages_for_dead_nodes_bounce_before_the_uplink_closes() -> Result<()> {
+    simulate!();
     check_lost_quorum(1)
 }
 
 #[test]
 fn contract_u13_unacknowledged_messages_bounce_before_the_uplink_closes() -> Result<()> {
+    simulate!();
     check_lost_quorum(0)
 }
 
 #[test]
 fn contract_u13_waiting_messages_bounce_when_a_reload_removes_the_uplink() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(Cluster::prepare(1)?, &host)?.run(|cluster| {
         holder(cluster)?;
@@ -153,12 +161,14 @@ fn check_mistake(mistake: impl Fn(&Host, &str) -> String) -> Result<()> {
 
 #[test]
 fn contract_u14_a_node_without_the_uplink_reaches_the_server_through_the_holder() -> Result<()> {
+    simulate!();
     check_mistake(|_, _| String::new())
 }
 
 #[test]
 fn contract_u14_a_node_with_a_wrong_server_reaches_the_right_one_through_the_holder() -> Result<()>
 {
+    simulate!();
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let wrong = silent.local_addr()?.to_string();
     check_mistake(|host, uplink| uplink.replace(&host.address().to_string(), &wrong))
@@ -166,11 +176,13 @@ fn contract_u14_a_node_with_a_wrong_server_reaches_the_right_one_through_the_hol
 
 #[test]
 fn contract_u14_a_node_with_a_wrong_secret_causes_no_gap() -> Result<()> {
+    simulate!();
     check_mistake(|_, uplink| uplink.replace(SECRET, "outdated"))
 }
 
 #[test]
 fn contract_a8_an_uplinks_gap_begins_when_its_node_fails() -> Result<()> {
+    simulate!();
     let host = Host::start_with("", SecondConnection::KickOld)?;
     start(Cluster::prepare(3)?, &host)?.run(|cluster| {
         let lost = holder(cluster)?;

@@ -43,6 +43,7 @@ fn expect_refusal(node: &Node) -> Result<()> {
 #[test]
 fn contract_u7_a_server_that_reads_without_handling_is_redialled_and_the_stanzas_bounce()
 -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(2, &host.uplink(GATEWAY))?.run(|cluster| {
         let holder = holder(cluster)?;
@@ -77,6 +78,7 @@ fn contract_u7_a_server_that_reads_without_handling_is_redialled_and_the_stanzas
 #[test]
 fn contract_u7_probes_that_return_on_another_domains_connection_count_and_reach_no_component()
 -> Result<()> {
+    simulate!();
     let host = Host::start_with("", SecondConnection::Share)?;
     host.fail(HostFailure::Spreading);
     // With six domains, both nodes are likely to hold some.
@@ -115,6 +117,7 @@ fn contract_u7_probes_that_return_on_another_domains_connection_count_and_reach_
 
 #[test]
 fn contract_u9_a_server_that_returns_no_probes_is_reported_until_one_returns() -> Result<()> {
+    simulate!();
     const WORDS: &str = "returns no probes";
     let host = Host::start("")?;
     host.fail(HostFailure::IgnoringProbes);
@@ -150,6 +153,7 @@ fn contract_u9_a_server_that_returns_no_probes_is_reported_until_one_returns() -
 
 #[test]
 fn contract_u8_a7_components_and_operators_learn_that_a_required_uplink_is_down() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     host.fail(HostFailure::Down);
     start(
@@ -214,6 +218,7 @@ fn contract_u8_a7_components_and_operators_learn_that_a_required_uplink_is_down(
 #[test]
 fn contract_u8_without_required_stanzas_bounce_after_the_hold_and_the_component_stays() -> Result<()>
 {
+    simulate!();
     let host = Host::start("")?;
     host.fail(HostFailure::Down);
     start(1, &(host.uplink(GATEWAY) + "hold = 0\n"))?.run(|cluster| {
@@ -234,6 +239,7 @@ fn contract_u8_without_required_stanzas_bounce_after_the_hold_and_the_component_
 
 #[test]
 fn contract_a7_bidirectional_controls_in_a_servers_error_are_escaped() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &host.uplink(GATEWAY))?.run(|cluster| {
         holder(cluster)?;

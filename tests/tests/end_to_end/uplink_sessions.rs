@@ -36,6 +36,7 @@ fn expect_ids(component: &mut Component, ids: &[&str]) -> Result<()> {
 
 #[test]
 fn contract_u2_either_connection_to_a_server_carries_both_domains() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(2, &(host.uplink(GATEWAY) + &host.uplink(SIBLING)))?.run(|cluster| {
         host.wait_for(GATEWAY, 2)?;
@@ -50,6 +51,7 @@ fn contract_u2_either_connection_to_a_server_carries_both_domains() -> Result<()
 
 #[test]
 fn contract_v5_an_oversized_result_becomes_an_error_in_both_directions() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &host.uplink(GATEWAY))?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
@@ -85,6 +87,7 @@ fn contract_v5_an_oversized_result_becomes_an_error_in_both_directions() -> Resu
 
 #[test]
 fn contract_u5_late_and_restarted_components_get_grants_presence_and_queries_first() -> Result<()> {
+    simulate!();
     let server = format!("from='host.test' to='{GATEWAY}'");
     let delegated = |id| {
         format!(
@@ -123,6 +126,7 @@ fn contract_u5_late_and_restarted_components_get_grants_presence_and_queries_fir
 
 #[test]
 fn contract_u3_only_a_trusted_uplink_carries_a_users_name() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(
         1,
@@ -145,6 +149,7 @@ fn contract_u3_only_a_trusted_uplink_carries_a_users_name() -> Result<()> {
 
 #[test]
 fn contract_r6_an_open_uplink_works_without_quorum() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start_with(3, &host.uplink(GATEWAY), SHORT_LEASE)?.run(|cluster| {
         let survivor = holder(cluster)?;

@@ -1,8 +1,9 @@
 //! Uplinks, on which the cluster is a component of an XMPP server (contract U).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{Cluster, Host, SERVED_HOST, TIMEOUT, eventually};
 
 /// The domain of the local component, which is also registered at the server.
@@ -37,6 +38,7 @@ pub(crate) fn holder(cluster: &Cluster) -> Result<usize> {
 
 #[test]
 fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(3, &host)?.run(|cluster| {
         for node in &cluster[..] {
@@ -91,6 +93,7 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
 
 #[test]
 fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &host)?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
@@ -132,6 +135,7 @@ fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
 
 #[test]
 fn contract_g3_a_server_that_is_down_costs_nobody_else_any_time() -> Result<()> {
+    simulate!();
     const MESSAGES: usize = 20;
     let host = Host::start("")?;
     let mut cluster = Cluster::prepare(1)?;
@@ -162,6 +166,7 @@ fn contract_g3_a_server_that_is_down_costs_nobody_else_any_time() -> Result<()> 
 
 #[test]
 fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(2, &host)?.run(|cluster| {
         let expect_error = |id: &str, condition: &str| {
@@ -194,6 +199,7 @@ fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()
 
 #[test]
 fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()> {
+    simulate!();
     let grant = format!(
         "<message from='host.test' to='{GATEWAY}' id='g'><privilege xmlns='urn:xmpp:privilege:2'>\
          <perm access='roster' type='both'/></privilege></message>"
@@ -225,13 +231,14 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
 
 #[test]
 fn contract_u1_stanzas_sent_while_the_server_restarts_arrive() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(2, &host)?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
         gateway.send_message(USER, "before")?;
         ensure!(host.receive()?.body() == "before");
         host.hang_up()?;
-        std::thread::sleep(MOMENT / 10);
+        thread::sleep(MOMENT / 10);
         for number in 0..20 {
             gateway.send_message(USER, &number.to_string())?;
         }
@@ -245,6 +252,7 @@ fn contract_u1_stanzas_sent_while_the_server_restarts_arrive() -> Result<()> {
 
 #[test]
 fn contract_u7_a_stanza_with_the_id_of_a_probe_is_routed_both_ways() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(1, &host)?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;

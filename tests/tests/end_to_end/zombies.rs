@@ -2,12 +2,12 @@
 //! (contract D1, R2, R3, R5).
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use serde_json::Value;
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, ComponentReceiver, Element, History, Node, ReceiverStatus, SHORT_LEASE,
     TIMEOUT, eventually,
@@ -19,6 +19,7 @@ const ROUTE: (&str, &str) = ("a.example", "mover.example");
 
 #[test]
 fn contract_r2_a_component_that_moved_is_on_both_nodes_once_the_zombie_is_back() -> Result<()> {
+    simulate!();
     start("node")?.run(|cluster| {
         let (hung, fallback) = pick_nodes(cluster)?;
         move_while_hung(cluster, hung, fallback, |old| {
@@ -42,6 +43,7 @@ fn contract_r2_a_component_that_moved_is_on_both_nodes_once_the_zombie_is_back()
 
 #[test]
 fn contract_r3_with_cluster_scope_the_zombie_gives_up_what_another_node_has_taken() -> Result<()> {
+    simulate!();
     start("cluster")?.run(|cluster| {
         let (hung, fallback) = pick_nodes(cluster)?;
         move_while_hung(cluster, hung, fallback, |old| {

@@ -1,7 +1,7 @@
 //! The sockets of all machines. It connects their state machines to the wire and to waiting tasks.
 
 use std::mem;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use switchyard_listener::internal::system::SocketOption;
@@ -22,7 +22,9 @@ pub(super) struct Socket {
     pub(super) process: u32,
     pub(super) readers: Wakers,
     pub(super) writers: Wakers,
-    remote: Endpoint,
+    pub(super) remote: Endpoint,
+    /// It drops every incoming packet, as a socket filter can.
+    pub(super) is_deaf: bool,
     timer: Option<EventKey>,
     last_packet: Option<EventKey>,
 }
@@ -47,11 +49,21 @@ impl Kernel {
         }
     }
 
-    pub(super) fn connect(&mut self, machine: MachineId, process: u32, to: SocketAddr) -> Endpoint {
+    pub(super) fn connect(
+        &mut self,
+        machine: MachineId,
+        process: u32,
+        from: Option<IpAddr>,
+        to: SocketAddr,
+    ) -> Endpoint {
+        let mut address = self.ports.source_for(to);
+        if let Some(ip) = from {
+            address.set_ip(ip);
+        }
         let local = Endpoint {
             machine,
             socket: self.sockets.len(),
-            address: self.ports.source_for(to),
+            address,
         };
         let remote = Endpoint {
             machine,
@@ -159,6 +171,7 @@ impl Kernel {
             readers: Wakers::default(),
             writers: Wakers::default(),
             remote,
+            is_deaf: false,
             timer: None,
             last_packet: None,
         }));
@@ -178,6 +191,7 @@ impl Kernel {
             return;
         }
         let socket = match &mut self.sockets[to.socket] {
+            Some(socket) if socket.is_deaf => return,
             Some(socket) if socket.local.machine == to.machine => socket,
             _ => return self.deliver_to_port(from, to, &packet),
         };

@@ -14,7 +14,7 @@ mod tests;
 mod wakers;
 mod wire;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -48,9 +48,19 @@ impl Network {
         process: u32,
         to: SocketAddr,
     ) -> Arc<dyn SimulatedStream> {
+        self.connect_from(machine, process, None, to)
+    }
+
+    pub(crate) fn connect_from(
+        &self,
+        machine: MachineId,
+        process: u32,
+        from: Option<IpAddr>,
+        to: SocketAddr,
+    ) -> Arc<dyn SimulatedStream> {
         Arc::new(Stream {
             network: self.clone(),
-            local: self.update(|kernel| kernel.connect(machine, process, to)),
+            local: self.update(|kernel| kernel.connect(machine, process, from, to)),
             peer: to,
         })
     }
@@ -139,6 +149,15 @@ impl Network {
     /// Drops the packets that are sent in one direction from now on, including acknowledgements.
     pub fn cut(&self, from: MachineId, to: MachineId) {
         self.0.lock().wire.path(from, to).is_cut = true;
+    }
+
+    /// Makes the socket with these addresses drop every incoming packet.
+    pub fn drop_incoming(&self, local: SocketAddr, remote: SocketAddr) {
+        self.update(|kernel| {
+            kernel.update_all(|socket| {
+                socket.is_deaf |= (socket.local.address, socket.remote.address) == (local, remote);
+            })
+        });
     }
 
     /// Ends a cut. Each connection recovers at its next retransmission.

@@ -1,10 +1,10 @@
 //! Injects a random sequence of faults.
 
-use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Cut, NodeFault};
 
 use super::LEASE;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use serde_json::Value;
+use switchyard_tests::os::Instant;
 use switchyard_tests::{FaultLog, Node, NodeFault, cli};
 
 use super::visitors::is_exclusive;

@@ -9,12 +9,12 @@ mod visitors;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use parking_lot::Mutex;
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Traffic, eventually};
 
 use self::faults::Faults;

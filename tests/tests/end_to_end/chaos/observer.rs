@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use switchyard_tests::os::{Instant, thread};
 
 use super::ledger::{Connection, Ledger, Row, rows};
 use super::visitors::is_exclusive;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Error, Result, ensure};
 use fastrand::Rng;
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{Cluster, Component, Listener, TIMEOUT};
 
 use super::ledger::Ledger;

@@ -1,11 +1,11 @@
 //! Pings, acknowledgements and probes while stalled pairs fill the memory budget (contract B6, U7).
 
 use std::collections::BTreeSet;
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use socket2::SockRef;
+use switchyard_listener::internal::system::SocketOption;
+use switchyard_tests::os::{Instant, TcpStream, thread};
 use switchyard_tests::{Cluster, Component, Host, HostFailure, Node, TIMEOUT, eventually, http};
 
 use super::fixture::{Connector, add_listener};
@@ -53,7 +53,7 @@ fn fill_budget(node: &Node) -> Result<Vec<TcpStream>> {
 fn stall(node: &Node, pair: usize, size: usize, count: usize) -> Result<[TcpStream; 2]> {
     let [from, to] = ["from", "to"].map(|end| format!("{end}{pair}.test"));
     let receiver = node.connect(&to)?.into_socket();
-    SockRef::from(&receiver).set_recv_buffer_size(64 * 1024)?;
+    receiver.set(SocketOption::ReceiveBuffer(64 * 1024))?;
     let mut sender = node.connect(&from)?;
     sender.send(&message(&from, &to, 0, size).repeat(count))?;
     receiver.set_read_timeout(Some(TIMEOUT))?;
@@ -87,7 +87,7 @@ fn while_replying<T: Send>(
     bot: &mut Component,
     work: impl FnOnce() -> Result<T> + Send,
 ) -> Result<T> {
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let working = scope.spawn(work);
         while !working.is_finished() {
             reply_for(bot, Duration::from_millis(100))?;
@@ -125,11 +125,13 @@ fn wait_for_memory(has_connector: bool) -> Result<()> {
 
 #[test]
 fn contract_b6_replies_behind_a_stanza_that_waits_for_memory_are_not_missing() -> Result<()> {
+    simulate!();
     wait_for_memory(false)
 }
 
 #[test]
 fn contract_b6_a_connector_whose_stanza_waits_for_memory_keeps_its_connection() -> Result<()> {
+    simulate!();
     wait_for_memory(true)
 }
 
@@ -147,6 +149,7 @@ fn expect_bounces(sender: &mut Component, count: usize) -> Result<()> {
 
 #[test]
 fn contract_b6_the_stanzas_of_a_hung_instance_bounce_while_the_budget_is_full() -> Result<()> {
+    simulate!();
     start("")?.run(|cluster| {
         let node = &cluster[0];
         let mut users = node.connect("users.test")?;
@@ -160,6 +163,7 @@ fn contract_b6_the_stanzas_of_a_hung_instance_bounce_while_the_budget_is_full() 
 
 #[test]
 fn contract_u7_unconfirmed_stanzas_bounce_while_the_budget_is_full() -> Result<()> {
+    simulate!();
     const COUNT: usize = 100;
     let host = Host::start("")?;
     start(&host.uplink(BOT))?.run(|cluster| {
@@ -181,6 +185,7 @@ fn contract_u7_unconfirmed_stanzas_bounce_while_the_budget_is_full() -> Result<(
 
 #[test]
 fn contract_u7_probes_behind_a_stanza_that_waits_for_memory_are_not_missing() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host.uplink(BOT))?.run(|cluster| {
         let mut bot = cluster[0].connect(BOT)?;

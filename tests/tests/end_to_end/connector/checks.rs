@@ -10,6 +10,7 @@ use super::fixture::{Connector, start, talk};
 
 #[test]
 fn contract_c8_readiness_follows_the_secret_and_the_node() -> Result<()> {
+    simulate!();
     start(1, "hold = 30000\ndomains = ['a.test', 'b.test']")?.run(|cluster| {
         let node = cluster[0].config().spare;
         let connector = Connector::start([node], &["--log-format", "json"])?;
@@ -58,6 +59,7 @@ fn contract_c8_another_server_is_named_and_gets_no_handshake_for_a_command() -> 
 
 #[test]
 fn contract_c8_the_secret_of_a_declared_component_passes() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(1)?;
     let node = cluster[0].config().spare;
     cluster[0].configure(|config| {
@@ -78,6 +80,7 @@ fn contract_c8_the_secret_of_a_declared_component_passes() -> Result<()> {
 
 #[test]
 fn a_wrong_port_is_explained() -> Result<()> {
+    simulate!();
     let without_port = cli::run(["connect", "--password-file", "secret", "--node", "node1"])?;
     ensure!(without_port.stderr.contains("such as node1:8888"));
     let dir = tempfile::tempdir()?;

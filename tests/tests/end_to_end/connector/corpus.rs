@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
+use switchyard_tests::os::TcpStream;
 use switchyard_tests::{Component, Listener, TIMEOUT};
 
 use super::fixture::{Connector, recommended, start};
@@ -80,6 +81,7 @@ fn outcomes(address: SocketAddr, cases: &[(PathBuf, String)]) -> Result<Vec<[Str
 
 #[test]
 fn contract_x_every_element_has_the_same_outcome() -> Result<()> {
+    simulate!();
     let cases = cases("elements")?;
     start(1, &recommended())?.run(|cluster| {
         let connector = Connector::to(cluster, &[0])?;
@@ -103,6 +105,7 @@ fn contract_x_every_element_has_the_same_outcome() -> Result<()> {
 
 #[test]
 fn contract_s4_every_header_has_the_same_outcome() -> Result<()> {
+    simulate!();
     start(1, &recommended())?.run(|cluster| {
         let (connector, noise) = (Connector::to(cluster, &[0])?, noise()?);
         let served_host = format!(" from='{}'", switchyard_tests::SERVED_HOST);

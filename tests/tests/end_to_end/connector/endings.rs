@@ -9,6 +9,7 @@ use super::fixture::{Connector, replicas, start, talk, wait_for};
 
 #[test]
 fn a_kicked_disconnected_or_drained_instance_does_not_resume() -> Result<()> {
+    simulate!();
     start(1, &replicas("sender"))?.run(|cluster| {
         let node = &cluster[0];
         let kicking = node.listener(Listener::KickOld);
@@ -37,6 +38,7 @@ fn a_kicked_disconnected_or_drained_instance_does_not_resume() -> Result<()> {
 
 #[test]
 fn a_rotated_secret_works_and_a_revoked_one_keeps_nothing_alive() -> Result<()> {
+    simulate!();
     start(1, "disconnect_revoked = true")?.run(|cluster| {
         let own = format!("password = '{SECRET}'");
         let both = format!("password = ['rotated', '{SECRET}']");
@@ -71,6 +73,7 @@ fn a_rotated_secret_works_and_a_revoked_one_keeps_nothing_alive() -> Result<()> 
 
 #[test]
 fn the_node_decides_about_names_and_stanza_sizes() -> Result<()> {
+    simulate!();
     start(1, "domains = ['*.test']\nmax_stanza_size = 2000000")?.run(|cluster| {
         let connector = Connector::to(cluster, &[0])?;
         connector.refuses("a.other", SECRET, "host-unknown")?;
@@ -92,6 +95,7 @@ fn the_node_decides_about_names_and_stanza_sizes() -> Result<()> {
 
 #[test]
 fn contract_a3_bad_options_have_their_exit_codes() -> Result<()> {
+    simulate!();
     let running = Connector::start(["127.0.0.1:1"], &[])?;
     let (file, taken) = (running.password_file(), running.address().to_string());
     let file = file.to_str().context("not UTF-8")?;

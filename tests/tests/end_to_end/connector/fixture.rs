@@ -3,13 +3,14 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
+use switchyard_tests::os::{self, Child};
 use switchyard_tests::{
-    Cluster, Component, Node, PortBlock, SECRET, TIMEOUT, eventually, http, switchyard,
+    Cluster, Component, Node, PortBlock, SECRET, TIMEOUT, eventually, http, simulation, switchyard,
 };
 use tempfile::TempDir;
 
@@ -70,17 +71,18 @@ impl Connector {
         fs::write(dir.path().join("secret"), format!("{SECRET}\r\n"))?;
         let nodes: Vec<_> = nodes.into_iter().map(|it| it.to_string()).collect();
         let log = File::create(dir.path().join("log"))?;
-        let process = command
-            .args(["connect", "--password-file", "secret", "--listen"])
+        command
+            .args(["connect", "--password-file"])
+            .arg(dir.path().join("secret"))
+            .arg("--listen")
             .arg(ports.address(0).to_string())
             .args(nodes.iter().flat_map(|node| ["--node", node]))
             .args(options)
             .current_dir(dir.path())
             .env_remove("RUST_LOG")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+            .stdin(Stdio::null());
+        let name = format!("connector{}", ports.address(0).port());
+        let process = Child::spawn(&name, &mut command, log.try_clone()?, log)?;
         let connector = Self {
             process,
             dir,
@@ -152,11 +154,11 @@ impl Connector {
     }
 
     pub(super) fn pid(&self) -> Pid {
-        Pid::from_child(&self.process)
+        self.process.pid()
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(self.pid(), signal)?)
+        os::signal(self.pid(), signal)
     }
 
     pub(super) fn wait_exit(&mut self) -> Result<ExitStatus> {
@@ -179,10 +181,10 @@ impl Connector {
 
 impl Drop for Connector {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        // The test harness captures this unless the test fails.
-        eprintln!("--- the connector's log\n{}", self.log());
+        // The test harness captures this unless the test fails. A simulation has its history.
+        if !simulation::is_active() {
+            eprintln!("--- the connector's log\n{}", self.log());
+        }
     }
 }
 

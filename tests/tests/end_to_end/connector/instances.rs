@@ -36,6 +36,7 @@ fn share_of_first(
 
 #[test]
 fn the_role_the_share_and_iq_responses_survive_a_restart_and_a_kill() -> Result<()> {
+    simulate!();
     for policy in ["standby", "sender"] {
         start(3, &replicas(policy))?.run(|cluster| {
             let connector = Connector::to(cluster, &[0, 1])?;
@@ -78,6 +79,7 @@ fn the_role_the_share_and_iq_responses_survive_a_restart_and_a_kill() -> Result<
 
 #[test]
 fn a_component_whose_role_has_gone_is_disconnected() -> Result<()> {
+    simulate!();
     let keys = "conflict_behaviour = 'share'\nbalance = 'standby'\nhold = 500";
     start(3, keys)?.run(|cluster| {
         let connector = Connector::to(cluster, &[0, 1, 2])?;
@@ -103,6 +105,7 @@ fn a_component_whose_role_has_gone_is_disconnected() -> Result<()> {
 
 #[test]
 fn the_standby_takes_over_without_a_hold_when_the_component_or_connector_ends() -> Result<()> {
+    simulate!();
     let keys = "conflict_behaviour = 'share'\nbalance = 'standby'\nhold = 600000";
     start(1, keys)?.run(|cluster| {
         let mut connector = Connector::to(cluster, &[0])?;
@@ -127,6 +130,7 @@ fn the_standby_takes_over_without_a_hold_when_the_component_or_connector_ends() 
 
 #[test]
 fn grants_and_initial_presence_arrive_once_while_component_and_uplink_move() -> Result<()> {
+    simulate!();
     let host = Host::start(&format!(
         "<message from='host.test' to='{BOT}'><privilege xmlns='urn:xmpp:privilege:2'>\
          <perm access='presence' type='roster'/></privilege></message>\

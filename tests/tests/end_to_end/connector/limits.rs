@@ -1,9 +1,9 @@
 //! What the connector does with connections that are idle, too many, or do not read (contract G4, S11).
 
 use std::io::Read;
-use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
+use switchyard_tests::os::{TcpStream, thread};
 use switchyard_tests::{Component, TIMEOUT};
 
 use super::fixture::{Connector, recommended, start, talk, wait_for};
@@ -34,7 +34,7 @@ fn components_leave_the_descriptors_that_a_move_needs() -> Result<()> {
         let all = (0..COMPONENTS).map(|it| connector.connect(&format!("c{it}.test")));
         let mut all = all.collect::<Result<Vec<_>>>()?;
         let address = connector.address();
-        let next = std::thread::spawn(move || Component::connect(address, "next.test"));
+        let next = thread::spawn(move || Component::connect(address, "next.test"));
         connector.wait_for_log("Open file limit reached")?;
         ensure!(cluster[0].terminate()?.success());
         cluster.start_all()?;

@@ -36,6 +36,7 @@ fn wait_until_flowing(traffic: &Traffic) -> Result<()> {
 
 #[test]
 fn a_drain_and_a_rolling_restart_lose_bounce_repeat_and_reorder_nothing() -> Result<()> {
+    simulate!();
     start(3, HOLD)?.run(|cluster| {
         let (traffic, connectors) = start_traffic(cluster, 0)?;
         ensure!(cluster[2].cluster(&["drain", "node1"])?.code == 0);
@@ -58,6 +59,7 @@ fn a_drain_and_a_rolling_restart_lose_bounce_repeat_and_reorder_nothing() -> Res
 
 #[test]
 fn a_killed_leader_and_a_killed_follower_lose_nothing_silently() -> Result<()> {
+    simulate!();
     start(3, HOLD)?.run(|cluster| {
         let leader = cluster.leader()?;
         let (traffic, _connectors) = start_traffic(cluster, leader)?;
@@ -72,6 +74,7 @@ fn a_killed_leader_and_a_killed_follower_lose_nothing_silently() -> Result<()> {
 
 #[test]
 fn a_frozen_node_loses_nothing_silently_and_repeats_nothing_when_it_thaws() -> Result<()> {
+    simulate!();
     start(3, HOLD)?.run(|cluster| {
         let (traffic, connectors) = start_traffic(cluster, 0)?;
         cluster[0].pause()?;
@@ -87,6 +90,7 @@ fn a_frozen_node_loses_nothing_silently_and_repeats_nothing_when_it_thaws() -> R
 
 #[test]
 fn components_leave_a_node_in_a_minority_partition() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(3, "")?;
     start_prepared(&mut cluster, HOLD)?;
     cluster.run(|cluster| {
@@ -103,6 +107,7 @@ fn components_leave_a_node_in_a_minority_partition() -> Result<()> {
 
 #[test]
 fn stanzas_and_new_components_wait_while_all_nodes_are_down() -> Result<()> {
+    simulate!();
     start(1, HOLD)?.run(|cluster| {
         let connector = Connector::to(cluster, &[0])?;
         let (mut a, mut b) = (connector.connect("a.test")?, connector.connect("b.test")?);
@@ -126,6 +131,7 @@ fn stanzas_and_new_components_wait_while_all_nodes_are_down() -> Result<()> {
 
 #[test]
 fn a_component_that_restarts_during_an_outage_does_not_conflict_with_itself() -> Result<()> {
+    simulate!();
     start(1, HOLD)?.run(|cluster| {
         let connector = Connector::to(cluster, &[0])?;
         let domains = || (0..10).map(|it| format!("{it}.test"));
@@ -147,6 +153,7 @@ fn a_component_that_restarts_during_an_outage_does_not_conflict_with_itself() ->
 
 #[test]
 fn at_the_timeout_waiting_stanzas_bounce_and_the_stream_ends() -> Result<()> {
+    simulate!();
     start(1, "")?.run(|cluster| {
         let connector = Connector::start([cluster[0].config().spare], &["--timeout", "4"])?;
         let mut a = connector.connect("a.test")?;

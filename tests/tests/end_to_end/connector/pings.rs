@@ -1,11 +1,11 @@
 //! `ping_timeout`, for components that connect directly or through the connector (contract B6).
 
 use std::collections::BTreeSet;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{Cluster, Component, Element, SERVED_HOST, TIMEOUT, eventually};
 
 use super::fixture::{Connector, recommended, replicas, start, wait_for};
@@ -149,16 +149,19 @@ fn replace_a_hung_instance(has_connector: bool) -> Result<()> {
 
 #[test]
 fn contract_b6_a_hung_instance_is_replaced_and_what_it_had_not_handled_bounces() -> Result<()> {
+    simulate!();
     replace_a_hung_instance(false)
 }
 
 #[test]
 fn contract_b6_a_hung_instance_behind_a_connector_is_replaced_too() -> Result<()> {
+    simulate!();
     replace_a_hung_instance(true)
 }
 
 #[test]
 fn contract_b6_an_instance_that_works_through_a_backlog_stays() -> Result<()> {
+    simulate!();
     start(2, &keys(""))?.run(|cluster| {
         let mut users = cluster[1].connect("users.test")?;
         for has_connector in [false, true] {
@@ -179,6 +182,7 @@ fn contract_b6_an_instance_that_works_through_a_backlog_stays() -> Result<()> {
 
 #[test]
 fn contract_b6_an_instance_that_has_never_replied_stays() -> Result<()> {
+    simulate!();
     start(1, &keys("write_timeout = 3000"))?.run(|cluster| {
         let mut users = cluster[0].connect("users.test")?;
         let mut gateway = Gateway::connect(cluster, 0, true)?;
@@ -195,6 +199,7 @@ fn contract_b6_an_instance_that_has_never_replied_stays() -> Result<()> {
 
 #[test]
 fn contract_b6_replies_that_wait_behind_the_shaper_are_not_missing() -> Result<()> {
+    simulate!();
     let shaper = "shaper = 'slow'\n[shaper.slow]\nmax_rate = 5000";
     start(1, &keys(shaper))?.run(|cluster| {
         let mut users = cluster[0].connect("users.test")?;
@@ -211,6 +216,7 @@ fn contract_b6_replies_that_wait_behind_the_shaper_are_not_missing() -> Result<(
 
 #[test]
 fn contract_b6_c4_pings_follow_an_instance_to_its_next_node() -> Result<()> {
+    simulate!();
     // Longer than a stopping node waits for a reply.
     let keys = format!("{}\nping_timeout = 15000", replicas("standby"));
     start(3, &keys)?.run(|cluster| {
@@ -247,6 +253,7 @@ fn contract_b6_c4_pings_follow_an_instance_to_its_next_node() -> Result<()> {
 
 #[test]
 fn contract_a4_b6_a_reload_turns_pings_off_and_on() -> Result<()> {
+    simulate!();
     start(1, &keys(""))?.run(|cluster| {
         let mut users = cluster[0].connect("users.test")?;
         let mut gateway = Gateway::connect(cluster, 0, false)?;
@@ -264,6 +271,7 @@ fn contract_a4_b6_a_reload_turns_pings_off_and_on() -> Result<()> {
 
 #[test]
 fn contract_b6_c4_a_busy_instance_gets_no_bounce_when_its_node_stops() -> Result<()> {
+    simulate!();
     start(3, &recommended())?.run(|cluster| {
         let connector = Connector::to(cluster, &[0, 1])?;
         let component = connector.connect_to_first(GATEWAY)?;
@@ -287,6 +295,7 @@ fn contract_b6_c4_a_busy_instance_gets_no_bounce_when_its_node_stops() -> Result
 
 #[test]
 fn contract_b6_a_users_iq_cannot_arm_the_timeout() -> Result<()> {
+    simulate!();
     start(2, &keys(""))?.run(|cluster| {
         let connector = Connector::to(cluster, &[0, 1])?;
         let mut gateway = connector.connect_to_first(GATEWAY)?;
@@ -307,6 +316,7 @@ fn contract_b6_a_users_iq_cannot_arm_the_timeout() -> Result<()> {
 
 #[test]
 fn contract_b6_a_reset_that_may_have_lost_input_is_logged() -> Result<()> {
+    simulate!();
     start(1, &keys(""))?.run(|cluster| {
         let mut gateway = Component::connect(cluster[0].config().spare, GATEWAY)?;
         let mut users = cluster[0].connect("users.test")?;

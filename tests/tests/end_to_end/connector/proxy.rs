@@ -1,14 +1,14 @@
 //! The connector passes streams on unchanged, also to a server that cannot resume.
 
-use std::net::TcpListener;
-
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::TcpListener;
 use switchyard_tests::{Component, Host, PortBlock, SECRET, SERVED_HOST};
 
 use super::fixture::{Connector, start};
 
 #[test]
 fn the_header_keeps_its_meaning_and_unavailable_nodes_are_skipped() -> Result<()> {
+    simulate!();
     start(1, "")?.run(|cluster| {
         let ports = PortBlock::reserve()?;
         let (refusing, silent) = (ports.address(0), ports.address(1));
@@ -33,6 +33,7 @@ fn the_header_keeps_its_meaning_and_unavailable_nodes_are_skipped() -> Result<()
 
 #[test]
 fn without_resumption_it_is_a_plain_proxy_and_says_so_once() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let connector = Connector::start([host.address()], &[])?;
     let mut a = connector.connect("a.test")?;

@@ -1,8 +1,9 @@
 //! Bounces for a sender that has resumed since it sent the stanzas (contract B6, C5, U7).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::Instant;
 use switchyard_tests::{Component, Host, HostFailure, TIMEOUT};
 
 use super::fixture::{replicas, start, wait_for};
@@ -37,6 +38,7 @@ fn expect_nothing(sender: &mut Resumable) -> Result<()> {
 #[test]
 fn contract_b6_c5_a_stanza_for_a_hung_receiver_bounces_once_after_its_sender_has_resumed()
 -> Result<()> {
+    simulate!();
     let keys = format!("{}\nping_timeout = 10000", replicas("sender"));
     start(3, &keys)?.run(|cluster| {
         let address = |node: usize| cluster[node].config().spare;
@@ -90,6 +92,7 @@ fn contract_b6_c5_a_stanza_for_a_hung_receiver_bounces_once_after_its_sender_has
 #[test]
 fn contract_c5_bounces_from_a_closing_receiver_on_another_node_precede_the_acknowledgement()
 -> Result<()> {
+    simulate!();
     let keys = format!("{}\nwrite_timeout = 3000", replicas("sender"));
     start(2, &keys)?.run(|cluster| {
         let address = |node: usize| cluster[node].config().spare;
@@ -109,6 +112,7 @@ fn contract_c5_bounces_from_a_closing_receiver_on_another_node_precede_the_ackno
 
 #[test]
 fn contract_u7_c5_an_unconfirmed_stanza_bounces_once_after_its_sender_has_resumed() -> Result<()> {
+    simulate!();
     const BOT: &str = "bot.host.test";
     let host = Host::start("")?;
     start(1, &host.uplink(BOT))?.run(|cluster| {

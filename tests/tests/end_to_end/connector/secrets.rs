@@ -14,6 +14,7 @@ fn log_in(connector: &Connector, domain: &str, secret: &str) -> Result<Component
 
 #[test]
 fn each_component_keeps_its_own_secret_through_rotation_and_resumption() -> Result<()> {
+    simulate!();
     let keys = "hold = 30000\npasswords = {'b.test' = ['new', 'old']}";
     start(1, keys)?.run(|cluster| {
         let file = cluster.dir().join("b.secret").display().to_string();
@@ -40,6 +41,7 @@ fn each_component_keeps_its_own_secret_through_rotation_and_resumption() -> Resu
 
 #[test]
 fn contract_c7_a_command_finds_its_secret_and_no_other_can_take_its_place() -> Result<()> {
+    simulate!();
     let keys = replicas("standby") + "\npasswords = {'b.test' = ['new', 'old']}";
     start(1, &keys)?.run(|cluster| {
         let [old, new] = ["old", "new"].map(|it| cluster.dir().join(it).display().to_string());

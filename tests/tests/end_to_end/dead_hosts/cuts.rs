@@ -1,10 +1,11 @@
 //! All packets to and from an uplink's server are dropped for a while (contract U7).
 
 use std::process::Command;
-use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::Instant;
+use switchyard_tests::os::thread::{self, sleep};
 use switchyard_tests::{Cluster, Host, SecondConnection, TIMEOUT};
 
 use crate::uplink_outages::{GATEWAY, USER, wait_for_health};

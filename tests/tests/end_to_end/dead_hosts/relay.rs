@@ -1,16 +1,16 @@
 //! A TCP relay that stands for the peer's host. A socket filter drops its packets, which needs no privileges.
 
 use std::io::copy;
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
-use std::time::Duration;
 
 use anyhow::Result;
 use socket2::{SockFilter, SockRef};
-use switchyard_tests::TIMEOUT;
+use switchyard_listener::internal::system::SocketOption;
+use switchyard_tests::os::mpsc::{Receiver, channel};
+use switchyard_tests::os::{TcpListener, TcpStream, thread};
+use switchyard_tests::{TIMEOUT, simulation};
 
 /// Relays one connection.
 pub(crate) struct Relay {
@@ -40,7 +40,7 @@ impl Relay {
     /// Acknowledges what has arrived, and nothing after that.
     pub(crate) fn power_off(self) -> Result<DeadHost> {
         let sockets = self.sockets.recv_timeout(TIMEOUT)?;
-        sockets.iter().try_for_each(drop_packets)?;
+        sockets.iter().try_for_each(|socket| deafen(socket))?;
         Ok(DeadHost(sockets))
     }
 }
@@ -49,11 +49,20 @@ impl DeadHost {
     /// Resets the connection, as a rebooted host does.
     pub(crate) fn reset(self) -> Result<()> {
         for socket in self.0 {
-            SockRef::from(&*socket).set_linger(Some(Duration::ZERO))?;
+            socket.set(SocketOption::ResetOnClose)?;
             socket.shutdown(Shutdown::Read)?;
         }
         Ok(())
     }
+}
+
+/// Like [`drop_packets`], for a connection that may be simulated.
+pub(crate) fn deafen(socket: &TcpStream) -> Result<()> {
+    if !simulation::is_active() {
+        return drop_packets(socket);
+    }
+    simulation::network().drop_incoming(socket.local_addr()?, socket.peer_addr()?);
+    Ok(())
 }
 
 /// Sends any delayed acknowledgement, then drops all incoming packets.

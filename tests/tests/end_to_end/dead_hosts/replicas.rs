@@ -1,10 +1,10 @@
 //! A silent instance is disconnected early only if another one can take its traffic (contract B3).
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use socket2::SockRef;
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{Cluster, Component, Cut, Node, SECRET, TIMEOUT, eventually};
 
 use super::relay::{DeadHost, Relay, drop_packets};

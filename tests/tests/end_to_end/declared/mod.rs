@@ -51,6 +51,7 @@ fn reload(node: &Node, old: &str, new: &str) -> Result<()> {
 
 #[test]
 fn contract_l5_a_declared_name_takes_only_its_own_secret_on_every_listener() -> Result<()> {
+    simulate!();
     let served = format!("chat.{SERVED_HOST}");
     let tables = table(IRC, "\"own\"", "") + &table(&served, "\"chat\"", "access = \"none\"");
     start(1, &tables)?.run(|cluster| {
@@ -89,6 +90,7 @@ fn contract_l5_a_declared_name_takes_only_its_own_secret_on_every_listener() -> 
 
 #[test]
 fn contract_l5_no_other_component_sends_from_a_declared_name() -> Result<()> {
+    simulate!();
     let tables = table(IRC, "\"own\"", "") + &table(SMS, "\"x\"", "ping_timeout = \"infinity\"");
     start(1, &format!("check_from = false\n{tables}"))?.run(|cluster| {
         let mut bot = cluster[0].connect("bot.test")?;
@@ -109,6 +111,7 @@ fn contract_l5_no_other_component_sends_from_a_declared_name() -> Result<()> {
 
 #[test]
 fn contract_l5_a_reload_adds_changes_and_removes_one_component_and_no_other() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let keys = format!(
         "server = \"{}\"\nping_timeout = \"infinity\"",
@@ -158,6 +161,7 @@ fn contract_l5_a_reload_adds_changes_and_removes_one_component_and_no_other() ->
 
 #[test]
 fn contract_l5_a6_nodes_compare_their_components() -> Result<()> {
+    simulate!();
     start(2, &table(IRC, "\"own\"", "copies = 2"))?.run(|cluster| {
         let changed = table(IRC, "\"hunter2\"", "copies = 3") + &table(SMS, "\"x\"", "");
         reload(&cluster[1], &table(IRC, "\"own\"", "copies = 2"), &changed)?;

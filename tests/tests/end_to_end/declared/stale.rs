@@ -32,6 +32,7 @@ fn succeed(node: &Node, domain: &str, secret: &str) -> Result<Component> {
 
 #[test]
 fn contract_l6_a_name_that_most_nodes_declare_is_reserved_on_all() -> Result<()> {
+    simulate!();
     start(3, &format!("password = '{SECRET}'\ncheck_from = false\n"))?.run(|cluster| {
         let (mut squatter, mut moving) = (cluster[2].connect(IRC)?, cluster[2].connect(SMS)?);
         let mut user = log_in(cluster[2].config().spare, "user.test", SECRET)?;
@@ -78,6 +79,7 @@ fn contract_l6_a_name_that_most_nodes_declare_is_reserved_on_all() -> Result<()>
 
 #[test]
 fn contract_l6_a_stale_node_follows_a_rotation_a_new_policy_and_a_removal() -> Result<()> {
+    simulate!();
     let both = table(IRC, "['new', 'old']", KEYS);
     start(3, &both)?.run(|cluster| {
         let stale = &cluster[2];

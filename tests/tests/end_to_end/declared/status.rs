@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SHORT_LEASE, TIMEOUT,
     eventually, http,
@@ -47,6 +48,7 @@ fn expect(node: &Node, state: &str, words: &[&str]) -> Result<()> {
 
 #[test]
 fn contract_a9_all_views_show_a_gateway_that_is_down_short_of_copies_or_taken_over() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let keys = format!(
         "server = \"{}\"\ncopies = 2\nping_timeout = \"infinity\"",
@@ -92,6 +94,7 @@ fn contract_a9_all_views_show_a_gateway_that_is_down_short_of_copies_or_taken_ov
 
 #[test]
 fn contract_a9_a_standby_domain_is_down_without_a_quorum() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(2, SHORT_LEASE)?;
     for node in &mut cluster[..] {
         node.configure(|it| it.more = table(IRC, "\"own\"", "ping_timeout = \"infinity\""))?;
@@ -108,6 +111,7 @@ fn contract_a9_a_standby_domain_is_down_without_a_quorum() -> Result<()> {
 
 #[test]
 fn contract_a9_more_instances_than_a_written_copies_are_a_warning() -> Result<()> {
+    simulate!();
     start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
         let (node, port) = (&cluster[0], cluster[0].config().spare);
         let (forgotten, _new) = (log_in(port, IRC, "own")?, log_in(port, IRC, "own")?);
@@ -125,6 +129,7 @@ fn contract_a9_more_instances_than_a_written_copies_are_a_warning() -> Result<()
 
 #[test]
 fn contract_b6_a9_stuck_copies_stay_until_the_operator_writes_a_timeout() -> Result<()> {
+    simulate!();
     start(2, &table(IRC, "\"own\"", ""))?.run(|cluster| {
         let connect = |node: usize| log_in(cluster[node].config().spare, IRC, "own");
         let mut copies = [connect(0)?, connect(1)?];
@@ -136,7 +141,7 @@ fn contract_b6_a9_stuck_copies_stay_until_the_operator_writes_a_timeout() -> Res
             ))?;
         }
         // Past the default timeout.
-        std::thread::sleep(std::time::Duration::from_secs(15));
+        thread::sleep(std::time::Duration::from_secs(15));
         let both = "127.0.0.1 does not respond to pings; 127.0.0.1 does not respond";
         expect(&cluster[0], "warning", &[both])?;
         cluster

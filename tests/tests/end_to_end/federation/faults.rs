@@ -1,9 +1,9 @@
 //! Remote servers fail under load, and every stanza still has an outcome (contract D1, F8).
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{
     Component, History, Node, ReceiverStatus, RemoteBehaviour, RemoteServer, TIMEOUT, eventually,
 };
@@ -69,11 +69,13 @@ fn restarted(restart: impl FnOnce(&mut Node) -> Result<()>, status: ReceiverStat
 
 #[test]
 fn contract_d1_f8_a_server_that_is_restarted_loses_and_doubles_nothing() -> Result<()> {
+    simulate!();
     restarted(|node| node.terminate().map(drop), ReceiverStatus::Connected)
 }
 
 #[test]
 fn contract_d1_f8_a_server_that_dies_leaves_nothing_without_an_outcome() -> Result<()> {
+    simulate!();
     restarted(
         |node| {
             node.kill();
@@ -87,6 +89,7 @@ fn contract_d1_f8_a_server_that_dies_leaves_nothing_without_an_outcome() -> Resu
 /// others (contract F8, F9).
 #[test]
 fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
+    simulate!();
     const SILENT: usize = 1000;
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     let deaf = RemoteServer::start("deaf.test", RemoteBehaviour::NeverReads)?;

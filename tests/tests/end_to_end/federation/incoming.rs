@@ -13,6 +13,7 @@ use super::fixture::{OWN, PLAIN, port, start, start_nodes, with};
 
 #[test]
 fn contract_f3_a_server_may_send_only_from_its_authenticated_domain() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
@@ -36,6 +37,7 @@ fn contract_f3_a_server_may_send_only_from_its_authenticated_domain() -> Result<
 /// A domain that a remote server has authenticated can later be registered locally.
 #[test]
 fn contract_f3_a_remote_stream_ends_when_its_domain_is_registered_locally() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, _| {
         let mut stream = friend.connect(port(cluster), OWN)?;
@@ -47,6 +49,7 @@ fn contract_f3_a_remote_stream_ends_when_its_domain_is_registered_locally() -> R
 
 #[test]
 fn contract_p3_a_departed_name_yields_to_the_server_that_authenticates_it() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         cluster[0].connect("friend.test")?.close()?;
@@ -66,6 +69,7 @@ fn contract_p3_a_departed_name_yields_to_the_server_that_authenticates_it() -> R
 /// Unsolicited dialback results authenticate nothing (CVE-2012-3525 and others).
 #[test]
 fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let message = format!("<message from='a@friend.test' to='u@{OWN}'/>");
@@ -117,6 +121,7 @@ fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
 
 #[test]
 fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()> {
+    simulate!();
     let [first, second] =
         ["one.test", "two.test"].map(|name| RemoteServer::start(name, RemoteBehaviour::Normal));
     let (first, second) = (first?, second?);
@@ -149,6 +154,7 @@ fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()>
 /// Where TLS is required, nothing else is accepted before it (CVE-2014-8760 and others).
 #[test]
 fn contract_f5_tls_cannot_be_left_out() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     let tls = "mode = \"starttls_required\"\nverify_mode = \"none\"";
     start(&[&friend], tls)?.run(|cluster| {
@@ -173,6 +179,7 @@ fn contract_f5_tls_cannot_be_left_out() -> Result<()> {
 
 #[test]
 fn contract_f9_one_user_does_not_end_the_stream_of_a_server() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
@@ -216,6 +223,7 @@ fn contract_f9_one_user_does_not_end_the_stream_of_a_server() -> Result<()> {
 
 #[test]
 fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     start(&[&friend], PLAIN)?.run(|cluster| {
         let address = cluster[0].listener(Listener::Hidden);
@@ -257,6 +265,7 @@ fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached()
 
 #[test]
 fn contract_f1_a_newly_denied_domain_is_disconnected_and_refused() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
@@ -276,6 +285,7 @@ fn contract_f1_a_newly_denied_domain_is_disconnected_and_refused() -> Result<()>
 
 #[test]
 fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Result<()> {
+    simulate!();
     const INNER: &str = "gw.inner.test";
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
@@ -305,6 +315,7 @@ fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Resu
 /// Any node can verify the dialback keys of any other, even of one that has died.
 #[test]
 fn contract_f6_the_cluster_has_one_secret() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::ReportsKeys)?;
     start_nodes(3, &[&friend], PLAIN)?.run(|cluster| {
         let mut own = cluster[0].connect(OWN)?;

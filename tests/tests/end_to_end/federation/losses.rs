@@ -8,6 +8,7 @@ use super::fixture::{OWN, PLAIN, port, start_nodes, with};
 #[test]
 fn contract_f8_a_server_that_announces_no_limit_gets_the_default_or_the_configured_one()
 -> Result<()> {
+    simulate!();
     let servers = [
         RemoteServer::start("one.test", RemoteBehaviour::Normal)?,
         RemoteServer::start("two.test", RemoteBehaviour::Normal)?,
@@ -38,6 +39,7 @@ fn contract_f8_a_server_that_announces_no_limit_gets_the_default_or_the_configur
 
 #[test]
 fn contract_f3_a_stanza_for_a_domain_that_we_never_had_is_bounced() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
@@ -60,6 +62,7 @@ fn contract_f3_a_stanza_for_a_domain_that_we_never_had_is_bounced() -> Result<()
 
 #[test]
 fn contract_r6_open_streams_work_without_quorum() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     start_nodes(3, &[&friend], PLAIN)?.run(|cluster| {
         let mut own = cluster[0].connect(OWN)?;

@@ -1,16 +1,18 @@
 //! Outbound streams to servers that misbehave (contract F).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::foreign::ACKNOWLEDGED;
+use switchyard_tests::os::Instant;
 use switchyard_tests::{PortBlock, RemoteBehaviour, RemoteServer, TIMEOUT, eventually};
 
 use super::fixture::{OWN, PLAIN, start, start_nodes, with};
 
 #[test]
 fn contract_f8_each_stanza_for_a_remote_domain_has_an_outcome() -> Result<()> {
+    simulate!();
     let distrustful = RemoteServer::start("distrustful.test", RemoteBehaviour::RejectsKeys)?;
     let curt = RemoteServer::start("curt.test", RemoteBehaviour::ClosesAtOnce)?;
     with(&[&distrustful, &curt], |_, own| {
@@ -39,6 +41,7 @@ fn contract_f8_each_stanza_for_a_remote_domain_has_an_outcome() -> Result<()> {
 /// resent.
 #[test]
 fn contract_f8_unacknowledged_stanzas_bounce_once() -> Result<()> {
+    simulate!();
     let forgetful = RemoteServer::start("forgetful.test", RemoteBehaviour::PartialAcks)?;
     with(&[&forgetful], |_, own| {
         for id in 0..2 * ACKNOWLEDGED {
@@ -64,6 +67,7 @@ fn contract_f8_unacknowledged_stanzas_bounce_once() -> Result<()> {
 /// The server hangs, and there is no other node on which the component could get the bounces.
 #[test]
 fn contract_f8_s12_a_stopping_node_bounces_unacknowledged_stanzas() -> Result<()> {
+    simulate!();
     let hanging = RemoteServer::start("hanging.test", RemoteBehaviour::PartialAcks)?;
     with(&[&hanging], |cluster, own| {
         for id in 0..2 * ACKNOWLEDGED - 1 {
@@ -85,6 +89,7 @@ fn contract_f8_s12_a_stopping_node_bounces_unacknowledged_stanzas() -> Result<()
 /// acknowledgements, stanzas written at that moment are lost, but none bounces.
 #[test]
 fn contract_f4_a_stream_that_ends_costs_nothing() -> Result<()> {
+    simulate!();
     let leaving = RemoteServer::start("leaving.test", RemoteBehaviour::ClosesAfterStanza)?;
     with(&[&leaving], |_, own| {
         let (mut sent, mut streams, mut last) = (0, 0, None);
@@ -109,6 +114,7 @@ fn contract_f4_a_stream_that_ends_costs_nothing() -> Result<()> {
 /// An attacker on the path can strip `<starttls/>`, which would skip the certificate check.
 #[test]
 fn contract_f5_a_certificate_that_is_wanted_cannot_be_left_out() -> Result<()> {
+    simulate!();
     let plain = RemoteServer::start("plain.test", RemoteBehaviour::Normal)?;
     start(&[&plain], PLAIN)?.run(|cluster| {
         let wanted = "[s2s.outgoing.tls]\nmode = \"starttls\"\nverify_mode = \"peer\"";
@@ -133,6 +139,7 @@ fn contract_f5_a_certificate_that_is_wanted_cannot_be_left_out() -> Result<()> {
 
 #[test]
 fn contract_f4_a_server_that_is_back_is_reached_soon() -> Result<()> {
+    simulate!();
     let absent = RemoteServer::start("absent.test", RemoteBehaviour::ClosesAtOnce)?;
     let ports = PortBlock::reserve()?;
     let address = ports.address(0);
@@ -170,6 +177,7 @@ fn contract_f4_a_server_that_is_back_is_reached_soon() -> Result<()> {
 
 #[test]
 fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Result<()> {
+    simulate!();
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     let distrustful = RemoteServer::start("distrustful.test", RemoteBehaviour::RejectsKeys)?;
     start_nodes(2, &[&friend, &distrustful], PLAIN)?.run(|cluster| {
@@ -231,6 +239,7 @@ fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Res
 /// Servers that accept connections and never read do not delay stanzas for other servers.
 #[test]
 fn contract_f9_servers_that_hang_delay_nobody() -> Result<()> {
+    simulate!();
     const HUNG: usize = 100;
     let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     let hung = RemoteServer::start("hung.test", RemoteBehaviour::Hung)?;

@@ -131,20 +131,24 @@ fn contract_f3_f4_f5(setups: [TlsSetup; 2]) -> Result<()> {
 
 #[test]
 fn contract_f3_f4_f5_a_certificate_proves_a_domain() -> Result<()> {
+    simulate!();
     contract_f3_f4_f5([BY_CERTIFICATE; 2])
 }
 
 #[test]
 fn contract_f3_f4_f5_dialback_proves_a_domain() -> Result<()> {
+    simulate!();
     contract_f3_f4_f5([BY_DIALBACK; 2])
 }
 
 #[test]
 fn contract_f3_f4_f5_direct_tls() -> Result<()> {
+    simulate!();
     contract_f3_f4_f5([DIRECT; 2])
 }
 
 #[test]
 fn contract_f3_f4_f5_plain_text_where_it_may_be() -> Result<()> {
+    simulate!();
     contract_f3_f4_f5([PLAIN; 2])
 }

@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::io::{Write, copy, sink};
-use std::net::{SocketAddr, TcpListener};
-use std::thread;
+use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
+use switchyard_tests::os::{TcpListener, thread};
 use switchyard_tests::tls::TlsProxy;
 use switchyard_tests::{Cluster, Node, RemoteBehaviour, RemoteServer, TestCa};
 
@@ -38,6 +38,7 @@ fn s2s_test(node: &Node, code: i32, words: &str) -> Result<String> {
 
 #[test]
 fn contract_f8_the_dialback_verdict_may_take_longer_than_other_replies() -> Result<()> {
+    simulate!();
     let slow = RemoteServer::start("far.test", RemoteBehaviour::SlowToVerify)?;
     with(&[&slow], |cluster, own| {
         own.send_message("a@far.test", "hello")?;
@@ -68,6 +69,7 @@ fn a_version_1_certificate_is_named_when_verified_and_accepted_otherwise() -> Re
 
 #[test]
 fn a_handshake_failure_names_p521_as_a_cause() -> Result<()> {
+    simulate!();
     // The fatal `handshake_failure` alert, which is all that a server with a P-521 key sends.
     const ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
     let far = TcpListener::bind("127.0.0.1:0")?;

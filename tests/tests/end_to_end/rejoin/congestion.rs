@@ -10,6 +10,7 @@ const JOINS: usize = 1600;
 
 #[test]
 fn contract_j2_d2_another_nodes_messages_keep_their_place_while_a_replay_congests() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start_nodes(2, &host, "standby", 600_000)?.run(|cluster| {
         let (mut old, mut new) = (connect(cluster, 0)?, connect(cluster, 0)?);

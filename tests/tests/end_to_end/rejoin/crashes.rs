@@ -36,6 +36,7 @@ fn leave(host: &Host, service: &mut Component, user: &str) -> Result<()> {
 
 #[test]
 fn contract_j4_joins_and_leaves_survive_although_a_node_has_died_earlier() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "local", 600_000)?.run(|cluster| {
         // This leaves the uplink to the other two.
@@ -71,6 +72,7 @@ fn contract_j4_joins_and_leaves_survive_although_a_node_has_died_earlier() -> Re
 
 #[test]
 fn contract_j4_j7_the_only_node_crashes_repeatedly_and_chat_writes_nothing() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start_nodes(1, &host, "local", 600_000)?.run(|cluster| {
         let (mut service, path) = (connect(cluster, 0)?, file(&cluster[0]));

@@ -36,6 +36,7 @@ fn holder(cluster: &Cluster, times: usize) -> Result<usize> {
 
 #[test]
 fn contract_j3_after_a_short_gap_only_the_user_who_has_gone_leaves_the_room() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -63,6 +64,7 @@ fn contract_j3_after_a_short_gap_only_the_user_who_has_gone_leaves_the_room() ->
 #[test]
 fn contract_j3_sessions_are_checked_when_the_holder_dies_but_not_after_its_handover() -> Result<()>
 {
+    simulate!();
     let host = Host::start_with("", SecondConnection::KickOld)?;
     start(&host, "local", 600_000)?.run(|cluster| {
         let first = holder(cluster, 1)?;
@@ -88,6 +90,7 @@ fn contract_j3_sessions_are_checked_when_the_holder_dies_but_not_after_its_hando
 
 #[test]
 fn contract_j1_a_leave_that_stopping_nodes_bounce_reaches_the_resumed_instance() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         let (mut service, _) = resumable_room(&host, cluster, &["amy"])?;

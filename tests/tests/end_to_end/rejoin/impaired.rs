@@ -1,15 +1,16 @@
 //! One impaired node ends no join that the others serve (contract J3).
 
-use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use switchyard_tests::os::thread::sleep;
 use switchyard_tests::{Cluster, Host, HostFailure, SECRET, TIMEOUT, eventually};
 
 use super::{ROOMS, join, wait_for_record};
 
 #[test]
 fn contract_j3_a_node_that_lacks_the_component_ends_no_join_in_an_outage() -> Result<()> {
+    simulate!();
     const HOLD: Duration = Duration::from_secs(2);
     let (host, mut cluster) = (Host::start("")?, Cluster::prepare(3)?);
     let table = format!(

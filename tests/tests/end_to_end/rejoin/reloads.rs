@@ -8,6 +8,7 @@ use super::{ROOMS, absent, connect, expect_replay, join, start_nodes};
 #[test]
 fn contract_j2_joins_are_replayed_when_rejoin_moves_between_listener_and_declaration() -> Result<()>
 {
+    simulate!();
     let host = Host::start("")?;
     start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
         let (node, mut active) = (&cluster[0], connect(cluster, 0)?);

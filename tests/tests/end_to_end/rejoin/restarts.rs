@@ -55,6 +55,7 @@ fn outdate_the_first_node(host: &Host, cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn contract_j4_after_a_full_restart_only_a_takeover_replays_the_joins() -> Result<()> {
+    simulate!();
     for count in [1, 3] {
         let host = Host::start("")?;
         start_nodes(count, &host, "standby", 600_000)?.run(|cluster| {
@@ -82,6 +83,7 @@ fn contract_j4_after_a_full_restart_only_a_takeover_replays_the_joins() -> Resul
 
 #[test]
 fn contract_j4_the_newest_file_counts_and_the_last_node_need_not_return() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         outdate_the_first_node(&host, cluster)?;
@@ -102,6 +104,7 @@ fn contract_j4_the_newest_file_counts_and_the_last_node_need_not_return() -> Res
 
 #[test]
 fn contract_j4_a_file_is_ignored_if_other_nodes_ran_longer_and_lost_theirs() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start(&host, "standby", 600_000)?.run(|cluster| {
         outdate_the_first_node(&host, cluster)?;
@@ -118,6 +121,7 @@ fn contract_j4_a_file_is_ignored_if_other_nodes_ran_longer_and_lost_theirs() -> 
 
 #[test]
 fn contract_j3_j4_users_are_told_if_no_instance_returns_after_a_restart() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start_nodes(1, &host, "standby", 2000)?.run(|cluster| {
         let mut service = connect(cluster, 0)?;
@@ -136,6 +140,7 @@ fn contract_j3_j4_users_are_told_if_no_instance_returns_after_a_restart() -> Res
 
 #[test]
 fn contract_j4_a_stale_damaged_or_unwritable_file_only_gives_a_warning() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
         let (mut service, path) = (connect(cluster, 0)?, file(&cluster[0]));

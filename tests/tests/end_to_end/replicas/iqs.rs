@@ -1,9 +1,9 @@
 //! Iqs while instances come and go, and delegated iqs (contract B1, B2, B5).
 
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Component, Host, TIMEOUT, eventually};
 
 use super::{
@@ -18,6 +18,7 @@ fn expect_nothing_else(peer: &mut Component, instance: &mut Component) -> Result
 
 #[test]
 fn contract_b2_an_instance_gets_no_response_of_one_that_has_left() -> Result<()> {
+    simulate!();
     start("sender", "")?.run(|cluster| {
         // The newer instance and the peer are on the older one's node, or on another.
         for (newer, at) in [(0, 0), (1, 1), (1, 2)] {
@@ -85,6 +86,7 @@ fn drain(
 
 #[test]
 fn contract_b5_a_drain_waits_until_the_instance_has_responded() -> Result<()> {
+    simulate!();
     start("standby", "")?.run(|cluster| {
         let (mut old, _new) = (connect(cluster, 0)?, connect(cluster, 1)?);
         let mut peer = cluster[1].connect("peer.test")?;
@@ -105,6 +107,7 @@ fn contract_b5_a_drain_waits_until_the_instance_has_responded() -> Result<()> {
 
 #[test]
 fn contract_b5_a_request_that_outlasts_the_drain_gets_one_error() -> Result<()> {
+    simulate!();
     start("standby", "")?.run(|cluster| {
         for (at, leaves) in [(0, false), (1, false), (1, true)] {
             let mut old = connect(cluster, 0)?;
@@ -135,6 +138,7 @@ fn contract_b5_a_request_that_outlasts_the_drain_gets_one_error() -> Result<()> 
 
 #[test]
 fn contract_b1_a_delegated_iq_goes_to_the_instance_of_its_user() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start("sender", &host.uplink(BOT))?.run(|cluster| {
         host.wait_for(BOT, 1)?;
@@ -167,6 +171,7 @@ fn contract_b1_a_delegated_iq_goes_to_the_instance_of_its_user() -> Result<()> {
 
 #[test]
 fn contract_b2_a_sole_component_gets_its_responses_after_its_node_was_killed() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let leader = cluster.leader()?;
         let [first, second] = [1, 2].map(|it| (leader + it) % 3);

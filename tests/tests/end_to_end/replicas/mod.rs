@@ -3,12 +3,12 @@
 mod iqs;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{ListRequest, LookupInstanceRequest};
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, Cut, Element, Host, Listener, SECRET, SERVED_HOST, TIMEOUT, eventually,
 };
@@ -200,6 +200,7 @@ fn contract_b1_every_node_and_lookup_make_the_same_choice() -> Result<()> {
 
 #[test]
 fn contract_b1_a_standby_takes_over_and_keeps_the_traffic() -> Result<()> {
+    simulate!();
     start("standby", "")?.run(|cluster| {
         let [first, mut second, mut third] = [
             connect(cluster, 1)?,
@@ -240,6 +241,7 @@ fn contract_b1_a_standby_takes_over_and_keeps_the_traffic() -> Result<()> {
 
 #[test]
 fn contract_b2_each_instance_gets_its_own_responses() -> Result<()> {
+    simulate!();
     for policy in ["local", "sender", "recipient", "standby"] {
         let host = Host::start("")?;
         start(policy, &host.uplink(BOT))?.run(|cluster| {
@@ -280,6 +282,7 @@ fn contract_b2_each_instance_gets_its_own_responses() -> Result<()> {
 
 #[test]
 fn contract_b1_u5_a_standby_gets_the_presence_of_users_when_it_is_promoted() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     start("standby", &host.uplink(BOT))?.run(|cluster| {
         host.wait_for(BOT, 1)?;
@@ -302,6 +305,7 @@ fn contract_b1_u5_a_standby_gets_the_presence_of_users_when_it_is_promoted() -> 
 
 #[test]
 fn contract_b5_a_drained_instance_gets_its_responses_and_nothing_new() -> Result<()> {
+    simulate!();
     start("local", "")?.run(|cluster| {
         let (mut old, new) = (connect(cluster, 0)?, connect(cluster, 1)?);
         let mut peer = cluster[0].connect("peer.test")?;

@@ -24,6 +24,7 @@ fn cluster_id(node: &Node) -> Result<String> {
 
 #[test]
 fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() -> Result<()> {
+    simulate!();
     Cluster::prepare(3)?.run(|cluster| {
         let certificates = certificates_of(cluster);
         make_certificates(&certificates, &["node1", "node2", "node3", "node4"])?;
@@ -97,6 +98,7 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
 
 #[test]
 fn contract_a3_a_recovery_is_undone_with_the_files_that_it_has_kept() -> Result<()> {
+    simulate!();
     Cluster::start(2)?.run(|cluster| {
         let old = cluster_id(&cluster[0])?;
         cluster.iter_mut().for_each(Node::kill);

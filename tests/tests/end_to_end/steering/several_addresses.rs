@@ -1,12 +1,12 @@
 //! `--api A,B,C`.
 
-use std::net::TcpListener;
-
 use anyhow::{Result, ensure};
+use switchyard_tests::os::TcpListener;
 use switchyard_tests::{Cluster, TIMEOUT, cli, eventually};
 
 #[test]
 fn contract_a3_nodes_that_are_down_hang_or_are_not_ready_are_passed_over() -> Result<()> {
+    simulate!();
     Cluster::start(1)?.run(|cluster| {
         let waiting = cluster.add_node(&[])?;
         cluster[waiting].start()?;

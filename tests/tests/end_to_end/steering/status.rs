@@ -35,6 +35,7 @@ fn wait_for_differences(node: &Node, count: usize) -> Result<()> {
 #[test]
 fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_fixed() -> Result<()>
 {
+    simulate!();
     Cluster::prepare(3)?.run(|cluster| {
         cluster[2].edit(|text| text.replace(SERVED_HOST, "ruoter.example"))?;
         cluster.start_all()?;
@@ -73,6 +74,7 @@ fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_fi
 
 #[test]
 fn contract_a6_an_expired_certificate_a_hanging_node_and_a_lost_majority_are_named() -> Result<()> {
+    simulate!();
     Cluster::prepare(3)?.run(|cluster| {
         let issuer = TestCa::new(cluster.dir(), "ca")?;
         for (node, year) in cluster.iter().zip([2125, 2021, 2125]) {

@@ -1,8 +1,7 @@
 //! `cluster undrain`.
 
-use std::net::{TcpListener, TcpStream};
-
 use anyhow::{Result, ensure};
+use switchyard_tests::os::{TcpListener, TcpStream};
 use switchyard_tests::{
     Cluster, Component, Host, Listener, Node, SECRET, TIMEOUT, TestCa, eventually, http,
 };
@@ -17,6 +16,7 @@ fn change(via: &Node, command: &str, node: &Node) -> Result<String> {
 
 #[test]
 fn contract_a3_a_drained_node_comes_back_again_and_again_and_may_lead() -> Result<()> {
+    simulate!();
     Cluster::start(3)?.run(|cluster| {
         let (via, node) = (&cluster[0], &cluster[1]);
         let is_drained =
@@ -51,6 +51,7 @@ fn contract_a3_a_drained_node_comes_back_again_and_again_and_may_lead() -> Resul
 #[test]
 fn contract_a3_u1_p2_all_ports_and_uplinks_come_back_as_they_are_configured_by_then() -> Result<()>
 {
+    simulate!();
     let host = Host::start("")?;
     Cluster::prepare(1)?.run(|cluster| {
         let certificate = TestCa::new(cluster.dir(), "ca")?.issue("own", &[GATEWAY])?;

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_registry::ClusterVersion;
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, Listener, Node, SECRET, SERVED_HOST, TIMEOUT, Traffic, eventually,
     switchyard,

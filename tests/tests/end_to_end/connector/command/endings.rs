@@ -1,9 +1,9 @@
 //! However the instance of a connector that is cut off ends, the standby waits for its lease.
 
 use std::net::SocketAddr;
-use std::thread;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Node, TIMEOUT, eventually};
 
 use super::{BOT, Copy};
@@ -42,6 +42,7 @@ fn instance(node: &Node, list: &str, role: &str) -> Result<String> {
 
 #[test]
 fn contract_c7_the_standby_waits_when_an_awaited_instance_is_drained() -> Result<()> {
+    simulate!();
     end_cut_off_instance(|cluster, host| {
         host.reset()?;
         let id = instance(&cluster[1], "awaited", "awaited")?;
@@ -52,6 +53,7 @@ fn contract_c7_the_standby_waits_when_an_awaited_instance_is_drained() -> Result
 
 #[test]
 fn contract_c7_the_standby_waits_when_an_awaited_instance_is_disconnected() -> Result<()> {
+    simulate!();
     end_cut_off_instance(|cluster, host| {
         host.reset()?;
         instance(&cluster[1], "awaited", "awaited")?;
@@ -62,6 +64,7 @@ fn contract_c7_the_standby_waits_when_an_awaited_instance_is_disconnected() -> R
 
 #[test]
 fn contract_c7_the_standby_waits_when_the_node_of_a_draining_instance_stops() -> Result<()> {
+    simulate!();
     end_cut_off_instance(|cluster, _host| {
         let id = instance(&cluster[1], "components", "active")?;
         thread::scope(|scope| {
@@ -75,6 +78,7 @@ fn contract_c7_the_standby_waits_when_the_node_of_a_draining_instance_stops() ->
 
 #[test]
 fn contract_c7_a_copy_that_kicks_another_waits_for_its_lease() -> Result<()> {
+    simulate!();
     let keys = "conflict_behaviour = 'kick_old'\nconflict_scope = 'cluster'\nbalance = 'standby'";
     for node in [0, 1] {
         start(2, keys)?.run(|cluster| {

@@ -10,6 +10,7 @@ use crate::events::expect;
 
 #[test]
 fn contract_a8_every_node_lists_logs_and_counts_each_takeover_once_with_its_cause() -> Result<()> {
+    simulate!();
     start(3, &replicas("standby"))?.run(|cluster| {
         let mut first = Copy::start(cluster, &[0])?;
         let _bot = first.activated()?;

@@ -1,12 +1,12 @@
 //! Under `standby`, a command is gone before another starts, whatever happens to its node or its connector.
 
 use std::io;
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::thread;
+use std::net::Shutdown;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::os::{TcpListener, TcpStream, thread};
 use switchyard_tests::{Cluster, Cut, TIMEOUT, eventually};
 
 use super::{BOT, Copy, wait_until_none_runs};
@@ -33,11 +33,13 @@ fn cut_off(fault: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
 
 #[test]
 fn contract_c7_a_frozen_node_stops_the_command() -> Result<()> {
+    simulate!();
     cut_off(|cluster| cluster[0].pause())
 }
 
 #[test]
 fn contract_c7_a_node_without_a_quorum_stops_the_command() -> Result<()> {
+    simulate!();
     cut_off(|cluster| {
         cluster.links().isolate(0, Cut::Silent);
         Ok(())
@@ -46,6 +48,7 @@ fn contract_c7_a_node_without_a_quorum_stops_the_command() -> Result<()> {
 
 #[test]
 fn contract_c7_the_standby_waits_for_the_lease_of_a_broken_connection() -> Result<()> {
+    simulate!();
     start(1, NO_HOLD)?.run(|cluster| {
         // A proxy for one connection.
         let (proxy, node) = (TcpListener::bind("127.0.0.1:0")?, cluster[0].config().spare);
@@ -72,6 +75,7 @@ fn contract_c7_the_standby_waits_for_the_lease_of_a_broken_connection() -> Resul
 
 #[test]
 fn contract_c7_the_command_survives_a_restart_and_a_kill_of_its_node() -> Result<()> {
+    simulate!();
     start(3, &replicas("standby"))?.run(|cluster| {
         let (mut copy, standby) = (Copy::start(cluster, &[0, 1])?, Copy::start(cluster, &[2])?);
         let (mut bot, mut user) = (copy.activated()?, cluster[2].connect("user.test")?);
@@ -111,6 +115,7 @@ fn contract_c7_the_command_ends_with_a_killed_or_frozen_connector() -> Result<()
 
 #[test]
 fn contract_c7_an_instance_that_stopped_reading_cannot_resume_during_its_lease() -> Result<()> {
+    simulate!();
     start(3, &format!("{NO_HOLD}\nwrite_timeout = 2000"))?.run(|cluster| {
         let (mut old, new) = (Copy::start(cluster, &[0, 1])?, Copy::start(cluster, &[2])?);
         let (_never_reads, mut user) = (old.activated()?, cluster[2].connect("user.test")?);

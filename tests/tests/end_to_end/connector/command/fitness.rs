@@ -144,6 +144,7 @@ fn contract_c8_a_registered_standby_reports_a_stale_ca_or_secret() -> Result<()>
 
 #[test]
 fn contract_c8_settings_that_let_two_copies_run_are_named() -> Result<()> {
+    simulate!();
     for keys in [
         "",
         "conflict_behaviour = 'share'",

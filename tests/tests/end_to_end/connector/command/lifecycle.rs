@@ -1,10 +1,10 @@
 //! When a command starts and stops, while all nodes are reachable.
 
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::os::thread;
 use switchyard_tests::{Component, SECRET, TIMEOUT, eventually};
 
 use super::{BOT, Copy, wait_until_none_runs};
@@ -12,6 +12,7 @@ use crate::connector::fixture::{Connector, replicas, start, talk, wait_for};
 
 #[test]
 fn contract_c7_only_the_active_copy_runs_and_its_exit_promotes_the_standby() -> Result<()> {
+    simulate!();
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut user = cluster[0].connect("user.test")?;
         let (mut first, mut second) = (Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?);
@@ -37,6 +38,7 @@ fn contract_c7_only_the_active_copy_runs_and_its_exit_promotes_the_standby() -> 
 
 #[test]
 fn contract_j2_messages_wait_for_the_replayed_join_while_a_command_starts_slowly() -> Result<()> {
+    simulate!();
     const MUC: &str = "http://jabber.org/protocol/muc";
     let (amy, room) = ("amy@user.test/r", format!("room@{BOT}"));
     let join = format!("<presence from='{amy}' to='{room}/amy'><x xmlns='{MUC}'/></presence>");
@@ -71,6 +73,7 @@ fn contract_j2_messages_wait_for_the_replayed_join_while_a_command_starts_slowly
 
 #[test]
 fn a_command_keeps_its_instance_when_it_reconnects() -> Result<()> {
+    simulate!();
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut user = cluster[0].connect("user.test")?;
         let (mut copy, standby) = (Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?);
@@ -108,6 +111,7 @@ fn a_command_keeps_its_instance_when_it_reconnects() -> Result<()> {
 
 #[test]
 fn contract_c7_sigterm_drains_and_the_standby_waits_for_the_exit() -> Result<()> {
+    simulate!();
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut user = cluster[0].connect("user.test")?;
         let (mut old, mut new) = (Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?);
@@ -137,6 +141,7 @@ fn contract_c7_sigterm_drains_and_the_standby_waits_for_the_exit() -> Result<()>
 
 #[test]
 fn a_suspended_command_is_killed_and_restarted_when_its_instance_ends() -> Result<()> {
+    simulate!();
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut user = cluster[0].connect("user.test")?;
         let mut copy = Copy::start(cluster, &[0])?;
@@ -172,6 +177,7 @@ fn a_command_that_cannot_start_or_never_connects_gives_up_the_role() -> Result<(
 
 #[test]
 fn every_copy_runs_under_the_other_policies() -> Result<()> {
+    simulate!();
     for policy in ["local", "sender", "recipient"] {
         start(1, &replicas(policy))?.run(|cluster| {
             let mut copies = [Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?];
@@ -187,6 +193,7 @@ fn every_copy_runs_under_the_other_policies() -> Result<()> {
 
 #[test]
 fn without_share_the_second_copy_waits_for_the_name() -> Result<()> {
+    simulate!();
     for keys in ["", "balance = 'standby'"] {
         start(1, keys)?.run(|cluster| {
             let mut user = cluster[0].connect("user.test")?;

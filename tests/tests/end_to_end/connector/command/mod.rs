@@ -20,11 +20,14 @@ mod uplink_loops;
 mod uplink_losses;
 mod verdict;
 
+use std::ffi::OsString;
 use std::fs::File;
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
-use switchyard_tests::{Cluster, Component, TIMEOUT, eventually};
+use rustix::process::{Pid, Signal};
+use switchyard_listener::internal::system::Simulator;
+use switchyard_tests::simulation::{self, Process};
+use switchyard_tests::{Cluster, Component, TIMEOUT, eventually, os};
 
 use super::fixture::Connector;
 
@@ -40,6 +43,21 @@ trap 'echo "got SIGTERM" >&2' TERM
 echo "running as $$"
 while :; do wait; done
 "#;
+
+/// Acts as `sh -c SCRIPT LOCK` in a simulation.
+fn simulated_script(arguments: Vec<OsString>) -> u8 {
+    assert_eq!(arguments[2], SCRIPT, "no other script is simulated");
+    let process = Process::current();
+    let lock = File::create(&arguments[3]).expect("cannot create the lock");
+    if lock.try_lock().is_err() {
+        process.write_stderr("two copies run\n");
+    }
+    process.write_stderr(&format!("running as {}\n", process.id()));
+    loop {
+        simulation::wait(None, |cx| process.poll_signal(Signal::TERM.as_raw(), cx));
+        process.write_stderr("got SIGTERM\n");
+    }
+}
 
 /// A connector that runs [`SCRIPT`].
 struct Copy {
@@ -60,6 +78,7 @@ impl Copy {
         nodes: impl IntoIterator<Item = impl ToString>,
         timeout: &str,
     ) -> Result<Self> {
+        simulation::install("sh", simulated_script);
         let lock = cluster.dir().join("lock").display().to_string();
         let options = [
             "--timeout",
@@ -112,7 +131,7 @@ impl Copy {
 
     /// Signals the first process only.
     fn signal_command(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(self.pids().pop().context("no run")?, signal)?)
+        os::signal(self.pids().pop().context("no run")?, signal)
     }
 }
 

@@ -1,11 +1,11 @@
 //! Temporary conditions that must not end a gateway (contract C7, U8).
 
-use std::net::TcpStream;
 use std::time::Duration;
 use std::{fs, io};
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::os::{TcpStream, thread};
 use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, TIMEOUT};
 
 use super::super::fixture::{Connector, replicas, start, wait_for};
@@ -35,6 +35,7 @@ fn talk(host: &Host, bot: &mut Component, body: &str) -> Result<()> {
 #[test]
 fn contract_c7_u8_a_command_outlasts_a_restart_of_all_nodes_before_its_uplink_returns() -> Result<()>
 {
+    simulate!();
     for nodes in [&[0][..], &[0, 1, 2]] {
         let host = Host::start("")?;
         start_with_uplink(nodes.len(), &host, 60_000)?.run(|cluster| {
@@ -59,12 +60,13 @@ fn contract_c7_u8_a_command_outlasts_a_restart_of_all_nodes_before_its_uplink_re
 
 #[test]
 fn contract_u8_a_connector_waits_beyond_the_hold_for_a_server_that_starts_late() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     host.fail(HostFailure::Down);
     start_with_uplink(1, &host, 100)?.run(|cluster| {
         let connector = Connector::to(cluster, &[0])?;
         let handshaking = Component::open(connector.address(), BOT, "")?;
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             let bot = scope.spawn(|| handshaking.authenticate(SECRET));
             connector.wait_for_log("The uplink to the XMPP server is down")?;
             host.fail(HostFailure::None);
@@ -76,6 +78,7 @@ fn contract_u8_a_connector_waits_beyond_the_hold_for_a_server_that_starts_late()
 
 #[test]
 fn contract_u8_a_handshake_waits_beyond_state_timeout_for_the_uplink() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     host.fail(HostFailure::Down);
     let keys = format!("state_timeout = 2000\n{}required = true", host.uplink(BOT));
@@ -84,7 +87,7 @@ fn contract_u8_a_handshake_waits_beyond_state_timeout_for_the_uplink() -> Result
         // It gives up, and must not take the name later.
         let mut impatient = open()?.send_digest(SECRET)?;
         let handshaking = open()?;
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             let bot = scope.spawn(|| handshaking.authenticate(SECRET));
             impatient.send("</stream:stream>")?;
             // A younger connection shows that `state_timeout` has passed.
@@ -100,6 +103,7 @@ fn contract_u8_a_handshake_waits_beyond_state_timeout_for_the_uplink() -> Result
 #[test]
 fn contract_u8_the_servers_first_stanzas_wait_for_a_component_that_the_outage_has_kept_away()
 -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let keys = format!(
         "hold = 3000\n{}required = true\nhold = 500",
@@ -127,6 +131,7 @@ fn contract_u8_the_servers_first_stanzas_wait_for_a_component_that_the_outage_ha
 
 #[test]
 fn contract_c3_a_command_resumes_with_the_file_or_with_the_last_secret_that_worked() -> Result<()> {
+    simulate!();
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut copy = Copy::start(cluster, &[0])?;
         let mut bot = copy.activated()?;
@@ -147,6 +152,7 @@ fn contract_c3_a_command_resumes_with_the_file_or_with_the_last_secret_that_work
 #[test]
 fn contract_s12_nodes_that_stop_together_deliver_or_bounce_what_the_server_has_sent() -> Result<()>
 {
+    simulate!();
     for count in [3, 5] {
         let host = Host::start("")?;
         start_with_uplink(count, &host, 60_000)?.run(|cluster| {
@@ -172,6 +178,7 @@ fn contract_s12_nodes_that_stop_together_deliver_or_bounce_what_the_server_has_s
 #[test]
 fn contract_u7_u8_a_command_runs_and_its_stanzas_wait_while_a_silent_connection_is_kept()
 -> Result<()> {
+    simulate!();
     const HOLD: u32 = 1000;
     let host = Host::start("")?;
     start_with_uplink(3, &host, HOLD)?.run(|cluster| {

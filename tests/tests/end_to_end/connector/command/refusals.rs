@@ -1,9 +1,8 @@
 //! One node's refusal is not final, with or without a command (contract C9).
 
-use std::net::TcpListener;
-
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::os::TcpListener;
 use switchyard_tests::{Cluster, Component, Listener, SECRET, TestCa};
 
 use super::{BOT, Copy};
@@ -11,6 +10,7 @@ use crate::connector::fixture::{Connector, add_listener, replicas, start, talk, 
 
 #[test]
 fn contract_c9_a_gateway_passes_a_stale_node_also_while_its_only_other_restarts() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare(3)?;
     add_listener(
         &mut cluster,
@@ -45,6 +45,7 @@ fn contract_c9_a_gateway_passes_a_stale_node_also_while_its_only_other_restarts(
 
 #[test]
 fn contract_c9_a_command_passes_a_wrong_certificate_and_nodes_without_a_quorum() -> Result<()> {
+    simulate!();
     let dir = tempfile::tempdir()?;
     let authority = TestCa::new(dir.path(), "ca")?;
     let (valid, wrong) = (
@@ -77,6 +78,7 @@ fn contract_c9_a_command_passes_a_wrong_certificate_and_nodes_without_a_quorum()
 
 #[test]
 fn contract_c9_a_second_copy_goes_only_to_a_node_that_takes_several() -> Result<()> {
+    simulate!();
     start(2, "conflict_behaviour = 'share'")?.run(|cluster| {
         let [first, second] = [0, 1].map(|node| cluster[node].listener(Listener::Disconnect));
         let _original = Component::connect(first, "a.test")?;

@@ -1,9 +1,10 @@
 //! Nodes that run, but cannot do their work (contract R8).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{
     Cluster, Component, Cut, Host, Node, SECRET, SHORT_LEASE, StalledDisk, TIMEOUT, eventually,
     http, skipped,
@@ -70,7 +71,7 @@ impl Gateway {
                 break;
             }
             ensure!(Instant::now() < deadline, "the condition is not met");
-            std::thread::sleep(Duration::from_millis(100));
+            thread::sleep(Duration::from_millis(100));
         }
         self.copy.has_not_started_again()
     }
@@ -121,7 +122,7 @@ fn stall_one(
             .iter()
             .try_for_each(|node| reports(node, &data_dir))?;
         plain.receive_stream_error("system-shutdown")?;
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             let step = scope.spawn(|| then(&mut cluster[sick], disk));
             gateway.talk_until(|| Ok(step.is_finished()))?;
             step.join().map_err(|_| anyhow::anyhow!("it panicked"))?
@@ -132,6 +133,7 @@ fn stall_one(
 #[test]
 fn contract_r8_a_leader_with_a_stalled_disk_hands_over_its_work_and_returns_with_the_disk()
 -> Result<()> {
+    simulate!();
     stall_one(true, |node, disk| {
         let data_dir = node.config().data_dir.display().to_string();
         for view in [
@@ -188,11 +190,13 @@ fn stall_all(nodes: usize) -> Result<()> {
 
 #[test]
 fn contract_r8_a_stall_of_all_disks_ends_no_command_and_no_uplink() -> Result<()> {
+    simulate!();
     stall_all(3)
 }
 
 #[test]
 fn contract_r8_the_only_node_keeps_serving_with_a_stalled_disk() -> Result<()> {
+    simulate!();
     stall_all(1)
 }
 
@@ -236,6 +240,7 @@ fn contract_r8_a_node_without_descriptors_withdraws_when_it_cannot_reach_a_resta
 
 #[test]
 fn contract_r8_a_node_that_reaches_the_leader_but_gets_no_log_loses_its_lease() -> Result<()> {
+    simulate!();
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     cluster.start_all()?;
     cluster.run(|cluster| {

@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, TIMEOUT, eventually, skipped, switchyard};
 
 use super::{BOT, Copy};

@@ -46,6 +46,7 @@ fn wait_for_refusal(node: &Node, server: SocketAddr, words: &str) -> Result<()> 
 
 #[test]
 fn contract_u10_an_uplink_to_its_own_cluster_is_refused_and_kicks_nobody() -> Result<()> {
+    simulate!();
     start(2, "domains = ['other.test']")?.run(|cluster| {
         let kicking = cluster[1].listener(Listener::KickOld);
         let own = cluster[0].listener(Listener::KickOld);
@@ -70,6 +71,7 @@ fn contract_u10_an_uplink_to_its_own_cluster_is_refused_and_kicks_nobody() -> Re
 
 #[test]
 fn contract_u10_an_uplink_does_not_pass_for_a_command_or_wait_for_itself() -> Result<()> {
+    simulate!();
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut copy = Copy::start(cluster, &[0])?;
         copy.next_run(true)?;
@@ -88,6 +90,7 @@ fn contract_u10_an_uplink_does_not_pass_for_a_command_or_wait_for_itself() -> Re
 
 #[test]
 fn contract_u10_an_uplink_to_another_cluster_works() -> Result<()> {
+    simulate!();
     let other = start(1, "")?;
     let connector = Connector::to(&other, &[0])?;
     let mut user = other[0].connect("user.test")?;

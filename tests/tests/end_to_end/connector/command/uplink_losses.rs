@@ -14,6 +14,7 @@ const OLD: &str = "old.host.test";
 /// One test for all cases, because the loss takes half a minute to show and to end.
 #[test]
 fn contract_u9_only_a_command_that_started_during_a_hashing_servers_loss_restarts() -> Result<()> {
+    simulate!();
     // Each domain has its own server, so that its probes prove the end of the loss sooner.
     let host = Host::start_with("", SecondConnection::Share)?;
     let old_host = Host::start_with("", SecondConnection::Share)?;

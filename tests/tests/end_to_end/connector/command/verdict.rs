@@ -1,10 +1,11 @@
 //! All views on all nodes give the same verdict on a domain (contract A7, A9).
 
-use std::{fs, thread};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, Signal, getrlimit, setrlimit};
 use serde_json::Value;
+use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Host, HostFailure, Listener, Node, SECRET, TIMEOUT, cli, eventually, http,
 };
@@ -106,6 +107,7 @@ fn start_copy(cluster: &Cluster) -> Result<Copy> {
 
 #[test]
 fn contract_a9_all_views_agree_also_on_a_node_whose_file_lacks_the_domain() -> Result<()> {
+    simulate!();
     let host = Host::start("")?;
     let keys = format!(
         "server = '{}'\ncopies = 2\nping_timeout = 'infinity'",
@@ -131,6 +133,7 @@ fn contract_a9_all_views_agree_also_on_a_node_whose_file_lacks_the_domain() -> R
 
 #[test]
 fn contract_a9_a_frozen_component_and_a_silent_server_are_down_on_every_node() -> Result<()> {
+    simulate!();
     const GATEWAY: &str = "gateway.host.test";
     let host = Host::start("")?;
     start(2, &host.uplink(GATEWAY))?.run(|cluster| {
@@ -163,6 +166,7 @@ fn contract_a9_a_frozen_component_and_a_silent_server_are_down_on_every_node() -
 
 #[test]
 fn contract_a9_a_rolling_restart_is_ok_and_a_crash_loop_is_not() -> Result<()> {
+    simulate!();
     start(1, "ping_timeout = 'infinity'")?.run(|cluster| {
         let node = &cluster[0];
         let mut copies = vec![node.connect(BOT)?, node.connect(BOT)?, node.connect(BOT)?];
@@ -189,6 +193,7 @@ fn contract_a9_a_rolling_restart_is_ok_and_a_crash_loop_is_not() -> Result<()> {
 
 #[test]
 fn contract_a9_a_missing_component_is_called_down_in_every_part_of_a_screen() -> Result<()> {
+    simulate!();
     start(1, "hold = 1000")?.run(|cluster| {
         let (node, mut user) = (&cluster[0], cluster[0].connect("user.test")?);
         user.send(&format!("<message id='m' from='user.test' to='{BOT}'/>"))?;
