@@ -486,6 +486,8 @@ fn contract_d1_p2_a_component_that_leaves_a_hanging_node_gets_the_stanzas_in_fli
             let early = gateway.receive_within(Duration::from_millis(200))?;
             ensure!(early.is_none(), "turn {turn}: the node goes on");
             drop(gateway);
+            // The close must arrive before the node continues.
+            thread::sleep(Duration::from_millis(5));
             cluster[1].resume()?;
             let mut gateway = connect(turn % 2)?;
             for number in 0..STANZAS {
