@@ -180,7 +180,15 @@ fn lost_message(timeline: &Timeline<'_>, uplink: Uplink, span: Span) -> Vec<Exem
     let runs = || timeline.runs.values();
     // The messages of a hung gateway must bounce (contract B6).
     let was_unread = runs().any(|run| {
-        run.connected < run.span.1
+        // A gateway that has started and is not busy reads its input at once.
+        let reading = Span(
+            run.connected + 5 * SECOND,
+            run.span.1.saturating_sub(2 * SECOND),
+        );
+        let had_time =
+            reading.contains(span.0) && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
+        !had_time
+            && run.connected < run.span.1
             && span.overlaps(Span(run.span.1, run.span.1 + TRANSIT / 10))
             && !timeline.has(run.host, Fault::Frozen, span.0)
     });

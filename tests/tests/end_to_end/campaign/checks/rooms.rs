@@ -61,11 +61,16 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             if belief == Belief::Inside {
                 report.judge(anomaly("out of the room without knowing"), &[unsaved, busy]);
             } else {
+                let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));
                 let is_lost = matches!(belief, Belief::Left(uplink) if uplink.is_none_or(|uplink| timeline.was_dead(uplink, period.0)));
                 report.judge(
                     anomaly("in the room without knowing"),
                     &[
                         (is_lost, "J3: the leave was lost in a gap of the uplink"),
+                        (
+                            is_isolated,
+                            "J1, U13: only an isolated node knows of the leave",
+                        ),
                         unsaved,
                         busy,
                     ],

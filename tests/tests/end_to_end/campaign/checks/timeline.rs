@@ -294,22 +294,31 @@ impl<'a> Timeline<'a> {
             })
     }
 
-    /// Whether the server wrote to a connection that was silent at `time`, and ended in that state.
+    /// Whether the server wrote to a connection that was silent at `time`, and had to be given up.
     pub(super) fn was_dead(&self, uplink: Uplink, time: Duration) -> bool {
         let node = Host::Node(uplink.node);
         let connection = self
             .uplinks
             .iter()
             .find(|(other, span)| *other == uplink && span.contains(time));
-        connection.is_some_and(|(_, span)| {
-            span.1 < NEVER
-                && self.any(Span(time, time + TRANSIT), |outage| {
-                    let is_silent = outage.separates(node, Host::Server)
-                        || outage.host == node
-                            && (outage.is_crash() || outage.fault == Fault::Frozen);
-                    is_silent && span.contains(outage.span.0) && outage.effect().contains(span.1)
-                })
-        })
+        let Some(&(_, open)) = connection.filter(|(_, open)| open.1 < NEVER) else {
+            return false;
+        };
+        let is_down = |outage: &Outage| {
+            outage.host == node && (outage.is_crash() || outage.fault == Fault::Frozen)
+        };
+        let was_silent = self.any(Span(time, time + TRANSIT), |outage| {
+            open.contains(outage.span.0)
+                && (is_down(outage) || outage.separates(node, Host::Server))
+        });
+        // A healthy node must keep its connection while no node reaches the server (contract U7).
+        let silence = Span(time.min(open.1.saturating_sub(FAILOVER)), open.1);
+        let may_end = silence.steps().any(|time| {
+            !self.is_in_quorum(uplink.node, time)
+                || !self.can_talk(node, Host::Server, time)
+                    && self.quorum_reaches(&[Host::Server], time)
+        });
+        was_silent && may_end
     }
 
     /// Whether a selected host crashed during `span`.
