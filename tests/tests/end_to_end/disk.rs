@@ -12,6 +12,7 @@ use switchyard_tests::{Cluster, Node, SHORT_LEASE, SmallDisk, TIMEOUT, eventuall
 const MANY: usize = 5000;
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn a_node_whose_disk_is_full_or_read_only_exits_with_a_reason_and_recovers() -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     let mut disks = Vec::new();
@@ -147,6 +148,7 @@ enum Damage {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn a_node_whose_log_is_damaged_never_has_a_wrong_table() -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     cluster.start_all()?;

@@ -11,6 +11,7 @@ use switchyard_tests::{Cluster, Component, Listener, Node, SECRET, TIMEOUT, Traf
 const LEASE_AND_MORE: Duration = Duration::from_secs(45);
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_every_stanza_is_accounted_for_when_each_node_is_killed_in_turn() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let leader = cluster.leader()?;
@@ -101,6 +102,7 @@ fn contract_d3_r5_a_dead_nodes_components_time_out_and_are_forgotten_after_its_l
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_r5_a_node_that_hung_comes_back_with_its_components_and_delivers_nothing_twice()
 -> Result<()> {
     Cluster::start(3)?.run(|cluster| {

@@ -114,6 +114,7 @@ async fn check_api(node: &Node, from_revision: u64, instance: &str) -> Result<()
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_a1_awaited_and_resumed_instances_are_shown_and_can_be_ended() -> Result<()> {
     start()?.run(|cluster| {
         let (none, awaited) = (json!([]), json!([["node1", "awaited", 0]]));

@@ -101,6 +101,7 @@ fn calls_of_peers() -> Vec<&'static str> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g1_nodes_accept_calls_only_from_current_members() -> Result<()> {
     let mut all = CALLS.to_vec();
     let mut known = calls_of_peers();
@@ -231,6 +232,7 @@ fn try_forged_vote(
 /// A node asks its peers about an unknown caller. It trusts no peer's statement about itself, or
 /// under another node's name.
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g1_a_forged_membership_grants_no_vote() -> Result<()> {
     start_with_certificates(3, &["node4"])?.run(|cluster| {
         let new = add_with_certificate(cluster)?;
@@ -338,6 +340,7 @@ fn contract_g1_a_removal_also_ends_earlier_calls_and_claims() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g1_a_removed_node_with_a_certificate_comes_back_when_an_operator_adds_it() -> Result<()>
 {
     start_with_certificates(3, &[])?.run(|cluster| {
@@ -401,6 +404,7 @@ fn revoke(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g1_a_revoked_certificate_ends_its_connections() -> Result<()> {
     let openssl = Command::new("openssl").arg("version").output();
     if let Err(error) = openssl {

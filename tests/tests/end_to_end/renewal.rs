@@ -57,6 +57,7 @@ fn s2s_port(node: &Node) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_a4_every_port_renews_and_other_edits_wait_for_the_signal() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let dir = cluster.dir().to_owned();
@@ -93,6 +94,7 @@ fn contract_a4_every_port_renews_and_other_edits_wait_for_the_signal() -> Result
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_a4_a_half_written_pair_keeps_the_old_one_and_delays_no_other() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let dir = cluster.dir().to_owned();
@@ -140,6 +142,7 @@ fn contract_a4_a_half_written_pair_keeps_the_old_one_and_delays_no_other() -> Re
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_a4_outgoing_connections_use_renewed_files_and_uplinks_stay_open() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let dir = cluster.dir().to_owned();

@@ -151,6 +151,7 @@ impl Scenario {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d2_p2_a_gateway_that_moves_from_node_to_node_gets_everything_in_order() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let scenario = Scenario::new();
@@ -168,6 +169,7 @@ fn contract_d2_p2_a_gateway_that_moves_from_node_to_node_gets_everything_in_orde
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d2_a_component_that_reconnects_to_a_hanging_node_gets_stanzas_in_order() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let scenario = Scenario::new();
@@ -196,6 +198,7 @@ fn contract_d2_a_component_that_reconnects_to_a_hanging_node_gets_stanzas_in_ord
 
 /// Two healthy nodes of three keep exchanging stanzas, whatever happens to the third.
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_r5_a_leader_that_is_cut_off_again_and_again_disturbs_no_others() -> Result<()> {
     let keys =
         "lease = 5000\nheartbeat = 250\nelection_timeout_min = 1500\nelection_timeout_max = 2000";
@@ -224,6 +227,7 @@ fn contract_r5_a_leader_that_is_cut_off_again_and_again_disturbs_no_others() -> 
 /// The link between the leader and one follower is cut. The third node reaches both, and takes over
 /// as leader.
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_r5_a_leader_that_one_follower_cannot_reach_disturbs_neither_follower() -> Result<()> {
     // The leader can still dial it.
     cut_off_from_leader(|links, leader, cut_off| links.cut(cut_off, leader, Cut::Broken))?;
@@ -232,6 +236,7 @@ fn contract_r5_a_leader_that_one_follower_cannot_reach_disturbs_neither_follower
 
 /// A node that cannot reach its leader does not start elections, which would depose the leader.
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_r5_a_node_cut_off_from_its_leader_disturbs_no_other() -> Result<()> {
     let term = cut_off_from_leader(|links, leader, cut_off| {
         links.cut(cut_off, leader, Cut::Broken);
@@ -270,12 +275,14 @@ fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize) + Sync) -> Result<u64>
 
 /// Two nodes that cannot reach each other use a third as a relay.
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_d2_stanzas_are_relayed_around_a_broken_link() -> Result<()> {
     relay_around(Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?)
 }
 
 /// The relay cannot read what it forwards.
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_d2_stanzas_are_relayed_around_a_broken_link_with_tls() -> Result<()> {
     let cluster = Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?;
     let certificates = certificates_of(&cluster);
@@ -301,6 +308,7 @@ fn relay_around(mut cluster: Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_p2_a_rolling_restart_bounces_nothing() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         for victim in 0..3 {

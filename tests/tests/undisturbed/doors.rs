@@ -88,6 +88,7 @@ fn soon<T>(who: &str, request: impl FnOnce() -> Result<T>) -> Result<T> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g4_idle_unauthenticated_clients_lock_nobody_out() -> Result<()> {
     let _turn = crate::undisturbed();
     let maximum = getrlimit(Resource::Nofile).maximum;

@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use super::usage::{metric, resident, stanzas_read};
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g3_listing_thousands_of_components_slows_only_the_requester() -> Result<()> {
     let _turn = crate::undisturbed();
     const COMPONENTS: usize = 2000;
@@ -49,6 +50,7 @@ fn contract_g3_listing_thousands_of_components_slows_only_the_requester() -> Res
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
     let _turn = crate::undisturbed();
     const SENDERS: usize = 150;
@@ -97,6 +99,7 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g3_unread_watches_are_bounded_and_a_dashboard_is_served_beside_them() -> Result<()> {
     let _turn = crate::undisturbed();
     const COMPONENTS: usize = 2000;

@@ -6,6 +6,7 @@ use switchyard_tests::{Cluster, Component, SECRET};
 use crate::usage::peak;
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g3_a_long_namespace_is_not_copied_for_each_use() -> Result<()> {
     let _turn = crate::undisturbed();
     let mut cluster = Cluster::prepare(1)?;

@@ -30,16 +30,19 @@ const MAX_GROWTH: u64 = (OUTBOXES + WAITING) / 5 * 6;
 const FLOOD: usize = 1 << 20;
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d4_g3_stalled_pairs_fit_the_budgets_and_a_healthy_pair_flows() -> Result<()> {
     stall_pairs(1)
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d4_g3_the_same_holds_across_nodes() -> Result<()> {
     stall_pairs(2)
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g3_a_stalled_pair_holds_one_long_stanza() -> Result<()> {
     const LONG: usize = 60_000;
     const STALLED: usize = 300;

@@ -19,6 +19,7 @@ const LENGTH: usize = 200;
 const TURNS: usize = 2;
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d4_queued_stanzas_take_at_most_twice_their_bytes() -> Result<()> {
     let _turn = crate::undisturbed();
     let mut cluster = Cluster::prepare(1)?;

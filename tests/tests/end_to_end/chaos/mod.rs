@@ -29,11 +29,13 @@ const CHURNERS: usize = 3;
 const RECOVERY: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn three_nodes_have_the_right_table_after_any_faults() -> Result<()> {
     run(3, 1, 2)
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn five_nodes_have_the_right_table_after_any_faults() -> Result<()> {
     run(5, 2, 1)
 }

@@ -52,6 +52,7 @@ fn contract_d1_a_timeout_bounces_to_a_sender_on_another_node() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_s11_a_sole_instance_stays_connected_until_a_reset_bounces() -> Result<()> {
     start(1, NO_TIMEOUT)?.run(|cluster| {
         let mut sender = cluster[0].connect(SENDER)?;
@@ -76,6 +77,7 @@ fn contract_d1_a_kick_bounces_and_resends_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_a_stopping_node_bounces_before_it_exits() -> Result<()> {
     for count in [1, 3] {
         start(count, NO_TIMEOUT)?.run(|cluster| {
@@ -104,6 +106,7 @@ fn contract_s11_traffic_leaves_a_silent_instance() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_s11_a_stopped_reader_is_not_dead_until_its_host_is() -> Result<()> {
     start(2, NO_TIMEOUT)?.run(|cluster| {
         let _other = cluster[1].connect(RECEIVER)?;
@@ -124,6 +127,7 @@ fn contract_s11_a_stopped_reader_is_not_dead_until_its_host_is() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_p2_a_component_that_reads_the_rest_late_causes_no_bounce() -> Result<()> {
     let mut cluster = Cluster::prepare(1)?;
     cluster[0].edit(|text| text.replace("hold = 2000", &format!("{NO_TIMEOUT}\nhold = 600000")))?;
@@ -180,6 +184,7 @@ fn contract_d1_each_stanza_for_a_full_socket_arrives_or_bounces() -> Result<()> 
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_each_stanza_for_a_full_tls_socket_arrives_or_bounces() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let file = TestCa::new(cluster.dir(), "ca")?.issue("own", &["router.example"])?;

@@ -49,6 +49,7 @@ fn wait_for_roles(node: &Node, domain: &str, roles: &[&str]) -> Result<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
     start(Cluster::prepare(2)?)?.run(|cluster| {
         let (one, two) = (&cluster[0], &cluster[1]);

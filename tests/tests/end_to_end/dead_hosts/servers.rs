@@ -65,6 +65,7 @@ fn contract_f8_a_dead_server_without_stream_management_causes_bounces() -> Resul
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_a_dead_uplink_server_causes_bounces() -> Result<()> {
     ["", "[uplink.tls]\ncacertfile = \"ca.pem\"\n"]
         .into_iter()

@@ -14,6 +14,7 @@ const UPGRADES: &str = include_str!("../../../../docs/operations/upgrades.md");
 const CONFIG: &str = "/etc/switchyard/switchyard.toml";
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn the_manual_sets_up_and_operates_a_cluster() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut workstation = match Machine::workstation(dir.path()) {

@@ -72,6 +72,7 @@ fn roll(cluster: &mut Cluster, traffic: &Traffic, from: [&str; 3], to: &str) -> 
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g1_a_rotation_loses_no_stanza_and_locks_out_the_old_secret() -> Result<()> {
     prepare(3, OLD)?.run(|cluster| {
         cluster.start_all()?;

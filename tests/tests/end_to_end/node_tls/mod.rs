@@ -90,6 +90,7 @@ fn contract_a2_nodes_with_certificates_form_a_cluster_and_renew_them() -> Result
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_a2_other_certificates_and_plain_text_are_refused_on_both_sides() -> Result<()> {
     let refusals: [(&str, &str, &str); 3] = [
         (

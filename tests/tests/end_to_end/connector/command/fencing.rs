@@ -93,6 +93,7 @@ fn contract_c7_the_command_survives_a_restart_and_a_kill_of_its_node() -> Result
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c7_the_command_ends_with_a_killed_or_frozen_connector() -> Result<()> {
     start(1, &replicas("standby"))?.run(|cluster| {
         let mut copies = [

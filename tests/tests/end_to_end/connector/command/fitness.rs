@@ -39,6 +39,7 @@ fn wait_for_status(node: &Node, state: &str, words: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c8_a_standby_stands_by_only_while_its_command_can_start() -> Result<()> {
     start(2, &replicas("standby"))?.run(|cluster| {
         let mut active = Copy::start(cluster, &[0])?;
@@ -112,6 +113,7 @@ fn contract_c8_a_standby_whose_last_run_never_connected_is_unfit() -> Result<()>
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c8_a_registered_standby_reports_a_stale_ca_or_secret() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let certfile = TestCa::new(dir.path(), "ca")?.issue("node", &["localhost"])?;

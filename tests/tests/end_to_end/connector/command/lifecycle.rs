@@ -153,6 +153,7 @@ fn a_suspended_command_is_killed_and_restarted_when_its_instance_ends() -> Resul
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn a_command_that_cannot_start_or_never_connects_gives_up_the_role() -> Result<()> {
     start(1, &replicas("standby"))?.run(|cluster| {
         let (node, mut user) = (cluster[0].config().spare, cluster[0].connect("user.test")?);

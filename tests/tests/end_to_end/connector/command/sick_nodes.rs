@@ -154,6 +154,7 @@ fn contract_r8_a_leader_with_a_stalled_disk_hands_over_its_work_and_returns_with
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_r8_a_follower_with_a_stalled_disk_hands_over_its_work_and_can_be_stopped() -> Result<()>
 {
     stall_one(false, |node, disk| {
@@ -201,6 +202,7 @@ fn contract_r8_the_only_node_keeps_serving_with_a_stalled_disk() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_r8_a_node_without_descriptors_withdraws_when_it_cannot_reach_a_restarted_one()
 -> Result<()> {
     start(3, &recommended())?.run(|cluster| {

@@ -101,6 +101,7 @@ fn exits_with_success(connector: &mut Connector) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c7_sigterm_leaves_an_unkillable_command_in_service() -> Result<()> {
     let stop = |cluster: &Cluster, connector: &Connector| {
         connector.signal(Signal::TERM)?;
@@ -114,6 +115,7 @@ fn contract_c7_sigterm_leaves_an_unkillable_command_in_service() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c7_the_watchdog_keeps_the_role_of_an_unkillable_command() -> Result<()> {
     keeps_the_role(
         OtherUser::Child,
@@ -123,6 +125,7 @@ fn contract_c7_the_watchdog_keeps_the_role_of_an_unkillable_command() -> Result<
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c7_an_ended_instance_keeps_the_role_after_a_drain() -> Result<()> {
     keeps_the_role(
         OtherUser::FirstProcess,
@@ -138,6 +141,7 @@ fn contract_c7_an_ended_instance_keeps_the_role_after_a_drain() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_c7_an_ended_instance_keeps_the_role_for_an_unkillable_child() -> Result<()> {
     keeps_the_role(
         OtherUser::Child,
