@@ -6,6 +6,7 @@ mod gaps;
 mod impaired;
 mod reloads;
 mod restarts;
+mod suspects;
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -40,7 +40,7 @@ pub(crate) enum Exposure {
     Sent,
     /// The component has not received it.
     Unsent,
-    /// The component has accepted it as a suspect, or has announced its own shutdown.
+    /// The component has responded to it as a suspect, or has announced its own shutdown.
     Answered,
 }
 

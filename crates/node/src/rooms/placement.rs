@@ -124,6 +124,7 @@ impl Rooms {
                 (it.location.stream, it.phase != JoinPhase::Refused)
                     == (first.location.stream, true)
                     && !is_out_of_sight(it)
+                    && (it.id == first.id || !self.awaits_uplink(it, view, now))
                     && (has_same_route
                         || is_orphan && view.target_instance(&it.occupant) == Some(member))
             };
@@ -170,7 +171,9 @@ impl Rooms {
             return None;
         }
         if !is_here {
-            self.gates.open(join, Some(join.location.stream));
+            if self.gates.abandon(join, Some(join.location.stream)) {
+                self.record.announce(join.id);
+            }
             self.replays.end(join);
         }
         if view.is_settled && join.is_unsent_leave() {
@@ -214,6 +217,7 @@ impl Rooms {
                 }
                 None
             }
+            Some(_) if self.awaits_uplink(join, view, now) || join.awaits_verdict(view) => None,
             Some(member) => {
                 let (since, placed) = (deferred.unwrap_or(now), join.location.revision);
                 if view.revision > placed

@@ -132,9 +132,15 @@ impl JoinRecord {
 
     /// Passes the first join of `room` on again, which carries its protection. False if it has none.
     fn announce_room(&mut self, room: &str) -> bool {
-        let Some(id) = self.in_room(room).next().map(|join| join.id) else {
+        let first = self.in_room(room).next().map(|join| join.id);
+        first.is_some_and(|id| self.announce(id))
+    }
+
+    /// Passes a join on again. False if it has ended.
+    pub(super) fn announce(&mut self, id: JoinId) -> bool {
+        if self.get(id).is_none() {
             return false;
-        };
+        }
         let position = self.append(id);
         if let Some((_, logged)) = self.joins.get_mut(&id) {
             self.log.remove(&std::mem::replace(logged, position));

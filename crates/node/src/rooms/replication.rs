@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
+use super::guards::gate_order::GateOrder;
 use super::join::{CrashCount, Exposure};
 use super::presence::{PasswordUse, Protection};
 use super::proto::joins_client::JoinsClient;
@@ -110,12 +111,16 @@ impl Replication {
     }
 
     pub(super) fn merge_all(&self, changes: Vec<proto::Change>) {
+        let orders: Vec<_> = changes.iter().filter_map(decode_order).collect();
         let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
         self.rejoin.with_rooms(&*self.router, |joins| {
             let now = Instant::now();
             changes
                 .into_iter()
                 .for_each(|it| joins.rooms.merge(it, now));
+            for (id, order) in orders {
+                joins.rooms.merge_order(id, order);
+            }
         });
     }
 
@@ -123,7 +128,7 @@ impl Replication {
         let mut copied = 0;
         loop {
             let seen = self.rejoin.changes.count();
-            let (position, changes) = self.changes_since(copied);
+            let (position, changes) = self.changes_since(copied, true);
             if changes.is_empty() {
                 self.rejoin.changes.changed(seen).await;
                 continue;
@@ -171,15 +176,28 @@ impl Replication {
     }
 
     /// The next request's changes, and the position of its last.
-    pub(super) fn changes_since(&self, copied: u64) -> (u64, Vec<proto::Change>) {
+    pub(super) fn changes_since(
+        &self,
+        copied: u64,
+        with_orders: bool,
+    ) -> (u64, Vec<proto::Change>) {
         let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
-        for (position, change) in self.rejoin.state.lock().rooms.since(copied) {
+        let rooms = &self.rejoin.state.lock().rooms;
+        for (position, change) in rooms.since(copied) {
             bytes += FIELD_BYTES;
             if let JoinChange::Put(join, _) = &change {
                 bytes += join.text_len();
             }
+            let mut change = encode(change);
+            if with_orders
+                && let Some(order) = rooms.gates.orders.get(&id_of(&change))
+                && let Some(join) = &mut change.join
+            {
+                bytes += size_of_val(&order.checksums[..]);
+                (join.waited, join.waited_moves) = (order.checksums.clone(), order.moves);
+            }
             last = position;
-            changes.push(encode(change));
+            changes.push(change);
             if bytes >= REQUEST_BYTES {
                 break;
             }
@@ -230,6 +248,8 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         crashes: it.location.crashes.immediate.into(),
         short_runs: it.location.crashes.short_runs.into(),
         crash_delay_ms: (it.location.crashes.delay_ms).map_or(0, |delay| delay.get().into()),
+        waited: Vec::new(),
+        waited_moves: 0,
         exposure: i32::from(match it.exposure {
             Exposure::Sent => join::Exposure::Sent,
             Exposure::Unsent => join::Exposure::Unsent,
@@ -255,12 +275,28 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
     }
 }
 
-/// `None` for a change that this release does not understand.
-pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
-    let id = JoinId {
+const fn id_of(change: &proto::Change) -> JoinId {
+    JoinId {
         time: change.time,
         node: NodeId(change.first_node),
+    }
+}
+
+fn decode_order(change: &proto::Change) -> Option<(JoinId, GateOrder)> {
+    let join = change
+        .join
+        .as_ref()
+        .filter(|join| !join.waited.is_empty())?;
+    let order = GateOrder {
+        moves: join.waited_moves,
+        checksums: join.waited.clone(),
     };
+    Some((id_of(change), order))
+}
+
+/// `None` for a change that this release does not understand.
+pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
+    let id = id_of(&change);
     let stream = InstanceStreamId(change.stream_high, change.stream_low);
     let Some(it) = change.join else {
         return Some(JoinChange::End(id, stream));

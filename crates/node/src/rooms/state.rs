@@ -11,8 +11,10 @@ use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::guards::attempts::Replays;
+use super::guards::gate_order::GateOrder;
 use super::guards::gates::Gates;
 use super::guards::sessions::SessionChecks;
+use super::guards::suspects::LostSuspects;
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
@@ -78,8 +80,8 @@ pub(super) struct DomainState {
     pub(super) sessions: SessionChecks,
     /// A stream that has sent status 201 for a room that was not locked.
     pub(super) creates_open_rooms: Option<InstanceStreamId>,
-    /// The last streams that ended with suspects, and whether they left one without a response.
-    pub(super) lost_streams: Vec<(InstanceStreamId, bool)>,
+    /// The last streams that have ended.
+    pub(super) lost_streams: Vec<(InstanceStreamId, LostSuspects)>,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -275,11 +277,16 @@ impl Rooms {
         let domain = self.domains.entry(join.occupant.domain.clone());
         let place = |join: &Join| (join.id, join.phase, join.location.stream);
         if earlier.as_ref().map(place) != Some(place(&join)) {
-            domain.or_default().joins.insert(id, now);
+            let domain = domain.or_default();
+            domain.joins.insert(id, now);
+            // A demoted instance can become active again.
+            domain
+                .lost_streams
+                .retain(|(stream, _)| *stream != join.location.stream);
         }
         if let Some(earlier) = earlier {
             if earlier.location.stream != join.location.stream {
-                self.gates.open(&earlier, None);
+                self.gates.abandon(&earlier, None);
                 self.replays.end(&earlier);
                 self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
@@ -313,8 +320,21 @@ impl Rooms {
         }
         if join.phase != JoinPhase::Replayed {
             self.replays.end(&join);
+            self.gates.orders.remove(&id);
         }
         self.check_soon(&join, now);
+    }
+
+    /// Another node reports which stanzas have waited for a join.
+    pub(super) fn merge_order(&mut self, id: JoinId, order: GateOrder) {
+        if self
+            .record
+            .get(id)
+            .is_some_and(|join| join.phase == JoinPhase::Replayed)
+            && self.gates.orders.get(&id) < Some(&order)
+        {
+            self.gates.orders.insert(id, order);
+        }
     }
 
     /// Makes the user leave the room at the instance that had `join`, if that is on this node.

@@ -94,7 +94,7 @@ impl Rejoin {
                     rooms.report(stream, report, now);
                 }
                 !is_own_response(bytes, stanza)
-                    && stream.is_none_or(|it| rooms.replays.observe(it, (bytes, stanza), now))
+                    && stream.is_none_or(|it| rooms.observe(it, (bytes, stanza), now))
                     && notice.is_none_or(|(stream, notice)| rooms.notice(stream, notice, now))
             });
             let decided = stanzas.iter().zip(decisions);

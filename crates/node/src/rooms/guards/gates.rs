@@ -11,6 +11,7 @@ use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
 
+use super::gate_order::GateOrder;
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};
 use crate::rooms::usage::JoinUsage;
@@ -28,6 +29,8 @@ const DELIVERY_OVERHEAD: usize = 128;
 pub(crate) struct Gates {
     closed: HashMap<JoinId, Gate>,
     held: JoinUsage,
+    /// Only for joins that are being replayed, on any node.
+    pub(crate) orders: HashMap<JoinId, GateOrder>,
     released: Vec<ReleasedDelivery>,
     rejected: Rejections,
 }
@@ -77,12 +80,30 @@ impl Gates {
         self.release(join, stream, stanzas);
     }
 
+    /// Like [`Self::open`], if the stanzas may have to wait at another gate. True if there were any.
+    pub(crate) fn abandon(&mut self, join: &Join, stream: Option<InstanceStreamId>) -> bool {
+        let stanzas = Vec::from_iter(self.remove(join.id));
+        if stanzas.is_empty() {
+            return false;
+        }
+        let mut order = self.orders.get(&join.id).cloned().unwrap_or_default();
+        order.moves = order.moves.max(join.location.moves);
+        order.extend(&stanzas);
+        self.release(join, stream, stanzas);
+        self.orders.insert(join.id, order);
+        true
+    }
+
     fn release(
         &mut self,
         join: &Join,
         stream: Option<InstanceStreamId>,
         stanzas: impl IntoIterator<Item = Delivery>,
     ) {
+        let mut stanzas = Vec::from_iter(stanzas);
+        if let Some(order) = self.orders.get_mut(&join.id) {
+            order.restore(&mut stanzas);
+        }
         for delivery in stanzas {
             self.released.push(ReleasedDelivery {
                 domain: join.occupant.domain.clone(),
@@ -94,6 +115,7 @@ impl Gates {
 
     /// Bounces the stanzas of a join that has failed.
     pub(crate) fn reject(&mut self, id: JoinId) {
+        self.orders.remove(&id);
         let stanzas = self.remove(id).map(|it| (it, Undeliverable::Away));
         self.rejected.extend(stanzas);
     }

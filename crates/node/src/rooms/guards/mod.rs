@@ -4,6 +4,7 @@
 //! | File | Keeps track of |
 //! |---|---|
 //! | `attempts.rs` | each replayed join, and what the instance has sent meanwhile |
+//! | `gate_order.rs` | the order of the stanzas that have waited at an earlier gate |
 //! | `gates.rs` | the stanzas that wait for a join |
 //! | `logins.rs` | the users whose private messages must wait too |
 //! | `room_check.rs` | whether a room has kept its password or members-only setting |
@@ -11,6 +12,7 @@
 //! | `suspects.rs` | the joins that may be crashing the instance |
 
 pub(super) mod attempts;
+pub(super) mod gate_order;
 pub(super) mod gates;
 pub(super) mod logins;
 pub(super) mod room_check;

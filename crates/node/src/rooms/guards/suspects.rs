@@ -30,6 +30,8 @@ const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
 /// The pauses after all responses add up to this at most, and the waits for them to the second.
 const TOTAL_PAUSE: Duration = Duration::from_secs(10);
 const TOTAL_WAIT: Duration = Duration::from_secs(120);
+/// Replaces [`TOTAL_WAIT`] for the suspects that the instance is known to have read.
+const TOTAL_WAIT_AFTER_READ: Duration = Duration::from_secs(12);
 
 impl CrashCount {
     pub(crate) const fn is_suspect(self) -> bool {
@@ -94,14 +96,44 @@ impl CrashCount {
     }
 }
 
+/// How far a stream had got with its suspects when it ended.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LostSuspects {
+    pub(crate) has_unanswered: bool,
+    has_answered: bool,
+    has_unsent: bool,
+}
+
+impl LostSuspects {
+    pub(crate) const fn add(&mut self, exposure: Exposure) {
+        match exposure {
+            Exposure::Sent => self.has_unanswered = true,
+            Exposure::Answered => self.has_answered = true,
+            Exposure::Unsent => self.has_unsent = true,
+        }
+    }
+
+    /// Whether the crash counts only against them. Unsent ones could take the blame for another
+    /// join's crashes, one after the other.
+    pub(crate) const fn explain_crash(self) -> bool {
+        (self.has_unanswered || self.has_answered) && !self.has_unsent
+    }
+}
+
 /// The suspects that one stream has yet to get, oldest first.
+///
+/// In a long queue their probations overlap, and a crash ends several. So the newest, which is the
+/// most likely cause, goes second, with the full spacing on both sides.
 #[derive(Default)]
 pub(crate) struct SuspectQueue {
     waiting: BTreeSet<JoinId>,
     total: u32,
+    sent: u32,
     /// The last one that was sent, until the instance responds to it.
     unanswered: Option<JoinId>,
-    /// When it was sent, or got that response.
+    /// The instance has written to its user.
+    is_read: bool,
+    /// When it was sent, was read, or got that response.
     since: Option<Instant>,
 }
 
@@ -116,16 +148,29 @@ impl SuspectQueue {
     }
 
     pub(crate) fn first(&self) -> Option<JoinId> {
-        self.waiting.first().copied()
-    }
-
-    pub(crate) const fn unanswered(&self) -> Option<JoinId> {
-        self.unanswered
+        match self.sent == 1 && MAX_SPACING * self.total > TOTAL_PAUSE {
+            true => self.waiting.last().copied(),
+            false => self.waiting.first().copied(),
+        }
     }
 
     pub(crate) fn sent(&mut self, id: JoinId, now: Instant) {
         self.waiting.remove(&id);
         (self.unanswered, self.since) = (Some(id), Some(now));
+        (self.is_read, self.sent) = (false, self.sent + 1);
+    }
+
+    pub(crate) fn unread(&self) -> Option<JoinId> {
+        self.unanswered.filter(|_| !self.is_read)
+    }
+
+    pub(crate) const fn read(&mut self, now: Instant) {
+        (self.is_read, self.since) = (true, Some(now));
+    }
+
+    /// The instance cannot have got the last suspect before `now`.
+    pub(crate) const fn restart_wait(&mut self, now: Instant) {
+        self.since = Some(now);
     }
 
     pub(crate) fn responded(&mut self, id: JoinId, now: Instant) {
@@ -136,7 +181,12 @@ impl SuspectQueue {
 
     /// The time before which the next suspect must not be sent.
     pub(crate) fn next_at(&self) -> Option<Instant> {
-        let total = self.unanswered.map_or(TOTAL_PAUSE, |_| TOTAL_WAIT);
+        let total = match self.unanswered {
+            _ if self.sent <= 2 => return Some(self.since? + MAX_SPACING),
+            None => TOTAL_PAUSE,
+            Some(_) if self.is_read => TOTAL_WAIT_AFTER_READ,
+            Some(_) => TOTAL_WAIT,
+        };
         Some(self.since? + (total / self.total.max(1)).min(MAX_SPACING))
     }
 }

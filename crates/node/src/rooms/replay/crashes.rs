@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
+use switchyard_listener::{Stanza, StanzaKind, jid};
+use switchyard_registry::Policy;
 use tokio::time::Instant;
 
+use crate::instances::InstanceStreamId;
 use crate::rooms::guards::attempts::TICK;
+use crate::rooms::guards::suspects::LostSuspects;
 use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase};
 use crate::rooms::state::Rooms;
 use crate::rooms::view::DomainView;
 
 const CRASHED: &str = "The service failed repeatedly after it had received this join.";
 /// How many lost streams of a domain are remembered.
-const MAX_LOST_STREAMS: usize = 8;
+const MAX_LOST_STREAMS: usize = 64;
 
 impl Rooms {
     /// The crash count with which `join` goes to another stream. `None` if it has ended instead.
@@ -21,27 +25,32 @@ impl Rooms {
         view: &DomainView<'_>,
         now: Instant,
     ) -> Option<CrashCount> {
-        // Only a share has moved. A command that has crashed can still be listed as draining.
-        let previous = view.current_instance(&join.location);
-        if previous.is_some_and(|instance| instance.is_connected && instance.is_active) {
-            return Some(CrashCount::default());
+        let crashes = self.count_after_loss(join, now);
+        if is_rebalanced(join, view) {
+            // Only an instance that has outlived the join shows that it is harmless.
+            return Some(match crashes.immediate {
+                0 => CrashCount::default(),
+                _ => join.location.crashes,
+            });
         }
-        let progress = self.progress.get(&join.id);
-        let lost_at = progress.and_then(|progress| progress.lost_at);
-        let crashes = CrashCount::after_loss(join, self.age_of_phase(join, lost_at.unwrap_or(now)));
         if crashes == join.location.crashes {
             return Some(crashes);
         }
         // The cluster has failed the instance, which says nothing about the join.
-        let is_excused = progress.is_some_and(|progress| progress.is_lost_in_outage)
-            || !(view.has_node_survived)(&join.location);
+        let is_excused = self.is_lost_in_outage(join) || !(view.has_node_survived)(&join.location);
         if is_excused && crashes != CrashCount::default() {
             return Some(join.location.crashes);
         }
         // This must look at the other suspects before the first of them ends.
-        let has_excuse = join.location.crashes.is_suspect()
-            && self.has_unanswered_suspect(join)
-            && join.exposure == Exposure::Answered;
+        let (before, suspects) = (join.location.crashes, self.lost_suspects(join));
+        // A join that has seen nothing but crashes can be a second cause.
+        let is_bystander =
+            !before.is_suspect() && join.location.moves > u32::from(before.immediate);
+        if is_bystander && crashes.immediate > 0 && suspects.explain_crash() {
+            return Some(before);
+        }
+        let has_excuse =
+            before.is_suspect() && suspects.has_unanswered && join.exposure == Exposure::Answered;
         let Some(count) = crashes.fatal(has_excuse) else {
             return Some(crashes);
         };
@@ -52,21 +61,46 @@ impl Rooms {
         None
     }
 
-    /// Whether the stream of `join` ended before it had responded to a suspect.
-    fn has_unanswered_suspect(&mut self, join: &Join) -> bool {
-        let stream = join.location.stream;
+    fn count_after_loss(&self, join: &Join, now: Instant) -> CrashCount {
+        let progress = self.progress.get(&join.id);
+        let lost_at = progress.and_then(|progress| progress.lost_at);
+        CrashCount::after_loss(join, self.age_of_phase(join, lost_at.unwrap_or(now)))
+    }
+
+    fn is_lost_in_outage(&self, join: &Join) -> bool {
+        let progress = self.progress.get(&join.id);
+        progress.is_some_and(|progress| progress.is_lost_in_outage)
+    }
+
+    /// Whether `join` may have crashed an instance since the uplinks went down. Such crashes do not
+    /// count, so nothing else would limit them.
+    pub(in crate::rooms) fn awaits_uplink(
+        &self,
+        join: &Join,
+        view: &DomainView<'_>,
+        now: Instant,
+    ) -> bool {
+        view.is_cut_off()
+            && self.is_lost_in_outage(join)
+            && self.count_after_loss(join, now).immediate > 0
+    }
+
+    /// The suspects that the stream of `join` had when it ended.
+    fn lost_suspects(&mut self, join: &Join) -> LostSuspects {
+        let (stream, mut found) = (join.location.stream, LostSuspects::default());
         let Some(domain) = self.domains.get_mut(&join.occupant.domain) else {
-            return false;
+            return found;
         };
-        if let Some((_, found)) = domain.lost_streams.iter().find(|known| known.0 == stream) {
-            return *found;
+        if let Some((_, known)) = domain.lost_streams.iter().find(|known| known.0 == stream) {
+            return *known;
         }
-        let mut joins = domain.joins.keys().filter_map(|id| self.record.get(*id));
-        let found = joins.any(|other| {
-            (other.location.stream, other.phase, other.exposure)
-                == (stream, JoinPhase::Replayed, Exposure::Sent)
+        for other in domain.joins.keys().filter_map(|id| self.record.get(*id)) {
+            if (other.location.stream, other.phase) == (stream, JoinPhase::Replayed)
                 && other.location.crashes.is_suspect()
-        });
+            {
+                found.add(other.exposure);
+            }
+        }
         domain.lost_streams.insert(0, (stream, found));
         domain.lost_streams.truncate(MAX_LOST_STREAMS);
         found
@@ -78,11 +112,10 @@ impl Rooms {
         let Some(queue) = queue.filter(|queue| queue.first() == Some(join.id)) else {
             return now + TICK;
         };
-        let last = queue
-            .unanswered()
-            .and_then(|id| self.replays.joins.get(&id));
+        let last = queue.unread().and_then(|id| self.replays.joins.get(&id));
         // A command that has yet to connect would get them all at once.
         if last.is_some_and(|replay| replay.deadline.is_none()) {
+            queue.restart_wait(now);
             return now + TICK;
         }
         let replay = self.replays.joins.get(&join.id);
@@ -95,6 +128,30 @@ impl Rooms {
         self.send_replay(join, now);
         self.wake_next_suspect(join, now);
         now + TICK
+    }
+
+    /// `stream` sends `stanza`. False if it only repeats a report on an earlier attempt.
+    pub(in crate::rooms) fn observe(
+        &mut self,
+        stream: InstanceStreamId,
+        (buffer, stanza): (&[u8], &Stanza),
+        now: Instant,
+    ) -> bool {
+        // A gateway reports that it is connecting long before it accepts the join. An error can
+        // come from the connector of a command that has crashed.
+        if let Some(queue) = self.replays.suspects.get_mut(&stream)
+            && let Some(join) = queue.unread().and_then(|id| self.record.get(id))
+            && stanza.kind == StanzaKind::Message
+            && !matches!(&*stanza.type_in(buffer), "error" | "groupchat")
+            && jid::bare_prepared(stanza.recipient_in(buffer))
+                .is_ok_and(|user| *user == *join.occupant.bare_user())
+        {
+            let join = join.clone();
+            queue.read(now);
+            self.set_exposure(&join, Exposure::Answered, now);
+            self.wake_next_suspect(&join, now);
+        }
+        self.replays.observe(stream, (buffer, stanza), now)
     }
 
     /// The instance has responded to the replay of `join`.
@@ -123,4 +180,23 @@ impl Rooms {
             );
         }
     }
+}
+
+impl Join {
+    /// Whether a working instance has got this suspect. If its share moved now, it could crash two.
+    pub(in crate::rooms) fn awaits_verdict(&self, view: &DomainView<'_>) -> bool {
+        self.location.crashes.is_suspect()
+            && self.phase == JoinPhase::Replayed
+            && self.exposure != Exposure::Unsent
+            && is_rebalanced(self, view)
+    }
+}
+
+/// Whether `join` leaves a working instance, because its share of the traffic has moved.
+fn is_rebalanced(join: &Join, view: &DomainView<'_>) -> bool {
+    // A command that has crashed can still be listed as draining.
+    let previous = view.current_instance(&join.location);
+    previous.is_some_and(|instance| instance.is_connected && instance.is_active)
+        // The traffic of a crashed instance can arrive here before the table shows its end.
+        && (view.policy == Policy::Local || view.target_instance(&join.occupant) != previous)
 }

@@ -4,7 +4,7 @@
 //! [`SavedRecord`]. A running node keeps format 2: a format line, and then frames of a marker, a
 //! length, a CRC-32 and a [`SavedRecord`]. Each frame adds changes, and replaces the other fields.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use memchr::memmem;
@@ -19,6 +19,12 @@ const STOPPED_FORMAT: &[u8] = b"switchyard joins 1\n";
 const RUNNING_FORMAT: &[u8] = b"switchyard joins 2\n";
 /// It is not valid UTF-8, so no stanza can imitate a frame.
 const MARKER: &[u8] = b"\xff\xfeJ\xff";
+
+/// The name of a file that lacks the end of a join. It is never restored, and only says whom to tell
+/// if the record is lost.
+pub(super) fn outdated(path: &Path) -> PathBuf {
+    path.with_extension("outdated")
+}
 
 /// Replaces the file with one of format 1. `body` is an encoded [`SavedRecord`].
 pub(super) fn write_stopped(path: &Path, mut body: Vec<u8>) -> io::Result<()> {

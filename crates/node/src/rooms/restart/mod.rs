@@ -23,11 +23,12 @@ use tonic::{Code, Request, Response, Status};
 use self::choice::{MemberOffer, Offer, Source, choose, combine, expects_record, is_too_old};
 use self::saver::{RecordSaver, wall_clock};
 use self::writer::ChangeSource;
-use super::join::{JoinChange, JoinPhase};
+use super::join::{Join, JoinChange, JoinPhase};
 use super::proto::records_client::RecordsClient;
 use super::proto::records_server::{Records, RecordsServer};
 use super::proto::{Change, CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
 use super::replication::{REQUEST_TIMEOUT, Replication, decode};
+use super::state::Rooms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
@@ -97,7 +98,12 @@ impl RecordKeeper {
             self.replication.rejoin.run(&*self.replication.router).await
         };
         let saving = async {
-            self.finish(self.find_record().await);
+            let origin = self.find_record().await;
+            let is_lost = matches!(origin, Origin::Nowhere);
+            self.finish(origin);
+            if is_lost {
+                self.report_lost_joins(self.saver.load_outdated().await);
+            }
             self.saver.run().await
         };
         tokio::select! {
@@ -144,7 +150,12 @@ impl RecordKeeper {
             if joined_at.is_some_and(|at| at.elapsed() >= wait) {
                 return Origin::Nowhere;
             }
-            sleep(POLL_INTERVAL).await;
+            // A node that has joined records joins, and saves none until this returns.
+            let mut incarnation = self.registry.incarnation();
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                true = async { incarnation.wait_for(Option::is_some).await.is_ok() }, if !has_joined => {}
+            }
         }
     }
 
@@ -255,14 +266,7 @@ impl RecordKeeper {
             let (rooms, now) = (&mut joins.rooms, Instant::now());
             for change in changes.filter_map(decode) {
                 match change {
-                    JoinChange::Put(join, _) if is_too_old && join.phase == JoinPhase::Refused => {}
-                    JoinChange::Put(join, _) if is_too_old => {
-                        rooms.put(join.clone(), now);
-                        // Several files can have it.
-                        if rooms.record.get(join.id).is_some() {
-                            rooms.end_and_notify(&join, now);
-                        }
-                    }
+                    JoinChange::Put(join, _) if is_too_old => end_saved(rooms, &join, now),
                     // It would displace a more recent end.
                     JoinChange::End(id, _) if is_outdated && rooms.record.get(id).is_none() => {}
                     _ => rooms.merge(change, now),
@@ -282,6 +286,20 @@ impl RecordKeeper {
                 "Restored the saved room joins"
             );
         }
+    }
+
+    /// Tells the users of joins that cannot be restored, unless they have joined again.
+    fn report_lost_joins(&self, changes: Vec<Change>) {
+        let Replication { rejoin, router, .. } = &self.replication;
+        rejoin.with_rooms(&**router, |joins| {
+            for change in changes.into_iter().filter_map(decode) {
+                if let JoinChange::Put(join, _) = change
+                    && !joins.rooms.is_in_room(&join.occupant)
+                {
+                    end_saved(&mut joins.rooms, &join, Instant::now());
+                }
+            }
+        });
     }
 
     /// Writes the file of a stopped node. It waits for the disk for a bounded time.
@@ -325,6 +343,18 @@ impl Records for RecordKeeper {
             changes,
             saved,
         }))
+    }
+}
+
+/// Ends a join from a file, and tells its user.
+fn end_saved(rooms: &mut Rooms, join: &Join, now: Instant) {
+    if join.phase == JoinPhase::Refused {
+        return;
+    }
+    rooms.put(join.clone(), now);
+    // Several files can have it.
+    if rooms.record.get(join.id).is_some() {
+        rooms.end_and_notify(join, now);
     }
 }
 

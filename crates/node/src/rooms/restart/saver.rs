@@ -69,6 +69,15 @@ impl RecordSaver {
         Some(saved)
     }
 
+    /// The changes in the [outdated](file::outdated) file, if there is one.
+    pub(super) async fn load_outdated(&self) -> Vec<Change> {
+        let path = file::outdated(&self.path);
+        match timeout(WRITE_TIMEOUT, self.write(move |_| file::read(&path))).await {
+            Ok(Ok(Some(saved))) if saved.cluster == self.cluster() => latest_changes(saved.changes),
+            _ => Vec::new(),
+        }
+    }
+
     async fn renew(&self, body: Vec<u8>) -> io::Result<()> {
         let path = self.path.clone();
         let writing = self.write(move |_| file::write_running(&path, body));
@@ -163,10 +172,10 @@ impl RecordSaver {
         self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
     }
 
-    async fn write(
+    async fn write<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut RecordWriter) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
+        job: impl FnOnce(&mut RecordWriter) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let mut writer = Arc::clone(&self.writer).lock_owned().await;
         let (done, result) = oneshot::channel();
         spawn_disk_job(file::NAME, move || drop(done.send(job(&mut writer))))?;
@@ -231,7 +240,7 @@ impl ChangeSource for SavedRecord {
 
 impl ChangeSource for Replication {
     fn after(&self, position: u64) -> (u64, Vec<Change>) {
-        self.changes_since(position)
+        self.changes_since(position, false)
     }
 }
 

@@ -103,7 +103,10 @@ impl RecordWriter {
             self.retry_at = result.is_err().then_some(now + delay);
         }
         // A file that has missed an end would put its user back into the room.
-        if self.file.is_none() && has_ends {
+        if self.file.is_none()
+            && has_ends
+            && fs::rename(&self.path, file::outdated(&self.path)).is_err()
+        {
             let _missing = fs::remove_file(&self.path);
         }
         if had_failed { Ok(()) } else { result }
@@ -116,13 +119,20 @@ impl RecordWriter {
         source: &dyn ChangeSource,
     ) -> io::Result<()> {
         self.is_closed = true;
-        file::write_stopped(&self.path, encode(header, source, 0).body)
+        file::write_stopped(&self.path, encode(header, source, 0).body)?;
+        self.remove_outdated();
+        Ok(())
     }
 
     /// Deletes the file. Later updates do nothing.
     pub(super) fn discard(&mut self) {
         self.is_closed = true;
         let _missing = fs::remove_file(&self.path);
+        self.remove_outdated();
+    }
+
+    fn remove_outdated(&self) {
+        let _missing = fs::remove_file(file::outdated(&self.path));
     }
 
     /// Changes that arrive meanwhile are appended again, so that an end causes the next rewrite.
@@ -130,6 +140,7 @@ impl RecordWriter {
         let body = encode(header, source, 0).body;
         (self.rewritten, self.appended) = (body.len(), 0);
         file::write_running(&self.path, body)?;
+        self.remove_outdated();
         self.file = Some(OpenOptions::new().append(true).open(&self.path)?);
         self.rewrite_at = None;
         Ok(())

@@ -2,8 +2,10 @@
 
 use fastrand::Rng;
 use switchyard_listener::internal::COMMAND_NOT_RUNNING;
+use switchyard_registry::Policy;
 
-use super::{Takeover, Tree, error, join, present};
+use super::{HOLD, Takeover, Tree, error, join, present};
+use crate::rooms::{DomainView, JoinChange, RoomInstance};
 
 /// When a gateway crashes on a join.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -196,4 +198,61 @@ fn contract_j7_a_command_that_never_got_the_join_does_not_count() {
         (takeover.presence("amy").len(), takeover.inbox.len()),
         (0, 1)
     );
+}
+
+#[test]
+fn contract_j7_a_crash_counts_if_its_traffic_arrives_before_the_table_shows_it() {
+    // The table names the old instance after a crash, and the new one if a share has moved.
+    for (policy, serving, expected) in [
+        (Policy::Standby, 0, 2),
+        (Policy::Sender, 0, 2),
+        (Policy::Sender, 1, 1),
+    ] {
+        let mut takeover = Takeover::of(&["bad"], "").started();
+        let members = [2, 3].map(|stream| {
+            takeover.stream = Some(stream);
+            RoomInstance {
+                stream: takeover.location().stream,
+                connection: takeover.location().connection,
+                is_connected: true,
+                is_active: stream == 2 || policy == Policy::Sender,
+                is_local: stream == 3,
+                runs_command: false,
+                rejoin: Some(HOLD),
+            }
+        });
+        let view = DomainView {
+            members: members.into(),
+            policy,
+            serving: &|_| Some(serving),
+            revision: 2,
+            is_settled: true,
+            is_impaired: false,
+            uplinks: Vec::new(),
+            has_node_survived: &|_| true,
+            node_rank: 0,
+        };
+        let Some((_, JoinChange::Put(join, _))) = takeover.rooms.since(0).next() else {
+            panic!("no join");
+        };
+        assert_eq!(join.location.crashes.immediate, 1);
+        takeover
+            .rooms
+            .catch_up(&join.occupant, &members[1], &view, takeover.now);
+        let moved = takeover.rooms.record.get(join.id).unwrap().location;
+        assert_eq!(
+            (moved.stream, moved.crashes.immediate),
+            (members[1].stream, expected)
+        );
+    }
+}
+
+#[test]
+fn contract_j7_the_newest_of_many_suspects_takes_no_other_with_it() {
+    let others = Vec::from_iter((0..100).map(|number| format!("user{number}")));
+    let users = Vec::from_iter(others.iter().map(String::as_str).chain(["bad"]));
+    let mut takeover = Takeover::of(&users, "").started();
+    assert_eq!(run(&mut takeover, Crash::After(2), false), 2);
+    assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
+    assert_eq!(takeover.rooms.len(), others.len());
 }

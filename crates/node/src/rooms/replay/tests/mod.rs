@@ -180,7 +180,7 @@ impl Takeover {
             rooms.report(stream, report, now);
         }
         if !is_own_response(bytes, stanza)
-            && rooms.replays.observe(stream, (bytes, stanza), now)
+            && rooms.observe(stream, (bytes, stanza), now)
             && RoomNotice::parse(bytes, stanza).is_none_or(|it| rooms.notice(stream, it, now))
         {
             self.to_users.push(xml.to_owned());

@@ -1,0 +1,143 @@
+//! Joins that crash a gateway, and what that costs its other users (contract J7).
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use switchyard_tests::os::{Instant, thread};
+use switchyard_tests::{Cluster, Component, Host, HostFailure};
+
+use super::{ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes};
+
+const USERS: usize = 80;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A gateway whose users have been in their room for a while.
+fn fill_room(host: &Host, cluster: &Cluster) -> Result<Component> {
+    let mut gateway = connect(cluster, 0)?;
+    for user in (0..USERS).map(|number| format!("user{number}")) {
+        join(host, &mut gateway, &user, &format!("room/{user}"))?;
+    }
+    thread::sleep(5 * SECOND);
+    Ok(gateway)
+}
+
+/// Ends `gateway` once it has read the join of `user`.
+fn crash_on(mut gateway: Component, user: &str) -> Result<()> {
+    while gateway.receive()?.attribute("from") != format!("{user}@host.test/r") {}
+    gateway.close_and_receive_rest().map(drop)
+}
+
+/// Runs a gateway that takes a second for each join, and expects all users back within `limit`.
+fn expect_all_back(host: &Host, mut gateway: Component, limit: Duration) -> Result<()> {
+    let (start, mut joining, mut back) = (Instant::now(), VecDeque::new(), BTreeSet::new());
+    while back.len() < USERS {
+        ensure!(start.elapsed() < limit, "only {} are back", back.len());
+        while let Some(request) = gateway.receive_within(SECOND / 100)? {
+            let user = request.attribute("from");
+            ensure!(user.starts_with("user"), "{request:?}");
+            gateway.send(&format!(
+                "<message from='{ROOMS}' to='{user}' type='chat'><body>Connecting</body></message>"
+            ))?;
+            joining.push_back((Instant::now(), request));
+        }
+        while let Some((_, request)) = joining.pop_front_if(|(at, _)| at.elapsed() >= SECOND) {
+            gateway.send(&notice(&request, "", ""))?;
+        }
+        while let Some(stanza) = host.receive_within(SECOND / 100) {
+            if stanza.name == "presence" && stanza.attribute("type").is_empty() {
+                back.insert(stanza.attribute("to").to_owned());
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_j7_the_other_users_return_together_after_a_crashing_join() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let mut gateway = fill_room(&host, cluster)?;
+        request_join(&host, &mut gateway, "bad", "room/bad")?;
+        gateway.close()?;
+        for _ in 0..2 {
+            crash_on(connect(cluster, 0)?, "bad")?;
+        }
+        let gateway = connect(cluster, 0)?;
+        ensure!(is_removal(&host.receive()?, "bad"));
+        expect_all_back(&host, gateway, 2 * SECOND)
+    })
+}
+
+#[test]
+fn contract_j7_many_suspects_do_not_wait_for_each_others_logins() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        fill_room(&host, cluster)?.close()?;
+        for _ in 0..2 {
+            crash_on(connect(cluster, 0)?, "user0")?;
+        }
+        expect_all_back(&host, connect(cluster, 0)?, 22 * SECOND)
+    })
+}
+
+#[test]
+fn contract_j7_a_join_that_crashes_a_gateway_without_an_uplink_waits_for_one() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let (mut active, mut standby) = (connect(cluster, 0)?, connect(cluster, 0)?);
+        request_join(&host, &mut active, "bad", "room/bad")?;
+        host.fail(HostFailure::Down);
+        host.hang_up()?;
+        thread::sleep(SECOND);
+        active.close()?;
+        let early = standby.receive_within(3 * SECOND)?;
+        ensure!(early.is_none(), "{early:?}");
+        host.fail(HostFailure::None);
+        crash_on(standby, "bad")
+    })
+}
+
+#[test]
+fn contract_j2_d2_waiting_messages_keep_their_order_when_the_next_gateway_crashes_too() -> Result<()>
+{
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(3, &host, "standby", 600_000)?.run(|cluster| {
+        let mut gateway = connect(cluster, 0)?;
+        join(&host, &mut gateway, "amy", "room/amy")?;
+        let write = |bodies: [&str; 2]| {
+            for body in bodies {
+                host.send_message("amy@host.test/r", &format!("room@{ROOMS}"), body)?;
+                thread::sleep(SECOND / 10);
+            }
+            anyhow::Ok(())
+        };
+        for (second, third) in (0..9).map(|case| (case / 3, case % 3)) {
+            thread::sleep(2 * SECOND);
+            gateway.close()?;
+            let crashing = connect(cluster, second)?;
+            write(["a", "b"])?;
+            crash_on(crashing, "amy")?;
+            write(["c", "a"])?;
+            gateway = connect(cluster, third)?;
+            let request = gateway.receive()?;
+            thread::sleep(SECOND / 2);
+            gateway.send(&notice(&request, "", ""))?;
+            host.receive()?;
+            let mut bodies = String::new();
+            while bodies.len() < 4 {
+                bodies += gateway.receive()?.body();
+            }
+            ensure!(bodies == "abca", "nodes {second} and {third}: {bodies}");
+            // A new join starts without crashes.
+            host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
+            gateway.receive()?;
+            join(&host, &mut gateway, "amy", "room/amy")?;
+        }
+        Ok(())
+    })
+}
