@@ -298,7 +298,7 @@ mod tests {
             metrics: Arc::new(MetricsRegistry::new()),
         };
         let port = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let server = HttpServer::new(port);
+        let server = HttpServer::new(port.into());
         let address = server.local_addr().unwrap();
         let shutdown = CancellationToken::new();
         let serving = tokio::spawn(server.serve(state, 8, shutdown.clone()));
