@@ -22,7 +22,7 @@ impl UplinkMachine {
             (UplinkEvent::Silence(Some(report)), Some(silent)) => {
                 let is_newly_overdue = report.is_overdue && !silent.report.is_overdue;
                 silent.observe(report, now);
-                if is_newly_overdue && silent.is_reachable() {
+                if is_newly_overdue && silent.is_reachable() && silent.is_between_checks(now) {
                     self.commands.push_back(silent.check(Duration::ZERO, now));
                 }
             }

@@ -28,7 +28,9 @@ pub(super) struct SilentServer {
     check_starts_at: Instant,
     /// All checks have succeeded since then.
     reachable_since: Option<Instant>,
-    /// The connection's first transmission after `reachable_since`, while it is unacknowledged.
+    /// All checks have also been quick since then. A slow one may have outlasted another outage.
+    stable_since: Option<Instant>,
+    /// The connection's first transmission after `stable_since`, while it is unacknowledged.
     retransmitted_at: Option<Instant>,
     /// The path was interrupted, and TCP's backoff can delay the server's data until then.
     recovers_by: Instant,
@@ -42,6 +44,7 @@ impl SilentServer {
             report,
             check_starts_at: now,
             reachable_since: None,
+            stable_since: None,
             retransmitted_at: None,
             recovers_by: now,
             has_lost_packets: false,
@@ -52,6 +55,11 @@ impl SilentServer {
 
     pub(super) const fn is_reachable(&self) -> bool {
         self.reachable_since.is_some()
+    }
+
+    /// Whether the next check has yet to start. Replacing one that runs would hide its failure.
+    pub(super) fn is_between_checks(&self, now: Instant) -> bool {
+        now < self.check_starts_at
     }
 
     /// Whether a node that reaches the server should take over. Unless packets are being lost, the
@@ -76,7 +84,7 @@ impl SilentServer {
         };
         self.has_lost_packets = true;
         self.note_interruption(now);
-        if self.reachable_since.is_some_and(|since| since <= sent_at) {
+        if self.stable_since.is_some_and(|since| since <= sent_at) {
             self.retransmitted_at.get_or_insert(sent_at);
         }
     }
@@ -92,10 +100,14 @@ impl SilentServer {
         if is_slow && (!is_reachable || self.reachable_since.is_none()) {
             self.note_interruption(now);
         }
+        if is_slow || !is_reachable {
+            (self.stable_since, self.retransmitted_at) = (None, None);
+        }
         if !is_reachable {
-            (self.reachable_since, self.retransmitted_at) = (None, None);
+            self.reachable_since = None;
             return false;
         }
+        self.stable_since.get_or_insert(now);
         let reachable_for = now - *self.reachable_since.get_or_insert(now);
         let is_lost = |at| now - at >= ACK_TIMEOUT;
         self.report.is_overdue
@@ -115,5 +127,28 @@ impl SilentServer {
     pub(super) fn check(&mut self, pause: Duration, now: Instant) -> UplinkCommand {
         self.check_starts_at = now + pause;
         UplinkCommand::Check(pause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_u7_a_retransmission_that_is_lost_during_a_slow_check_proves_nothing() {
+        let start = Instant::now();
+        let at = |second| start + Duration::from_secs(second);
+        let lost_at = |second| Silence {
+            is_overdue: true,
+            unacknowledged: Some(at(second)),
+        };
+        let mut server = SilentServer::new(lost_at(0), at(0));
+        assert!(!server.checked(true, at(1)));
+        server.check(LONG_CHECK_PAUSE, at(1));
+        server.observe(lost_at(6), at(7));
+        assert!(!server.checked(true, at(12)));
+        server.check(LONG_CHECK_PAUSE, at(12));
+        server.observe(lost_at(13), at(14));
+        assert!(server.checked(true, at(16)));
     }
 }
