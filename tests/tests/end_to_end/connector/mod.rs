@@ -1,6 +1,7 @@
 //! `switchyard connect` between unmodified components and a real cluster.
 
 mod budget;
+mod busy;
 mod checks;
 mod command;
 mod corpus;

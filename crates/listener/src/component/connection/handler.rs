@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::pings::{PingKey, Pings, is_responsive};
+use super::pings::{PingKey, Pings, responsive_backlog};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -69,9 +69,11 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         buffer: &[u8],
         element: &Stanza,
     ) -> ControlFlow<ReadEnd> {
-        if self.resumable.is_some() && is_responsive(buffer, element) {
+        if self.resumable.is_some()
+            && let Some(backlog) = responsive_backlog(buffer, element)
+        {
             if let Some(pings) = &self.pings {
-                pings.note_responsive();
+                pings.note_responsive(backlog);
             }
             return ControlFlow::Continue(());
         }

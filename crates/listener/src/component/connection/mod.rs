@@ -40,7 +40,7 @@ use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::Pings;
 
-pub(crate) use pings::{PingKey, PingReply};
+pub(crate) use pings::{BacklogTracker, PingKey, PingReply};
 pub use stepped::SteppedStream;
 
 impl Listener {

@@ -61,14 +61,11 @@ impl ConnectorSession {
             return;
         }
         let (mut is_begun, may_detach) = (self.is_within_stanza(), self.may_detach());
-        let is_gone = self.is_gone();
+        let (is_gone, ping_in) = (self.is_gone(), self.ping_matcher());
         self.input.set_max_size(self.capabilities.max_stanza_size);
         let outcome = self.input.read(bytes, |element| {
-            let FramedElement { buffer, stanza, .. } = element;
-            self.has_replied_to_ping |= match self.ping_key {
-                Some(key) if self.capabilities.is_revised => key.reply_in(buffer, stanza).is_some(),
-                _ => self.token.is_some() && PingReply::of(buffer, stanza).is_some(),
-            };
+            let stanza = element.stanza;
+            self.backlog.note_written(ping_in(element), now);
             match self.input_mode {
                 InputMode::Closed => {}
                 _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
@@ -99,6 +96,16 @@ impl ConnectorSession {
             }
             _ if may_detach => self.detach(None, now),
             _ => self.close_input(now),
+        }
+    }
+
+    /// Recognises the pings of the latest node, and their replies.
+    pub(super) fn ping_matcher(&self) -> impl Fn(&FramedElement<'_>) -> Option<PingReply> + use<> {
+        let key = self.ping_key.filter(|_| self.capabilities.is_revised);
+        let is_resumable = self.token.is_some();
+        move |element| match key {
+            Some(key) => key.reply_in(element.buffer, element.stanza),
+            None => PingReply::of(element.buffer, element.stanza).filter(|_| is_resumable),
         }
     }
 

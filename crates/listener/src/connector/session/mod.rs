@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::failure::StreamFailure;
 use super::header::{ComponentHeader, NodeCapabilities};
-use crate::component::PingKey;
+use crate::component::{BacklogTracker, PingKey};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
 pub use command::COMMAND_NOT_RUNNING;
@@ -147,7 +147,7 @@ pub(super) struct ConnectorSession {
     /// The capabilities of the latest node.
     capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
-    has_replied_to_ping: bool,
+    backlog: BacklogTracker,
     /// Why the last connection ended, or why the last attempt failed.
     cause: String,
     offline_since: Option<Instant>,
@@ -184,7 +184,7 @@ impl ConnectorSession {
             token: None,
             capabilities: NodeCapabilities::default(),
             ping_key: None,
-            has_replied_to_ping: false,
+            backlog: BacklogTracker::new(now),
             cause: "no response".to_owned(),
             offline_since: Some(now),
             close_by: None,

@@ -75,8 +75,10 @@ impl ConnectorSession {
             self.inbound.close();
         }
         let mut link = NodeLink::new(self.token.is_some(), &self.outbound, now);
-        if self.has_replied_to_ping && link.is_resumable {
-            let responsive = format!("<responsive xmlns='{RS}'/>");
+        if link.is_resumable
+            && let Some(backlog) = self.backlog.backlog(now)
+        {
+            let responsive = format!("<responsive xmlns='{RS}' backlog='{backlog}'/>");
             link.unwritten.push(responsive.as_bytes());
         }
         if let Some(command) = &self.command
@@ -120,6 +122,7 @@ impl ConnectorSession {
     }
 
     pub(in crate::connector) fn node_input(&mut self, bytes: &[u8], now: Instant) {
+        let ping_in = self.ping_matcher();
         let Some((link, elements)) = &mut self.link else {
             return;
         };
@@ -131,7 +134,11 @@ impl ConnectorSession {
         let mut failure = None;
         let outcome = elements.read(bytes, |element| {
             if failure.is_none() {
+                let queued = self.inbound.len();
                 failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
+                if self.inbound.len() > queued {
+                    self.backlog.note_sent(ping_in(element), now);
+                }
             }
         });
         if let Some(command) = &mut self.command {

@@ -19,7 +19,7 @@ pub(crate) struct PingKey(u64, u64);
 /// Its type does not matter: a ping that a component sends back would otherwise circulate.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PingReply {
-    signature: u64,
+    pub(super) signature: u64,
     pub(super) number: u64,
 }
 

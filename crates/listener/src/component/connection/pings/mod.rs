@@ -3,6 +3,7 @@
 //! The reader passes replies to [`Pings`], the writer asks it for the pings to put between stanzas,
 //! and [`Pings::until_hung`] measures the silence. `policy` has the timing rules.
 
+mod backlog;
 mod ids;
 mod policy;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use crate::system;
 use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
+pub(crate) use backlog::BacklogTracker;
 pub(crate) use ids::{PingKey, PingReply};
 pub(super) use policy::PingPolicy;
 
@@ -129,8 +131,10 @@ impl Pings {
         self.note_reply(reply.number.checked_sub(self.first));
     }
 
-    /// The instance has replied on an earlier connection.
-    pub(super) fn note_responsive(&self) {
+    /// The instance has replied on an earlier connection, and may be busy with `backlog` of its
+    /// stanzas.
+    pub(super) fn note_responsive(&self, backlog: u32) {
+        self.lock().policy.inherit(backlog);
         self.note_reply(None);
     }
 
@@ -397,12 +401,18 @@ impl Pings {
     }
 }
 
-/// Whether a resumed client says that its component has replied to a ping.
-pub(super) fn is_responsive(buffer: &[u8], element: &Stanza) -> bool {
+/// If a resumed client says that its component has replied to a ping: the backlog that it reports.
+pub(super) fn responsive_backlog(buffer: &[u8], element: &Stanza) -> Option<u32> {
     let xml = element.span.of(buffer);
-    element.kind == StanzaKind::Other
-        && memmem::find(xml, b"responsive").is_some()
-        && Tree::read(xml).is_some_and(|it| it.is("responsive", "urn:switchyard:resumption:0"))
+    if element.kind != StanzaKind::Other || memmem::find(xml, b"responsive").is_none() {
+        return None;
+    }
+    let tree =
+        Tree::read(xml).filter(|tree| tree.is("responsive", "urn:switchyard:resumption:0"))?;
+    let backlog = tree
+        .attribute("backlog")
+        .and_then(|count| count.parse().ok());
+    Some(backlog.unwrap_or(0))
 }
 
 /// Estimates how many bytes of a resumable client the node has not acknowledged.
@@ -443,7 +453,7 @@ mod tests {
         let (key, outbox) = (PingKey::random(), Outbox::new(OutboxLimits::default()));
         for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
             let pings = Pings::new(&component, &[], key, Duration::MAX, false, &outbox);
-            pings.note_responsive();
+            pings.note_responsive(0);
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;
             pings.check_once_more().await;

@@ -259,6 +259,11 @@ impl PingPolicy {
         }
     }
 
+    /// The instance may be busy with `stanzas` of an earlier connection.
+    pub(super) const fn inherit(&mut self, stanzas: u32) {
+        self.workload.inherited = stanzas;
+    }
+
     /// The instance has written `stanzas`, other than replies.
     pub(super) const fn note_written(&mut self, stanzas: u64) {
         if stanzas > 0 {

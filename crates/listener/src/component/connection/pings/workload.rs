@@ -31,6 +31,8 @@ pub(super) struct Workload {
     pace: Duration,
     /// The unconfirmed stanzas that may be part of its current read.
     batch: u64,
+    /// The [excess](Self::excess) of earlier connections, until it replies to a ping of this one.
+    pub(super) inherited: u32,
     /// The stanzas that its latest replies have confirmed, less those that it has written.
     /// Asynchronous handlers run only after those replies.
     deferred: u64,
@@ -47,6 +49,7 @@ impl Workload {
         Self {
             pace: Duration::ZERO,
             batch: 0,
+            inherited: 0,
             deferred: 0,
             written: 0,
             period: (now, 0),
@@ -63,6 +66,7 @@ impl Workload {
     /// A reply has confirmed `stanzas`. With `is_new_read`, its ping was sent after the previous
     /// reply.
     pub(super) fn note_confirmed(&mut self, stanzas: u64, is_new_read: bool, now: Instant) {
+        self.inherited = 0;
         let elapsed = now - self.period.0;
         if is_new_read || elapsed >= PERIOD {
             self.deferred = 0;
@@ -100,10 +104,15 @@ impl Workload {
 
     /// The time for its current read. `before_ping` stanzas precede the oldest open ping.
     pub(super) fn time_for_batch(&self, before_ping: u64, timeout: Duration) -> Duration {
-        let stanzas = self.batch.max(self.deferred + before_ping);
-        let excess = stanzas.saturating_sub(ROUTINE_PERIODS * self.routine());
+        let excess = self.excess(before_ping);
         let assumed = times(timeout / STANZAS_PER_TIMEOUT, excess).saturating_add(timeout / 2);
         assumed.max(times(self.pace * MARGIN, excess))
+    }
+
+    /// The stanzas of its current read that earn extra time.
+    pub(super) fn excess(&self, before_ping: u64) -> u64 {
+        let stanzas = self.batch.max(self.deferred + before_ping);
+        stanzas.saturating_sub(ROUTINE_PERIODS * self.routine()) + u64::from(self.inherited)
     }
 
     /// The stanzas per period that the instance has kept up with.

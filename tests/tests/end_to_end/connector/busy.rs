@@ -1,0 +1,46 @@
+//! An instance that is silent when its node dies (contract B6).
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use switchyard_tests::os::thread;
+
+use super::fixture::{Connector, recommended, start};
+
+const GATEWAY: &str = "gw.test";
+
+/// The gateway falls silent over `stanzas` messages. Its next node must end it between the two times.
+fn ends_between(stanzas: usize, earliest: u64, latest: u64) -> Result<()> {
+    start(3, &recommended())?.run(|cluster| {
+        let mut users = cluster[2].connect("users.test")?;
+        let connector = Connector::to(cluster, &[0, 1])?;
+        let mut gateway = connector.connect_to_first(GATEWAY)?;
+        let ping = gateway.receive()?;
+        gateway.send(&format!(
+            "<iq type='result' id='{}'/>",
+            ping.attribute("id")
+        ))?;
+        users.send(&format!("<message from='u@users.test' to='{GATEWAY}'/>").repeat(stanzas))?;
+        thread::sleep(Duration::from_millis(500));
+        cluster[0].kill();
+        connector.wait_for_log("Component resumed")?;
+        let is_ended = || cluster[1].log().contains("did not reply to pings");
+        thread::sleep(Duration::from_secs(earliest));
+        ensure!(!is_ended(), "it was ended within {earliest} s");
+        thread::sleep(Duration::from_secs(latest - earliest));
+        ensure!(is_ended(), "it was not ended within {latest} s");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_b6_the_time_for_a_burst_survives_a_resumption() -> Result<()> {
+    simulate!();
+    ends_between(20, 20, 30)
+}
+
+#[test]
+fn contract_b6_a_resumption_without_a_burst_earns_no_time() -> Result<()> {
+    simulate!();
+    ends_between(2, 8, 13)
+}
