@@ -161,7 +161,8 @@ impl LeaseKeeper {
                 NO_INCARNATION
             };
             let outcome = timeout(lease / 6, self.renew_with_leader(named)).await;
-            let is_behind = !is_current && matches!(outcome, Ok(Ok(_)));
+            let has_response = matches!(outcome, Ok(Ok(_)));
+            let is_behind = !is_current && has_response;
             behind_since = is_behind.then(|| behind_since.unwrap_or(sent_at));
             if is_current || behind_since.is_some_and(|since| sent_at >= since + lease) {
                 self.core.fitness.set_left_behind(!is_current);
@@ -184,7 +185,9 @@ impl LeaseKeeper {
                 Err(_) => tracing::debug!("Lease not renewed in time"),
             }
             publish_lease(state);
-            is_lost = !self.own.is_valid();
+            // A node that has withdrawn lets its lease expire, although the leader responds.
+            let knows_leader = has_response && self.core.fitness.is_withdrawn();
+            is_lost = !self.own.is_valid() && !knows_leader;
             let pause = if renewed { lease / 3 } else { lease / 20 };
             tokio::select! {
                 biased;

@@ -160,7 +160,14 @@ impl RaftPeer {
             acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
         };
         let mut client = self.client(ChannelKind::Raft)?;
+        // A peer whose disk has stalled refuses every call, so entries follow only an empty one.
+        let must_probe = !rpc.entries.is_empty() && self.network.peers.is_unreachable(self.id);
         Ok(Box::pin(async move {
+            if must_probe {
+                let mut probe = request.clone();
+                probe.entries.clear();
+                client.append_entries(probe).await?;
+            }
             match client.append_entries(request.clone()).await {
                 Err(status) if status.code() == tonic::Code::InvalidArgument => {
                     client.append_entries(for_version_1(request)).await
