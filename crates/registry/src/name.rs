@@ -126,6 +126,10 @@ impl DomainKey {
         is_bounded(name).then(|| Self(name.into()))
     }
 
+    /// The prefix of internal keys that stand for queued stanzas. A drain does not wait for them.
+    #[doc(hidden)]
+    pub const BACKLOG_PREFIX: &str = "backlog/";
+
     /// A sentinel that sorts before every valid key.
     pub(crate) fn least() -> Self {
         Self("".into())

@@ -132,6 +132,16 @@ impl UplinkRouter for Switch {
         self.dispatcher.pending.has_backlog(domain)
     }
 
+    fn has_any_queue(&self, domain: &Domain) -> bool {
+        let queues = self.dispatcher.pending.state(domain);
+        queues.has_backlog || !queues.slow.is_empty()
+    }
+
+    fn is_on_a_link(&self, domain: &Domain) -> bool {
+        let names = self.dispatcher.cluster.topology.names_of(domain);
+        self.domains().is_in_flight(&names)
+    }
+
     fn count_refused(&self, bounced: Option<Undeliverable>) {
         match bounced {
             Some(why) => self.metrics().bounced(why, 1),

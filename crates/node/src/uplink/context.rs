@@ -62,6 +62,12 @@ pub(crate) trait UplinkRouter: Router {
     /// Whether stanzas are queued for `domain`.
     fn has_backlog(&self, domain: &Domain) -> bool;
 
+    /// Whether stanzas are queued for `domain` or for one of its instances.
+    fn has_any_queue(&self, domain: &Domain) -> bool;
+
+    /// Whether another node can still return stanzas for `domain`.
+    fn is_on_a_link(&self, domain: &Domain) -> bool;
+
     /// Counts a stanza that a connection has bounced itself, or with `None` has dropped.
     fn count_refused(&self, bounced: Option<Undeliverable>);
 }

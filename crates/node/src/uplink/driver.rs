@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::backlog;
 use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::GapRecorder;
@@ -293,6 +294,11 @@ impl UplinkDriver {
                         report.into(),
                     );
                 }
+                let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
+                spawn(backlog::publish(
+                    UplinkRows { cx, uplink },
+                    Arc::clone(router),
+                ));
             }
             UplinkCommand::Notify(StatusChange::Opened) => {
                 if let Some(task) = &resources.task {

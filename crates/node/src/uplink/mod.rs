@@ -9,6 +9,7 @@
 //! the stanzas from the server.
 
 mod announcements;
+mod backlog;
 mod connection_task;
 mod context;
 mod driver;

@@ -63,6 +63,17 @@ impl OwnedRow {
         }
     }
 
+    /// A row that the state machine does not read.
+    pub(super) fn hidden(cx: &UplinkContext, name: Name) -> Self {
+        Self {
+            cx: cx.clone(),
+            name,
+            is_hidden: true,
+            epoch: None,
+            id: cx.cluster.locals.next_registration(),
+        }
+    }
+
     /// See [`loss_age`].
     pub(super) fn with_loss_since(mut self, since: Option<Instant>) -> Self {
         self.epoch = since.and_then(|it| Epoch::new(millis(it.elapsed())));

@@ -62,6 +62,8 @@ pub(crate) struct UplinkGroup {
     /// The connection that this node last sent on.
     pub(crate) in_use: Mutex<Option<ConnectionRef>>,
     pub(crate) outage: Arc<Mutex<Outage>>,
+    /// The row of a former holder's backlog, and until when this node lets that go first.
+    pub(crate) head_start: Mutex<Option<(ConnectionRef, Instant)>>,
 }
 
 /// What the groups are built from.
@@ -157,6 +159,12 @@ impl Uplink {
         Name::of_domain(DomainKey::prepared(format!("unreachable/{}", self.name)))
     }
 
+    /// The name that a former holder registers while the server's stanzas wait on it.
+    pub(crate) fn backlog_name(&self) -> Name {
+        let prefix = DomainKey::BACKLOG_PREFIX;
+        Name::of_domain(DomainKey::prepared(format!("{prefix}{}", self.name)))
+    }
+
     /// The domain in `name`, if that is the name of an uplink.
     pub(crate) fn domain_in(name: &Name) -> Option<&str> {
         name.domain
@@ -232,6 +240,7 @@ impl Uplinks {
                     all,
                     in_use,
                     outage,
+                    head_start: Mutex::default(),
                 }),
             )
         });

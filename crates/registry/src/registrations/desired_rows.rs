@@ -210,10 +210,17 @@ impl DesiredRows {
         entry.is_some_and(|entry| entry.has(id))
     }
 
-    /// The number of names with a pending or accepted registration.
+    /// The number of names with a pending or accepted registration, other than backlogs.
     pub(crate) fn len(&self) -> usize {
-        let entries = self.names.values();
-        entries.filter(|entry| !entry.locals.is_empty()).count()
+        let is_backlog = |name: &Name| {
+            name.domain
+                .as_str()
+                .starts_with(crate::DomainKey::BACKLOG_PREFIX)
+        };
+        let entries = self.names.iter().filter(|(name, _)| !is_backlog(name));
+        entries
+            .filter(|(_, entry)| !entry.locals.is_empty())
+            .count()
     }
 
     /// The number of names that are accepted here but missing from the table.

@@ -121,7 +121,7 @@ impl Reconciler {
         self.desired.lock().has(name, id)
     }
 
-    /// The number of names with a pending or accepted registration.
+    /// The number of names with a pending or accepted registration, other than backlogs.
     pub(crate) fn count(&self) -> usize {
         self.desired.lock().len()
     }

@@ -75,7 +75,7 @@ impl Domains {
     }
 
     /// Whether an open link carries batches for any of `names`.
-    pub(super) fn is_in_flight(&self, names: &[Name]) -> bool {
+    pub(crate) fn is_in_flight(&self, names: &[Name]) -> bool {
         self.cluster
             .topology
             .busy_links()

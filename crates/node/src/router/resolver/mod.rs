@@ -2,6 +2,7 @@
 
 mod chain;
 mod domains;
+mod head_start;
 mod outbound;
 mod targets;
 
@@ -89,6 +90,9 @@ impl Resolver {
                 )
             }),
         };
+        let head_start = (self.uplinks.group_of(to)).and_then(|group| {
+            head_start::end(&self.domains.cluster, &group, targets.as_ref(), now)
+        });
         if let Some(targets) = targets.filter(|it| it.components().any(|it| it.is_active)) {
             if let Some(until) = departure(&listing, queue).filter(|until| now < *until) {
                 return Route::Queue(Wait::Absent(until));
@@ -96,6 +100,9 @@ impl Resolver {
             self.known_remote.lock().remove(to);
             if let Some(wait) = self.order_barrier(to, &targets, queue) {
                 return Route::Queue(wait);
+            }
+            if let Some(until) = head_start.filter(|_| sender.is_some()) {
+                return Route::Queue(Wait::Absent(until));
             }
             targets.note_in_use();
             return Route::Send(Arc::new(targets));

@@ -1,0 +1,41 @@
+//! Lets the stanzas that wait on an uplink's former holder go first (contract B4).
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::instances::ClusterView;
+use crate::router::route::Targets;
+use crate::uplink::UplinkGroup;
+
+/// The former holder may be frozen, or unable to withdraw its row.
+const MAX_HEAD_START: Duration = Duration::from_secs(2);
+
+/// Until when stanzas for the domain of `group` must wait, if they must.
+///
+/// The time runs only while the former holder can deliver. While one instance is away, the others
+/// are not delayed.
+pub(super) fn end(
+    cluster: &ClusterView,
+    group: &UplinkGroup,
+    targets: Option<&Targets>,
+    now: Instant,
+) -> Option<Instant> {
+    let backlog = group.all.iter().find_map(|uplink| {
+        let rows = cluster
+            .topology
+            .lookup(uplink.backlog_name().domain.as_str())?;
+        let row = rows.first()?;
+        (row.node != cluster.topology.own_node() && cluster.is_connected(row))
+            .then_some((row.incarnation, row.id))
+    })?;
+    let instances = targets.into_iter().flat_map(Targets::components);
+    let mut active = instances.filter(|instance| instance.is_active).peekable();
+    let can_deliver = active.peek().is_some()
+        && active.all(|instance| instance.held.is_none() && instance.sink.is_some());
+    let mut head_start = group.head_start.lock();
+    head_start.take_if(|(row, _)| *row != backlog || !can_deliver);
+    can_deliver
+        .then(|| head_start.get_or_insert((backlog, now + MAX_HEAD_START)).1)
+        .filter(|until| now < *until)
+}
