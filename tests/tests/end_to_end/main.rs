@@ -37,6 +37,7 @@ mod members;
 mod metrics;
 mod node_tls;
 mod order;
+mod overlapping_faults;
 mod partitions;
 mod query;
 mod reconnect;

@@ -1,0 +1,126 @@
+//! A second event comes before the cluster has recovered from the first.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use switchyard_tests::os::{Instant, thread};
+use switchyard_tests::simulation::{self, Disk, Machine};
+use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
+
+use crate::simulated::simulated;
+use crate::uplinks::holder;
+
+const GATEWAY: &str = "gateway.host.test";
+const USER: &str = "romeo@host.test";
+const SECOND: Duration = Duration::from_secs(1);
+
+fn start(nodes: usize, host: &Host) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(nodes)?;
+    for node in &mut cluster[..] {
+        node.configure(|config| {
+let (ip, port) = (config.spare.ip(), config.spare.port());
+config.more = format!("[[listen.component]]\nip_address = '{ip}'\nport = {port}\npassword = '{SECRET}'\nhold = 15000\n") + &host.uplink(GATEWAY);
+})?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// Drains the holder between two messages for an absent gateway. Returns the old and the new holder.
+fn queue_on_two_nodes(cluster: &Cluster, host: &Host) -> Result<(usize, usize)> {
+    let old = holder(cluster)?;
+    Component::connect(cluster[old].config().spare, GATEWAY)?.close()?;
+    host.send_message(USER, GATEWAY, "first")?;
+    let drained = cluster[old].cluster(&["drain", cluster[old].name()])?;
+    ensure!(drained.code == 0, "{drained:?}");
+    host.wait_for(GATEWAY, 2)?;
+    host.send_message(USER, GATEWAY, "second")?;
+    let bounce = host.receive_within(SECOND / 2);
+    ensure!(bounce.is_none(), "{bounce:?}");
+    Ok((old, holder(cluster)?))
+}
+
+#[test]
+fn contract_b4_waiting_stanzas_stay_in_order_when_the_uplink_moves() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let (_, new) = queue_on_two_nodes(cluster, &host)?;
+            let (mut gateway, since) = (cluster[new].connect(GATEWAY)?, Instant::now());
+            gateway.receive_message("first")?;
+            gateway.receive_message("second")?;
+            ensure!(since.elapsed() < SECOND, "{:?}", since.elapsed());
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_b4_a_frozen_predecessor_delays_newer_stanzas_only_briefly() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let (old, new) = queue_on_two_nodes(cluster, &host)?;
+            cluster[old].pause()?;
+            let (mut gateway, since) = (cluster[new].connect(GATEWAY)?, Instant::now());
+            gateway.receive_message("second")?;
+            ensure!(since.elapsed() < 3 * SECOND, "{:?}", since.elapsed());
+            cluster[old].resume()
+        })
+    })
+}
+
+#[test]
+fn contract_u7_two_outages_in_a_row_lose_nothing() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(1, &host)?.run(|cluster| {
+            let mut gateway = cluster[0].connect(GATEWAY)?;
+            host.wait_for(GATEWAY, 1)?;
+            let (node, server) = (Machine::named(cluster[0].name()), Machine::current());
+            let outage = |time| {
+                simulation::network().cut(node.id(), server.id());
+                thread::sleep(time);
+                simulation::network().heal_all();
+            };
+            // TCP retransmits after about 6 and 13 seconds, so it misses the time in between.
+            for seconds in [3, 6, 9, 12, 15, 18, 21] {
+                gateway.send_message(USER, "out")?;
+                outage(Duration::from_millis(7500));
+                thread::sleep(5 * SECOND);
+                outage(seconds * SECOND);
+                ensure!(host.receive_within(60 * SECOND).is_some(), "{seconds} s");
+                thread::sleep(10 * SECOND);
+                ensure!(host.accepted() == 1, "replaced after {seconds} s");
+            }
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_r8_the_traffic_to_a_stalled_node_does_not_grow_with_the_log() -> Result<()> {
+    simulated(|| {
+        Cluster::start(3)?.run(|cluster| {
+            let leader = cluster.leader()?;
+            let stalled = (leader + 1) % 3;
+            let [from, to] = [leader, stalled].map(|node| Machine::named(cluster[node].name()));
+            let traffic_after = |components: std::ops::Range<u32>| -> Result<u64> {
+                for number in components {
+                    cluster[leader]
+                        .connect(&format!("c{number}.test"))?
+                        .close()?;
+                }
+                thread::sleep(40 * SECOND);
+                let before = simulation::network().bytes_sent(from.id(), to.id());
+                thread::sleep(10 * SECOND);
+                Ok(simulation::network().bytes_sent(from.id(), to.id()) - before)
+            };
+            to.set_disk(Disk::Stalled);
+            let (short, long) = (traffic_after(0..1)?, traffic_after(1..50)?);
+            ensure!(long < short * 3 / 2, "{short} bytes, and then {long}");
+            to.set_disk(Disk::Working);
+            cluster[stalled].wait_ready()
+        })
+    })
+}
