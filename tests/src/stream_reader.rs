@@ -230,8 +230,8 @@ impl StreamReader {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
     use crate::os::TcpListener;
+    use std::io::Write;
 
     use super::*;
 

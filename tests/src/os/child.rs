@@ -29,7 +29,9 @@ impl Child {
     pub fn spawn(name: &str, command: &mut Command, stdout: File, stderr: File) -> Result<Self> {
         if !simulation::is_active() {
             let child = command.stdout(stdout).stderr(stderr).spawn();
-            return Ok(Self(ChildKind::Real(child.context("the binary does not start")?)));
+            return Ok(Self(ChildKind::Real(
+                child.context("the binary does not start")?,
+            )));
         }
         let sets_variable = command.get_envs().any(|(_, value)| value.is_some());
         ensure!(
@@ -96,7 +98,9 @@ pub fn signal(pid: Pid, signal: Signal) -> Result<()> {
         return Ok(kill_process(pid, signal)?);
     }
     let id = pid.as_raw_pid().cast_unsigned();
-    let found = Process::all().into_iter().find(|process| process.id() == id);
+    let found = Process::all()
+        .into_iter()
+        .find(|process| process.id() == id);
     found.context("no such process")?.signal(signal);
     Ok(())
 }

@@ -212,11 +212,7 @@ impl DesiredRows {
 
     /// The number of names with a pending or accepted registration, other than backlogs.
     pub(crate) fn len(&self) -> usize {
-        let is_backlog = |name: &Name| {
-            name.domain
-                .as_str()
-                .starts_with(crate::DomainKey::BACKLOG_PREFIX)
-        };
+        let is_backlog = |name: &Name| name.domain.as_str().starts_with(DomainKey::BACKLOG_PREFIX);
         let entries = self.names.iter().filter(|(name, _)| !is_backlog(name));
         entries
             .filter(|(_, entry)| !entry.locals.is_empty())
