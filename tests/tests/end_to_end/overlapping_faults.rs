@@ -18,9 +18,12 @@ fn start(nodes: usize, host: &Host) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(nodes)?;
     for node in &mut cluster[..] {
         node.configure(|config| {
-let (ip, port) = (config.spare.ip(), config.spare.port());
-config.more = format!("[[listen.component]]\nip_address = '{ip}'\nport = {port}\npassword = '{SECRET}'\nhold = 15000\n") + &host.uplink(GATEWAY);
-})?;
+            let (ip, port) = (config.spare.ip(), config.spare.port());
+            config.more = format!(
+                "[[listen.component]]\nip_address = '{ip}'\nport = {port}\n\
+                 password = '{SECRET}'\nhold = 15000\n"
+            ) + &host.uplink(GATEWAY);
+        })?;
     }
     cluster.start_all()?;
     Ok(cluster)
@@ -66,6 +69,30 @@ fn contract_b4_a_frozen_predecessor_delays_newer_stanzas_only_briefly() -> Resul
             gateway.receive_message("second")?;
             ensure!(since.elapsed() < 3 * SECOND, "{:?}", since.elapsed());
             cluster[old].resume()
+        })
+    })
+}
+
+#[test]
+fn contract_d1_a_stopping_node_bounces_what_it_has_sent_to_a_dead_one() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let stopping = holder(cluster)?;
+            let dead = &cluster[(stopping + 1) % 3];
+            let mut gateway = dead.connect(GATEWAY)?;
+            host.send_message(USER, GATEWAY, "first")?;
+            gateway.receive_message("first")?;
+            thread::sleep(2 * SECOND);
+            Machine::named(dead.name()).power_off();
+            host.send_message(USER, GATEWAY, "second")?;
+            ensure!(cluster[stopping].terminate()?.success());
+            let bounce = host.receive()?;
+            ensure!(
+                bounce.attribute("id") == "second" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            Ok(())
         })
     })
 }

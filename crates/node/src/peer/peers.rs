@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system;
 use switchyard_registry::{Incarnation, NodeId};
@@ -196,6 +197,21 @@ impl Peers {
         LinkServer::new(service)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
+    }
+
+    /// Closes the links whose peers have not taken everything by `deadline`, so that the bounces can
+    /// leave on the others. True if there were any.
+    pub(crate) async fn close_stuck_links(&self, deadline: Instant) -> bool {
+        let links: Vec<_> = self.links.read().values().cloned().collect();
+        let closing = links.into_iter().map(|link| async move {
+            let _may_time_out = timeout_at(deadline, link.flushed()).await;
+            let is_stuck = link.has_untaken();
+            if is_stuck {
+                link.close();
+            }
+            is_stuck
+        });
+        join_all(closing).await.contains(&true)
     }
 
     /// Waits until peers have taken everything or `deadline` passes, then closes all links in both

@@ -13,6 +13,7 @@ use switchyard_listener::{
 use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
 
 use super::batch::{Envelope, RouteBatch};
 use super::bounce::{self, BounceErrors};
@@ -44,6 +45,8 @@ pub(crate) struct Dispatcher {
     pub(super) is_stopping: AtomicBool,
     /// The node is about to exit, so queued stanzas are bounced.
     pub(super) is_closing: AtomicBool,
+    /// The tasks that bounce what links have returned.
+    pub(super) bouncing: TaskTracker,
     pub(crate) rejoin: Arc<Rejoin>,
     /// Stands in as the sender of stanzas from nodes that have left.
     departed: Arc<Sender>,
@@ -82,6 +85,7 @@ impl Dispatcher {
             meters,
             is_stopping: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            bouncing: TaskTracker::new(),
 
             departed: Sender::server(Arc::default(), false),
             departed_batches: AtomicU64::new(0),

@@ -280,7 +280,8 @@ impl ReturnSink for Arc<Dispatcher> {
         }
         if !failed.is_empty() {
             // A whole window can come back, and bouncing it must not block the link.
-            spawn(Self::clone(self).bounce_all(failed, reason.into()));
+            let bouncing = Self::clone(self).bounce_all(failed, reason.into());
+            spawn(self.bouncing.track_future(bouncing));
         }
     }
 }

@@ -176,9 +176,11 @@ impl Switch {
         self.topology.is_last_node()
     }
 
-    /// Waits until the pending queues are empty. When `limit` returns, bounces what is left.
+    /// Waits until the pending queues are empty, and returned batches have bounced. When `limit`
+    /// returns, bounces what is left.
     pub(crate) async fn drain_queues(&self, limit: impl Future) {
-        let is_empty = || self.dispatcher.pending.total().domains == 0;
+        let is_empty =
+            || self.dispatcher.bouncing.is_empty() && self.dispatcher.pending.total().domains == 0;
         let emptied = async {
             while !is_empty() {
                 sleep(DRAIN_POLL_INTERVAL).await;

@@ -467,7 +467,16 @@ impl RunningNode {
         let limit = timeout(WAITING_DRAIN, no_return);
         self.switch.drain_queues(limit).await;
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
-        let links = self.peers.shutdown(Instant::now() + LINK_DRAIN);
+        let links = async {
+            if self
+                .peers
+                .close_stuck_links(Instant::now() + LINK_DRAIN)
+                .await
+            {
+                self.switch.drain_queues(sleep(FINAL_WAITING_DRAIN)).await;
+            }
+            self.peers.shutdown(Instant::now() + LINK_DRAIN).await;
+        };
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         // Without a quorum, the table does not learn that the node has stopped gracefully.
         (self.switch.meters().events()).record_node(EventKind::NodeLeft, "it was stopped");

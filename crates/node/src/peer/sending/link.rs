@@ -249,6 +249,11 @@ impl PeerLink {
             .await;
     }
 
+    /// Whether the peer has yet to take a batch.
+    pub(crate) fn has_untaken(&self) -> bool {
+        !self.state.lock().window.is_empty()
+    }
+
     /// Ends the link because the peer's incarnation has ended. Returns all remaining batches.
     pub(crate) fn retire(&self) {
         self.end(LinkState::retire);
