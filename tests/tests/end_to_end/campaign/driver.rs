@@ -74,16 +74,18 @@ impl Driver<'_> {
         if setup.stale.is_some() {
             self.deployment.reload(&[SECRET])?;
         }
+        // The other team comes first, because a connected gateway would keep it out anyway.
+        if let Some((node, StaleFile::NoTable)) = setup.stale {
+            self.run_until(elapsed() + SECOND);
+            let work = other_team::use_gateway_name(node, self.record.clone());
+            Machine::current().spawn("other-team", || models::main(work));
+        }
         for copy in 0..setup.copies {
             self.run_until(elapsed() + SECOND);
             self.deployment.start(Host::Copy(copy));
         }
         self.run_until(TRAFFIC_START - IDLE_TIME - TICK);
         self.measure_idle()?;
-        if let Some((node, StaleFile::NoTable)) = setup.stale {
-            let work = other_team::use_gateway_name(node, self.record.clone());
-            Machine::current().spawn("other-team", || models::main(work));
-        }
         Ok(())
     }
 
