@@ -257,7 +257,10 @@ impl Side {
     fn users(socket: &TcpStream) -> Result<Self> {
         Self::start(socket, |stanza, output| {
             if stanza.name == b"message" && stanza.head.ends_with(b"/") {
-                output.extend_from_slice(stanza.xml);
+                // A session check (contract J3) is empty too, and goes to its user.
+                if stanza.attribute("type") != "groupchat" {
+                    output.extend_from_slice(stanza.xml);
+                }
                 return false;
             }
             true
