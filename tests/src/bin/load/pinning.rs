@@ -2,7 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
+
+/// `taskset` fails if a thread ends while it runs, as those that save the joins do.
+const ATTEMPTS: usize = 3;
 
 /// Pins the servers to the first CPU and the load generator to the second.
 pub(crate) fn pin(servers: &[u32]) -> Result<()> {
@@ -11,11 +14,15 @@ pub(crate) fn pin(servers: &[u32]) -> Result<()> {
 }
 
 fn taskset(cpu: &str, pid: u32) -> Result<()> {
-    let status = Command::new("taskset")
-        .args(["-a", "-p", "-c", cpu, &pid.to_string()])
-        .stdout(Stdio::null())
-        .status()
-        .context("cannot run taskset; --no-pin does without")?;
-    ensure!(status.success(), "taskset failed; --no-pin does without");
-    Ok(())
+    for _ in 0..ATTEMPTS {
+        let status = Command::new("taskset")
+            .args(["-a", "-p", "-c", cpu, &pid.to_string()])
+            .stdout(Stdio::null())
+            .status()
+            .context("cannot run taskset; --no-pin does without")?;
+        if status.success() {
+            return Ok(());
+        }
+    }
+    bail!("taskset failed; --no-pin does without")
 }
