@@ -1,63 +1,43 @@
-//! Routes the stanzas of one connection.
+//! Routes the stanzas of one connection. `feed` takes each read through these steps:
 //!
-//! Adjacent stanzas with one route travel as a slice of the read buffer. When a burst alternates
-//! between destinations, the session copies the stanzas into one buffer per target, so that each
-//! receiver costs one write for many stanzas.
+//! 1. Rooms see its presence, and its iq requests get their tags (`source`).
+//! 2. `lookup` finds the route of the next stanza, in the `cache` or from the resolver.
+//! 3. `read` takes the run of adjacent stanzas that share this route.
+//! 4. The run is copied for `coalescing`, answered by the `entity`, or goes on to `sending`.
+//! 5. If the receiver is full, `backpressure` blocks the sender or queues the run.
 
 mod backpressure;
 mod cache;
+mod coalescing;
 mod context;
 mod entity;
 mod epochs;
+mod lookup;
 mod outstanding;
+mod read;
+mod sending;
 mod source;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::jid::domain_of;
 use switchyard_listener::{
-    Delivery, OpenConnection, Origin, OutboxShare, RouteSession, Sender, Stanza, StanzaBatch,
-    Timestamp, jid,
+    Delivery, OpenConnection, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
 };
-use tokio::time::{Instant, timeout};
 
-use self::backpressure::{
-    Backpressure, BackpressureAction, RefusedBatch, TrafficPattern, TrafficTracker,
-    wait_before_reading,
-};
-use self::cache::{RouteCache, StanzaRun};
+use self::backpressure::{Backpressure, TrafficTracker, wait_before_reading};
+use self::cache::RouteCache;
 pub(crate) use self::context::SessionContext;
 use self::epochs::Epochs;
 use self::outstanding::Outstanding;
+use self::read::{ReadCursor, RoutedRun};
 use self::source::IqSource;
-use super::batch::RouteBatch;
-use super::dispatcher::SendRefusal;
-use super::egress::Blocked;
-use super::pending::{QueueKey, QueueKind};
-use super::route::{Route, Wait};
+use super::route::Route;
 use crate::rooms::PresenceSource;
-use crate::stanzas::{FramedDelivery, StanzaBuffer};
+use crate::stanzas::FramedDelivery;
 use crate::undeliverable::Undeliverable;
-
-/// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with
-/// other domains.
-const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);
-/// Coalescing starts when one read brings this many stanzas, and applies to runs shorter than
-/// `SHORT_RUN` bytes.
-const BURST: usize = 16;
-const SHORT_RUN: usize = 8 * 1024;
-/// Coalesced stanzas are sent when the input is drained, or at any of these limits. The delay must
-/// outlast one write to each of a thousand receivers. Otherwise it expires while the session waits
-/// for its turn, and each write carries fewer stanzas.
-const MAX_DELAY: Duration = Duration::from_millis(100);
-const MAX_TARGET_BYTES: usize = 48 * 1024;
-const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024;
-const MAX_NODE_BYTES: usize = 8 * 1024 * 1024;
-/// For [`TrafficTracker`], all domains behind uplinks are one receiver.
-const UPLINK: usize = usize::MAX;
 
 /// The routing state of one component connection, s2s stream or uplink.
 pub(crate) struct RouterSession {
@@ -147,60 +127,52 @@ impl RouterSession {
         sent.chain(queued).collect()
     }
 
-    /// The cache entry with a valid route for `stanza`.
-    fn cached(&self, to: &[u8], bytes: &[u8], stanza: &Stanza) -> Option<usize> {
-        let (slot, generation) = (self.cache.find(to)?, self.context.dispatcher.generation());
-        self.cache.entries[slot]
-            .is_valid(generation, || domain_of(stanza.sender_in(bytes)))
-            .then_some(slot)
+    /// Shows the rooms their presence. Returns the remaining stanzas, if they keep any back.
+    fn watch_presence(&self, bytes: &Bytes, stanzas: &[Stanza]) -> Option<Vec<Stanza>> {
+        let dispatcher = &self.context.dispatcher;
+        dispatcher
+            .rejoin
+            .watch_presence(dispatcher, &self.presence, bytes, stanzas)
     }
 
-    /// Resolves the route between two domains as written, and returns its cache entry.
-    async fn resolve(&mut self, from: &[u8], to: &[u8]) -> Option<usize> {
-        if self.cache.is_full() {
-            self.flush_all().await;
-            self.cache = RouteCache::new(Arc::clone(&self.context.cached));
+    /// Passes a component's iqs to its instance. Returns all stanzas, if it tags or drops any.
+    fn tag_iqs(&mut self, bytes: &[u8], stanzas: &[Stanza]) -> Option<(Bytes, Vec<Stanza>)> {
+        if !self.is_component {
+            return None;
         }
-        let slot = self
-            .cache
-            .find(to)
-            .or_else(|| self.cache.insert(to, self.context.dispatcher.generation()))?;
-        self.flush_entry(slot).await;
-        let (dispatcher, entry) = (&self.context.dispatcher, &mut self.cache.entries[slot]);
-        entry.envelope.ticket = self.ticket;
-        loop {
-            entry.generation = dispatcher.generation();
-            let is_ours = dispatcher.resolver.domains.contains(&entry.envelope.to);
-            // An s2s stream for one local domain can carry stanzas for another, whose policy may
-            // differ.
-            let policy = dispatcher
-                .cluster
-                .topology
-                .federation()
-                .filter(|it| self.sender.is_outside && it.has_policy_per_host());
-            entry.source = (!is_ours || policy.is_some()).then(|| from.into());
-            let source = entry
-                .source
-                .as_ref()
-                .and_then(|it| jid::prepared_domain(it).ok());
-            let is_denied = policy
-                .zip(source.as_ref())
-                .is_some_and(|(it, remote)| !it.admits_pair(&entry.envelope.to, remote));
-            entry.envelope.from = source.filter(|_| !is_ours);
-            entry.route = if is_denied {
-                Route::Bounce(Undeliverable::RemoteDenied)
-            } else {
-                dispatcher.route(&entry.envelope, Some(&self.sender))
-            };
-            entry.keeps_spans = entry.route.reads_each_stanza();
-            if !matches!(entry.route, Route::Queue(Wait::Confirmation))
-                || std::mem::replace(&mut self.has_confirmed, true)
-            {
-                return Some(slot);
-            }
-            // The next round finds the outcome, if there is one.
-            let _outcome = timeout(CONFIRM_TIMEOUT, dispatcher.confirm()).await;
+        let dispatcher = &self.context.dispatcher;
+        let (resolver, outbox) = (&dispatcher.resolver, &self.sender.outbox);
+        let tagged = IqSource::send(&mut self.iq_source, resolver, outbox, bytes, stanzas)?;
+        let (bytes, kept) = tagged.into_parts();
+        if kept.len() < stanzas.len() {
+            let dropped = stanzas.len() - kept.len();
+            dispatcher.egress.metrics.dropped.add(dropped as u64);
         }
+        Some((bytes, kept))
+    }
+
+    fn begin_read<'a>(&mut self, bytes: &'a Bytes, stanzas: &'a [Stanza]) -> ReadCursor<'a> {
+        let now = Timestamp::now();
+        if !self.is_buffering() {
+            self.read_at = now;
+        }
+        self.ticket = self.context.dispatcher.resolver.ticket();
+        self.has_confirmed = false;
+        ReadCursor::new(bytes, stanzas, now)
+    }
+
+    fn bounce_unknown(&mut self, stanza: Bytes) {
+        let delivery = self.delivery(stanza, 1);
+        self.context
+            .dispatcher
+            .bounce(&delivery, Undeliverable::UnknownDomain);
+    }
+
+    /// Responds to a run for a served host, behind all earlier stanzas.
+    async fn respond(&mut self, run: &RoutedRun<'_>) {
+        self.flush().await;
+        let host = &self.cache.entries[run.slot].envelope.to;
+        entity::respond(&self.context, &self.sender, host, run.buffer, run.stanzas).await;
     }
 
     fn delivery(&mut self, bytes: Bytes, count: u32) -> Delivery {
@@ -220,155 +192,6 @@ impl RouterSession {
             since: self.read_at,
         }
     }
-
-    /// Appends a run to the buffer of its target. True when that buffer is full.
-    fn coalesce(&mut self, slot: usize, target: usize, bytes: &[u8], run: &[Stanza]) -> bool {
-        let entry = &mut self.cache.entries[slot];
-        let buffers = &mut entry.buffers;
-        if buffers.is_empty() {
-            self.dirty.push(slot);
-        }
-        if buffers.len() <= target {
-            buffers.resize_with(target + 1, StanzaBuffer::default);
-        }
-        match entry.keeps_spans {
-            true => buffers[target].extend(bytes, run),
-            false => buffers[target].extend_bytes(bytes, run),
-        }
-        buffers[target].len() >= MAX_TARGET_BYTES
-    }
-
-    async fn flush_entry(&mut self, slot: usize) {
-        let buffers = std::mem::take(&mut self.cache.entries[slot].buffers);
-        for (target, buffer) in buffers
-            .into_iter()
-            .enumerate()
-            .filter(|(_, it)| !it.is_empty())
-        {
-            let delivery = buffer.into_delivery(|bytes, count| self.delivery(bytes, count));
-            if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
-                self.retry_or_queue(slot, delivery, refusal).await;
-            }
-        }
-    }
-
-    async fn flush_all(&mut self) {
-        for slot in std::mem::take(&mut self.dirty) {
-            self.flush_entry(slot).await;
-        }
-        self.context
-            .buffered
-            .fetch_sub(std::mem::take(&mut self.buffered), Ordering::Relaxed);
-    }
-
-    /// Sends `delivery` by the cached route of `slot`, if that is still valid.
-    fn try_send(
-        &mut self,
-        slot: usize,
-        target: usize,
-        delivery: FramedDelivery,
-    ) -> Result<(), (Delivery, SendRefusal)> {
-        let (dispatcher, entry) = (&self.context.dispatcher, &mut self.cache.entries[slot]);
-        match &entry.route {
-            Route::Send(targets) if entry.generation == dispatcher.generation() => {
-                dispatcher.send(targets, target, entry.generation, &entry.envelope, delivery)?;
-                entry.is_stalled = false;
-                Ok(())
-            }
-            Route::Bounce(why) => {
-                dispatcher.bounce_framed(&delivery, *why);
-                Ok(())
-            }
-            _ => Err((delivery.into_delivery(), SendRefusal::Stale)),
-        }
-    }
-
-    fn traffic_pattern(&self, slot: usize) -> TrafficPattern {
-        let is_uplink = self.cache.entries[slot].route.uplink().is_some();
-        let burst = self.context.dispatcher.pending.limits.sender / 2;
-        (self.traffic).traffic(if is_uplink { UPLINK } else { slot }, burst)
-    }
-
-    /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked
-    /// before it queues.
-    async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: SendRefusal) {
-        let (context, entry) = (Arc::clone(&self.context), &self.cache.entries[slot]);
-        let (dispatcher, is_uplink) = (&context.dispatcher, entry.route.uplink().is_some());
-        let traffic = self.traffic_pattern(slot);
-        let mut batch = RouteBatch {
-            delivery,
-            envelope: entry.envelope.clone(),
-        };
-        batch.envelope.ticket = self.ticket;
-        // The reader counts its own buffer, and this the session's copies.
-        let mut copies = OutboxShare::new(Arc::clone(&dispatcher.pending.outboxes));
-        let is_copy = batch.delivery.bytes.is_unique();
-        copies.set(self.buffered.max(if is_copy { batch.len() } else { 0 }));
-        let since = Instant::now();
-        while let SendRefusal::Blocked(Blocked::Full(sink)) = &refusal {
-            let refused = RefusedBatch {
-                sink,
-                batch: &batch,
-                since,
-                is_stalled: self.cache.entries[slot].is_stalled,
-            };
-            let waiting = self
-                .backpressure
-                .wait_for_sink(&context, &self.sender, refused, traffic);
-            match waiting.await {
-                BackpressureAction::Retry => {}
-                BackpressureAction::Queue => break,
-                BackpressureAction::Bounce => {
-                    self.cache.entries[slot].is_stalled = true;
-                    return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
-                }
-            }
-            // Other domains' queues have come and gone meanwhile. They do not change the route to a
-            // sole instance.
-            let (entry, now) = (&mut self.cache.entries[slot], dispatcher.generation());
-            if !is_uplink
-                && entry.generation.routes == now.routes
-                && !dispatcher.pending.has_backlog(&entry.envelope.to)
-            {
-                entry.generation = now;
-            }
-            (batch.delivery, refusal) = match self.try_send(slot, 0, batch.delivery.into()) {
-                Ok(()) => return,
-                Err(refused) => refused,
-            };
-        }
-        self.cache.entries[slot].is_stalled = false;
-        let batches = if is_uplink {
-            dispatcher.recover(batch.delivery).collect()
-        } else {
-            vec![batch]
-        };
-        let kind = match refusal {
-            SendRefusal::Slow(slow) => QueueKind::Instance(slow),
-            _ => QueueKind::Domain,
-        };
-        let route = &self.cache.entries[slot].route;
-        let is_stale = matches!((&refusal, route), (SendRefusal::Stale, Route::Send(_)));
-        for batch in batches {
-            let unsent = if is_stale {
-                dispatcher.try_route(batch)
-            } else {
-                Some(batch)
-            };
-            if let Some(batch) = unsent {
-                if let Some(outstanding) = &mut self.outstanding {
-                    outstanding.is_queueing = true;
-                }
-                let key = QueueKey {
-                    domain: batch.envelope.to.clone(),
-                    kind,
-                };
-                self.backpressure
-                    .enqueue(&context, &self.sender, key, batch, traffic)
-                    .await;
-            }
-        }
-    }
 }
 
 // The slow paths are boxed, so that an idle connection keeps no memory for them.
@@ -379,110 +202,39 @@ impl RouteSession for RouterSession {
     }
 
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
-        let resolver = &self.context.dispatcher.resolver;
-        let outbox = &self.sender.outbox;
-        let kept = self.context.dispatcher.rejoin.watch_presence(
-            &self.context.dispatcher,
-            &self.presence,
-            bytes,
-            stanzas,
-        );
+        let kept = self.watch_presence(bytes, stanzas);
         let stanzas = kept.as_deref().unwrap_or(stanzas);
-        let send = || IqSource::send(&mut self.iq_source, resolver, outbox, bytes, stanzas);
-        let tagged = self.is_component.then(send).flatten();
-        let tagged = tagged.map(StanzaBuffer::into_parts);
-        if let Some((_, kept)) = tagged.as_ref().filter(|it| it.1.len() < stanzas.len()) {
-            let dropped = &self.context.dispatcher.egress.metrics.dropped;
-            dropped.add((stanzas.len() - kept.len()) as u64);
-        }
-        let (stanzas, bytes) = tagged
-            .as_ref()
-            .map_or((stanzas, bytes), |(bytes, stanzas)| (stanzas, bytes));
-        let now = Timestamp::now();
-        if self.dirty.is_empty() {
-            self.read_at = now;
-        }
-        (self.ticket, self.has_confirmed) = (self.context.dispatcher.resolver.ticket(), false);
-        let (mut rest, mut buffered, mut known) = (stanzas, 0, None);
-        while let Some(first) = rest.first() {
-            let to = domain_of(first.recipient_in(bytes));
-            let slot = match self.cached(to, bytes, first) {
-                None => {
-                    known = None;
-                    Box::pin(self.resolve(domain_of(first.sender_in(bytes)), to)).await
-                }
+        let tagged = self.tag_iqs(bytes, stanzas);
+        let mut read = match &tagged {
+            Some((bytes, stanzas)) => self.begin_read(bytes, stanzas),
+            None => self.begin_read(bytes, stanzas),
+        };
+        while let Some((first, to)) = read.peek() {
+            let slot = match self.cached_route(to, read.bytes, first) {
+                None => Box::pin(self.resolve_route(to, &mut read, first)).await,
                 cached => cached,
             };
             let Some(slot) = slot else {
-                let delivery = self.delivery(bytes.slice_ref(first.span.of(bytes)), 1);
-                self.context
-                    .dispatcher
-                    .bounce(&delivery, Undeliverable::UnknownDomain);
-                rest = &rest[1..];
+                self.bounce_unknown(read.take_one());
                 continue;
             };
-            let run = StanzaRun::first(&self.cache, slot, known, to, bytes, rest);
-            known = run.next;
-            let members;
-            (members, rest) = rest.split_at(run.len);
-            let range = first.span.start as usize..members[run.len - 1].span.end as usize;
-            let entry = &mut self.cache.entries[slot];
-            entry.envelope.needs_inspection &= !entry.buffers.is_empty();
-            entry.envelope.needs_inspection |= run.needs_inspection;
-            let is_uplink = entry.route.uplink().is_some();
-            if let Route::Send(_) | Route::Queue(_) = entry.route {
-                self.traffic
-                    .note(if is_uplink { UPLINK } else { slot }, range.len(), now);
-                self.traffic.last_stanza = (first.span.end - first.span.start) as usize;
-            }
-            let is_burst =
-                !self.dirty.is_empty() || stanzas.len() >= BURST && run.len < stanzas.len();
-            let Some(target) = run.target else {
-                self.flush().await;
-                let delivery = self.delivery(bytes.slice(range), run.len as u32);
-                Box::pin(self.retry_or_queue(slot, delivery, SendRefusal::Stale)).await;
-                continue;
-            };
-            match entry.route {
-                Route::Send(_) if is_burst && !is_uplink && range.len() < SHORT_RUN => {
-                    buffered += range.len() + usize::from(entry.keeps_spans) * size_of_val(members);
-                    if self.coalesce(slot, target, bytes, members) {
+            let run = read.take_run(&mut self.cache, slot, to);
+            self.note_traffic(&run, read.at);
+            match (&self.cache.entries[slot].route, run.target) {
+                (_, None) => Box::pin(self.queue_run(&run)).await,
+                (Route::Entity, _) => Box::pin(self.respond(&run)).await,
+                (Route::Send(_), Some(target)) if self.should_coalesce(&read, &run) => {
+                    let is_full = self.coalesce(&mut read, &run, target);
+                    if is_full {
                         self.flush().await;
                     }
                 }
-                Route::Entity => {
-                    self.flush().await;
-                    let host = &self.cache.entries[slot].envelope.to;
-                    Box::pin(entity::respond(
-                        &self.context,
-                        &self.sender,
-                        host,
-                        bytes,
-                        members,
-                    ))
-                    .await;
-                }
-                _ => {
-                    if range.len() >= SHORT_RUN {
-                        self.flush().await;
-                    }
-                    let delivery = self.delivery(bytes.slice(range), run.len as u32);
-                    let delivery = FramedDelivery::new(delivery, members.to_vec());
-                    if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
-                        Box::pin(self.retry_or_queue(slot, delivery, refusal)).await;
-                    }
-                }
+                (_, Some(target)) => self.send_run(&run, target).await,
             }
         }
-        if self.is_buffering() {
-            self.buffered += buffered;
-            let on_node = self.context.buffered.fetch_add(buffered, Ordering::Relaxed);
-            if self.buffered >= MAX_SESSION_BYTES
-                || on_node >= MAX_NODE_BYTES
-                || self.read_at.until(now) >= MAX_DELAY
-            {
-                self.flush().await;
-            }
+        let is_due = self.count_coalesced(&read);
+        if is_due {
+            self.flush().await;
         }
     }
 
@@ -498,7 +250,7 @@ impl RouteSession for RouterSession {
 
     async fn wait_for_receiver(&mut self, to: &[u8]) {
         let slot = self.cache.find(domain_of(to));
-        let Some(slot) = slot.filter(|it| !self.cache.entries[*it].is_stalled) else {
+        let Some(slot) = slot.filter(|slot| !self.cache.entries[*slot].is_stalled) else {
             return;
         };
         let (traffic, stanza) = (self.traffic_pattern(slot), self.traffic.last_stanza);
@@ -522,7 +274,7 @@ impl RouteSession for RouterSession {
             .watch_uncertain(dispatcher, &mut self.presence, bytes, stanzas);
         let xml = stanzas
             .iter()
-            .map(|it| it.span.of(bytes))
+            .map(|stanza| stanza.span.of(bytes))
             .collect::<Vec<_>>()
             .concat();
         let delivery = self.delivery(xml.into(), stanzas.len() as u32);
