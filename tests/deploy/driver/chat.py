@@ -1,6 +1,5 @@
 """Prosody and ngircd for the gateway examples, and a user of each who chat through biboumi."""
 
-import collections
 import platform
 import re
 import select
@@ -10,6 +9,7 @@ import time
 
 from . import manual, tools
 from .checks import PATIENCE, Skip, command, eventually, succeeds
+from .shared import ledger
 
 SECRET = "secret-of-the-gateway"
 IMAGE = "switchyard-test-chat:1"
@@ -90,7 +90,7 @@ class Chat:
 
     def __init__(self, host):
         self.irc, self.user, self.room = Stream(host, 6667), Stream(host, 5222), f"#tea%{host}@irc.chat.example"
-        self.sent = 0
+        self.ledger, self.arrivals = ledger.Ledger(), 0
         self.irc.ask("NICK witness\r\nUSER witness 0 * :-\r\nJOIN #tea\r\n", " 366 ")
         header = ("<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' "
                   "to='chat.example' version='1.0'>")
@@ -101,23 +101,32 @@ class Chat:
         self.user.ask(f"<presence to='{self.room}/user'><x xmlns='http://jabber.org/protocol/muc'/></presence>",
                       "code='110'")
 
-    def bounced(self):
-        return {re.search(r"id='(\d+)'", it)[1] for it in self.user.find("<message[^>]*type='error'[^>]*>")}
+    def update(self):
+        """Reports what has become of the user's messages to the ledger."""
+        for number in self.irc.find(r"xmpp-(\d+)\.")[self.arrivals:]:
+            self.ledger.receive(number, "witness")
+            self.arrivals += 1
+        for tag in self.user.find("<message[^>]*type='error'[^>]*>"):
+            self.ledger.bounce(re.search(r"id='(\d+)'", tag)[1], "user", "an error")
 
     def talk(self):
         """Both write once a second until each has read the other. Each of the user's messages arrives or bounces."""
-        began, numbers = time.monotonic(), set()
-        while not (numbers & set(self.irc.find(r"xmpp-(\d+)\.")) and numbers & set(self.user.find(r"irc-(\d+)\."))):
+        began, sent = time.monotonic(), {}
+        while not (sent.keys() & self.ledger.heard["witness"] and sent.keys() & self.user.find(r"irc-(\d+)\.")):
             assert time.monotonic() < began + PATIENCE, f"the chat has stopped: {self.user.received[-1500:]}"
-            self.sent += 1
-            numbers.add(str(self.sent))
-            self.user.send(f"<message to='{self.room}' type='groupchat' id='{self.sent}'>"
-                           f"<body>xmpp-{self.sent}.</body></message>")
-            self.irc.send(f"PRIVMSG #tea :irc-{self.sent}.\r\n")
+            number = str(len(self.ledger.messages))
+            sent[number] = self.ledger.send(number, "user", ["witness"])
+            self.user.send(f"<message to='{self.room}' type='groupchat' id='{number}'>"
+                           f"<body>xmpp-{number}.</body></message>")
+            self.irc.send(f"PRIVMSG #tea :irc-{number}.\r\n")
             time.sleep(1)
+            self.update()
         pause = time.monotonic() - began
-        eventually("each message or its bounce", lambda: numbers <= {*self.irc.find(r"xmpp-(\d+)\."), *self.bounced()})
-        arrived = collections.Counter(self.irc.find(r"xmpp-(\d+)\."))
-        assert max(arrived.values()) == 1, arrived
+
+        def is_settled():
+            self.update()
+            return all(message.reached or message.bounce for message in sent.values())
+        eventually("each message or its bounce", is_settled)
+        tally = self.ledger.check(sent.values(), ledger.MAY_BOUNCE)
         assert not self.user.find("type='unavailable'"), f"the user saw a departure: {self.user.received[-1500:]}"
-        return f"after {pause:.0f} s, with {len(numbers & self.bounced())} of {len(numbers)} messages bounced"
+        return f"after {pause:.0f} s, with {tally.bounces.total()} of {len(sent)} messages bounced"

@@ -1,11 +1,9 @@
 """The components by which a deployment is tried."""
 
-import hashlib
-import re
 import socket
-import time
 
 from .checks import PATIENCE
+from .shared import component
 
 SECRET = "change-me"
 NUMBERED = 1000
@@ -17,13 +15,7 @@ class Component:
     def __init__(self, port, domain, secret=SECRET, host="127.0.0.1"):
         self.domain = domain
         self.socket = socket.create_connection((host, port), timeout=PATIENCE)
-        self.received = ""
-        self.send("<stream:stream xmlns='jabber:component:accept' "
-                  f"xmlns:stream='http://etherx.jabber.org/streams' to='{domain}'>")
-        stream_id = self.until(r"<stream:stream[^>]*?\bid=['\"]([^'\"]+)['\"][^>]*>")[1]
-        digest = hashlib.sha1((stream_id + secret).encode()).hexdigest()
-        self.send(f"<handshake>{digest}</handshake>")
-        self.until(r"<handshake\s*/>")
+        self.found = component.authenticate(self.socket, domain, secret)
 
     def send(self, text):
         self.socket.sendall(text.encode())
@@ -33,18 +25,12 @@ class Component:
 
     def until(self, pattern):
         """Reads until the pattern is found. What came before it is dropped."""
-        deadline = time.monotonic() + PATIENCE
-        while not (found := re.search(pattern, self.received, re.DOTALL)):
-            self.socket.settimeout(max(0.01, deadline - time.monotonic()))
-            chunk = self.socket.recv(65536)
-            if not chunk:
-                raise EOFError(f"{self.domain}: the stream ended before {pattern}: {self.received}")
-            self.received += chunk.decode("utf-8", "surrogateescape")
-        self.received = self.received[found.end():]
-        return found
+        unread = self.found.string[self.found.end():]
+        self.found = component.read_until(self.socket, f"(?s){pattern}".encode(), unread)
+        return self.found[0].decode()
 
     def stanza(self):
-        return self.until(r"<(message|presence|iq)\b.*?</\1>")[0]
+        return self.until(r"<(message|presence|iq)\b.*?</\1>")
 
 
 def exchange(a, b):

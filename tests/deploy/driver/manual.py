@@ -1,15 +1,13 @@
-"""The samples of the manual, read by the code of tests/interop, whose package is also called `driver`."""
+"""The samples of the manual."""
 
-import runpy
-
+from . import shared
 from .checks import ROOT
 
 INSTALLATION = ROOT / "docs/start/installation.md"
 CONTAINERS = ROOT / "docs/guides/containers.md"
 GATEWAY = ROOT / "docs/guides/gateway.md"
 
-_page = runpy.run_path(ROOT / "tests/interop/driver/page.py")
-sample, inline, changed = _page["sample"], _page["inline"], _page["changed"]
+sample, inline, changed = shared.page.sample, shared.page.inline, shared.page.changed
 
 
 def line(part, page):

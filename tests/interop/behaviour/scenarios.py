@@ -6,10 +6,9 @@ import functools
 import signal
 import time
 
-from comparison.endpoints import body, eventually
 from comparison.rooms import codes, join
 from comparison.topology import NODES, PROSODY
-from driver import servers
+from driver.endpoints import body, eventually
 from driver.report import expect
 
 from .setups import COMMAND, COMMANDS, CONNECTOR, DECLARED, DIRECT, STANDBY, Service
@@ -116,8 +115,7 @@ async def crashing_join(service, nick):
         await service.wait(lambda: told(f"{room}/romeo"))
         expect(told(f"{room}/romeo"), [["110"]])
         assert len(service.noted("crashed")) <= 3, f"{len(service.noted('crashed'))} crashes"
-        events = await asyncio.to_thread(
-            servers.run, service.deployment.binary, "events", "--api", f"{NODES['sy3']}:7381")
+        events = await service.deployment.run(f"switchyard events --api {NODES['sy3']}:7381")
         assert f"{user.jid} joined bad@{service.domain}" in events, "no event names the join"
     return await service.outcome(1)
 
@@ -190,7 +188,7 @@ async def run(deployment, check):
             service.user = await PROSODY.client()
             return await SCENARIOS[name][0](service)
         finally:
-            service.stop()
+            service.launcher.close()
 
     async def compare(outcomes, setup):
         outcome = await outcomes[setup]

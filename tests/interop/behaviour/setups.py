@@ -6,14 +6,13 @@ import itertools
 import json
 import os
 import pathlib
-import signal
-import subprocess
 import sys
 from dataclasses import dataclass
 
-from comparison.endpoints import body, condition, eventually, kind
 from comparison.topology import NODE_PORT, NODES, PROSODY, SECRET
 from driver import servers
+from driver.endpoints import body, condition, eventually, kind
+from driver.launcher import Launcher
 
 PROGRAMS = pathlib.Path(__file__).with_name("programs.py")
 CONNECTOR_PORTS = itertools.count(6000)
@@ -44,15 +43,11 @@ class Service:
         self.domain = setup.domain(scenario)
         self.notes = deployment.directory / f"{self.domain}.notes"
         self.notes.touch()
-        self.user, self.programs = None, []
+        self.user, self.launcher = None, Launcher(deployment.directory, deployment.binary)
 
     def noted(self, event):
         """The process id for each time that a copy has noted the event."""
         return [int(line.split()[1]) for line in self.notes.read_text().splitlines() if line.startswith(f"{event} ")]
-
-    def spawn(self, *command):
-        self.programs.append(servers.Program(self.domain, command, self.notes.with_suffix(".log")))
-        return self.programs[-1]
 
     async def start(self, library, restarts=False):
         """With `restarts`, a supervisor starts each copy again when it exits."""
@@ -61,7 +56,7 @@ class Service:
 
     async def start_copy(self, library, number, restarts=False):
         host, port = (PROSODY.address, 5347) if self.setup == DIRECT else (list(NODES.values())[number], NODE_PORT)
-        connector = [self.deployment.binary, "connect", "--node", f"{host}:{port}"]
+        connector = ["--node", f"{host}:{port}"]
         if self.setup.has_connector:
             host, port, secret = "127.0.0.1", next(CONNECTOR_PORTS), self.notes.with_suffix(f".secret{number}")
             secret.write_text(SECRET)
@@ -69,11 +64,13 @@ class Service:
         program = [sys.executable, PROGRAMS, library, self.domain, host, port, self.notes, self.user.jid]
         async with self.starting:
             if self.setup.runs_command:
-                self.spawn(*connector, "--domain", self.domain, "--", *program)
+                self.launcher.start_connector(self.domain, *connector, "--domain", self.domain, "--", *program)
             else:
                 if self.setup.has_connector:
-                    await asyncio.to_thread(servers.wait_for_port, host, port, self.spawn(*connector))
-                self.spawn(*(["sh", "-c", 'while :; do "$@"; sleep 0.5; done', "-"] if restarts else []), *program)
+                    proxy = self.launcher.start_connector(self.domain, *connector)
+                    await asyncio.to_thread(servers.wait_for_port, host, port, proxy)
+                supervisor = ["sh", "-c", 'while :; do "$@"; sleep 0.5; done', "-"] if restarts else []
+                self.launcher.spawn(self.domain, *supervisor, *program)
 
             async def is_up():
                 if self.setup.runs_command and number:
@@ -83,9 +80,8 @@ class Service:
             await eventually(is_up)
 
     async def status(self):
-        command = [self.deployment.binary, "status", "--json", "--api", f"{NODES['sy3']}:7381"]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
-        return next(row for row in json.loads(done.stdout)["domains"] if row["domain"] == self.domain)
+        output = await self.deployment.run(f"switchyard status --json --api {NODES['sy3']}:7381", may_fail=True)
+        return next(row for row in json.loads(output)["domains"] if row["domain"] == self.domain)
 
     def signal(self, number):
         """Signals the first copy."""
@@ -109,9 +105,3 @@ class Service:
         """Waits for the expected number of replies, and returns what the user has suffered."""
         await self.wait(lambda: len(self.replies()) >= expected)
         return {"missing replies": max(0, expected - len(self.replies())), "bounces": len(self.bounces())}
-
-    def stop(self):
-        for program in reversed(self.programs):
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(program.process.pid, signal.SIGKILL)
-            program.process.wait()

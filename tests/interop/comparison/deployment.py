@@ -1,22 +1,19 @@
 """Starts the servers and the cluster, and connects components to them."""
 
 import asyncio
-import json
-import subprocess
-import sys
 
 from driver import servers
+from driver.endpoints import Endpoint, eventually
+from driver.launcher import Launcher
 from driver.report import PATIENCE, expect
 
 from . import configs
-from .endpoints import Endpoint, eventually
 from .topology import CLUSTER_DOMAIN, EJABBERD, NODE_PORT, NODES, PROSODY, ROLES, S2S_NODE, SECRET, SERVERS
 
 
-class Deployment:
+class ComparisonDeployment(Launcher):
     def __init__(self, directory, binary):
-        self.directory, self.binary = directory, binary
-        self.programs = []
+        super().__init__(directory, binary, NODES)
         # Per server, a directly connected component. Unlike a client, it can use any local part and resource.
         self.peers = {}
         # Per domain, the node that opened its uplink.
@@ -38,20 +35,12 @@ class Deployment:
 
     async def start_cluster(self):
         for name, address in NODES.items():
-            config = self.directory / f"{name}.toml"
-            config.write_text(configs.node(name, filter(self.more_domains.get, self.more_domains)))
-            node = servers.Program(name, [self.binary, "serve", "--config", config], config.with_suffix(".log"))
-            self.programs.append(node)
-            servers.wait_for_port(address, NODE_PORT, node)
+            config = self.write(f"{name}.toml", configs.node(name, filter(self.more_domains.get, self.more_domains)))
+            servers.wait_for_port(address, NODE_PORT, self.start_node(name, config))
         await eventually(self.find_holders)
 
     async def find_holders(self):
-        command = [self.binary, "s2s", "status", "--json", "--api", f"{NODES[S2S_NODE]}:7381"]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
-        assert done.returncode == 0, done.stderr
-        self.holders = {
-            stream["own"]: stream["node"] for stream in json.loads(done.stdout)["streams"]
-            if (stream["direction"], stream["state"]) == ("uplink", "open")}
+        self.holders = await self.uplinks(S2S_NODE)
         expect(len(self.holders), len(ROLES) * len(SERVERS) + sum(self.more_domains.values()))
 
     def address(self, route, role, port=NODE_PORT, offset=1):
@@ -63,14 +52,6 @@ class Deployment:
 
     async def component(self, route, role, factory=Endpoint, **where):
         return await connected(route.domain(role), self.address(route, role, **where), factory)
-
-    def show_logs(self):
-        for program in self.programs:
-            print(f"--- the end of the log of {program.name}\n{servers.tail(program.log)}", file=sys.stderr)
-
-    def stop(self):
-        for program in reversed(self.programs):
-            program.stop()
 
 
 async def connected(domain, address, factory=Endpoint):

@@ -8,10 +8,9 @@ import json
 import signal
 import time
 
-from driver import servers
+from driver.endpoints import body, condition, element, eventually, kind
 from driver.report import PATIENCE, expect
 
-from .endpoints import body, condition, element, eventually, kind
 from .privileges import INFO, Delegate
 from .topology import EJABBERD, IS_CURRENT, NODE_PORT, NODES, PROSODY, SECRET
 
@@ -53,16 +52,12 @@ def server_of(domain):
     return PROSODY if domain.endswith(PROSODY.domain) else EJABBERD
 
 
-class Cluster:
-    def __init__(self, directory, binary, running):
-        self.directory, self.binary, self.running, self.nodes = directory, binary, running, {}
-
-    def start(self, name):
-        address, config = NODES[name], self.directory / f"failover-{name}.toml"
-        uplinks = "".join(
-            f'[[uplink]]\nserver = "{server_of(domain).address}:{port}"\ndomains = ["{domain}"]\n'
-            f'password = "{SECRET}"\nreset_components = true\n' for domain, port in PORTS.items())
-        config.write_text(f"""
+def start_node(cluster, name):
+    address = NODES[name]
+    uplinks = "".join(
+        f'[[uplink]]\nserver = "{server_of(domain).address}:{port}"\ndomains = ["{domain}"]\n'
+        f'password = "{SECRET}"\nreset_components = true\n' for domain, port in PORTS.items())
+    cluster.start_node(name, cluster.write(f"failover-{name}.toml", f"""
 node = {{name = "{name}", data_dir = "failover-{name}"}}
 api = {{listen = "{address}:7381"}}
 listen.component = [{{port = {NODE_PORT}, ip_address = "{address}", password = "{SECRET}"}}]
@@ -70,29 +65,18 @@ listen.component = [{{port = {NODE_PORT}, ip_address = "{address}", password = "
 name = "failover"
 listen = "{address}:7371"
 members = {json.dumps([f"{member}={at}:7371" for member, at in NODES.items()])}
-{uplinks}""")
-        if name in self.nodes:
-            self.running.remove(self.nodes[name])
-        command = [self.binary, "serve", "--config", config]
-        self.nodes[name] = servers.Program(f"node {name}", command, config.with_suffix(".log"))
-        self.running.append(self.nodes[name])
+{uplinks}"""))
 
-    async def query(self, node, *command):
-        process = await asyncio.create_subprocess_exec(
-            self.binary, *command, "--json", "--api", f"{NODES[node]}:7381",
-            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE)
-        output, errors = await process.communicate()
-        assert process.returncode == 0, errors
-        return json.loads(output)
 
-    async def holders(self):
-        """The node of each domain. Fails unless all nodes are up and all uplinks are open."""
+async def find_holders(cluster):
+    """Waits until all nodes are up and all uplinks are open. Returns the node of each domain."""
+    async def check():
         for node in NODES:
-            await self.query(node, "components", "--linearizable")
-        streams = (await self.query("sy1", "s2s", "status"))["streams"]
-        holders = {it["own"]: it["node"] for it in streams if it["state"] == "open"}
+            await cluster.query("switchyard components --linearizable", node)
+        holders = await cluster.uplinks("sy1")
         expect(set(holders), set(PORTS))
         return holders
+    return await eventually(check)
 
 
 class Bot(Delegate):
@@ -161,7 +145,7 @@ class Bot(Delegate):
 
 
 async def settle(cluster, bots):
-    holders = await eventually(cluster.holders)
+    holders = await find_holders(cluster)
     await asyncio.gather(*(bot.responds() for bot in bots.values()))
     for domain in DELEGATED:
         await eventually(bots[domain].is_delegate)
@@ -180,8 +164,8 @@ async def restart(cluster, bots, times):
     while waiting := [domain for domain in bots if moves[domain] < times]:
         node = holders[min(waiting, key=lambda domain: moves[domain])]
         moves.update(domain for domain in bots if holders[domain] == node)
-        await asyncio.to_thread(cluster.nodes[node].stop)
-        cluster.start(node)
+        await cluster.stop(cluster.nodes[node], seconds=20)
+        start_node(cluster, node)
         holders = await settle(cluster, bots)
     for task in chatter:
         task.cancel()
@@ -209,7 +193,7 @@ async def change_features(cluster, bots, domain):
 
 async def kill(cluster, bots, domain):
     node = (await settle(cluster, bots))[domain]
-    role = "leader" if (await cluster.query(node, "cluster", "status"))["leader"] == node else "follower"
+    role = "leader" if (await cluster.query("switchyard cluster status", node))["leader"] == node else "follower"
 
     def opened():
         lines = (line for it in cluster.nodes.values() for line in it.log.read_text().splitlines())
@@ -220,7 +204,7 @@ async def kill(cluster, bots, domain):
     while opened() == before:
         await asyncio.sleep(0.02)
     print(f"{domain}: open {time.monotonic() - killed_at:.2f} s after its node, a {role}, was killed")
-    cluster.start(node)
+    start_node(cluster, node)
     await settle(cluster, bots)
 
 
@@ -240,19 +224,18 @@ async def freeze(cluster, bots, domain):
     losses, restorations = count("is losing stanzas"), count("restore the grants")
     cluster.nodes[frozen].process.send_signal(signal.SIGSTOP)
     await logged("is losing stanzas", losses)
-    streams = (await cluster.query(others[0], "s2s", "status"))["streams"]
+    streams = (await cluster.query("switchyard s2s status", others[0]))["streams"]
     assert any(it["own"] == domain and "stale connection" in it["failure"] for it in streams), streams
     cluster.nodes[frozen].process.kill()
     await logged("restore the grants", restorations)
-    cluster.start(frozen)
+    start_node(cluster, frozen)
     await settle(cluster, bots)
 
 
-async def run(directory, binary, running, report, restarts):
-    cluster = Cluster(directory, binary, running)
+async def run(cluster, report, restarts):
     for node in NODES:
-        cluster.start(node)
-    await eventually(cluster.holders)
+        start_node(cluster, node)
+    await find_holders(cluster)
     bots = {domain: Bot(domain, await server_of(domain).client()) for domain in PORTS}
     for bot in bots.values():
         bot.join(bot.user, "user")

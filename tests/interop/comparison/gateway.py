@@ -5,8 +5,8 @@ import re
 
 from driver import irc
 from driver.biboumi import Biboumi
+from driver.endpoints import body
 
-from .endpoints import body
 from .rooms import join, say
 from .topology import PROSODY, SECRET, SERVERS
 

@@ -2,10 +2,10 @@
 
 import asyncio
 
+from driver.endpoints import ENDPOINTS, IDS, condition, element, eventually
 from driver.report import expect
 
 from .cases import QUERY, extension
-from .endpoints import ENDPOINTS, IDS, condition, element, eventually
 from .topology import EJABBERD, PROSODY, SECRET, SHARED
 
 # The s2s limit of both servers. ejabberd also counts the bytes that follow a stanza in the same read.

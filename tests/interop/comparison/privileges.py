@@ -3,9 +3,9 @@
 import asyncio
 import functools
 
+from driver.endpoints import Endpoint, condition, element, eventually, kind
 from driver.report import expect
 
-from .endpoints import Endpoint, condition, element, eventually, kind
 from .topology import EJABBERD, PROSODY, TRUSTED_PORT
 
 INFO = "http://jabber.org/protocol/disco#info"

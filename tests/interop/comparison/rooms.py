@@ -1,9 +1,9 @@
 """A bot in a room of the server's own MUC service, while occupants with unusual nicknames join, talk and leave."""
 
+from driver.endpoints import body, condition, kind
 from driver.report import expect
 
 from .cases import PAYLOADS
-from .endpoints import body, condition, kind
 from .topology import STRICT_PORT
 
 ACCEPTED = ["Anna", "민준 ㅋㅋ", "𠮷田", "Mum ❤\ufe0f", "𝓑𝓮𝓷", "می\u200cخواهم", "¯\\_(ツ)_/¯"]

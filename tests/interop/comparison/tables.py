@@ -2,9 +2,10 @@
 
 import re
 
+from driver.endpoints import condition, eventually
+
 from . import cases
 from .deployment import connected
-from .endpoints import condition, eventually
 from .topology import CLUSTER_DOMAIN, IS_CURRENT, NODE_PORT, NODES, PROSODY
 
 LANG = "{http://www.w3.org/XML/1998/namespace}lang"

@@ -6,7 +6,7 @@ Each scenario has a role, and each role has one component domain per route, so s
 import os
 from dataclasses import dataclass
 
-from .endpoints import Client
+from driver.endpoints import Client
 
 # Set by tests/interop/current-servers. docs/guides/servers.md lists the problems of those versions.
 IS_CURRENT = os.environ.get("SWITCHYARD_CURRENT_SERVERS") == "1"

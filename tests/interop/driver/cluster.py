@@ -15,6 +15,8 @@ import time
 import urllib.error
 import urllib.request
 
+from .launcher import Launcher
+
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 NODES = (1, 2, 3)
 READY_SECONDS = 60
@@ -48,10 +50,8 @@ class Node:
         return self.strict if client.strict else self.component
 
     def start(self):
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [self.binary, "serve", "--config", self.config],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        launcher = Launcher(self.log.parent, self.binary)
+        self.process = launcher.start_node(self.log.stem, self.config, cwd=None, start_new_session=False).process
 
     def wait_ready(self):
         deadline = time.monotonic() + READY_SECONDS

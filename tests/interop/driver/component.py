@@ -5,6 +5,7 @@ import asyncio
 import hashlib
 import re
 import socket
+import time
 import xml.etree.ElementTree as ET
 from xml.sax.saxutils import quoteattr
 
@@ -17,12 +18,14 @@ def handshake(stream_id: str, secret: str) -> str:
     return f"<handshake>{hashlib.sha1((stream_id + secret).encode()).hexdigest()}</handshake>"
 
 
-def read_until(stream: socket.socket, pattern: bytes) -> re.Match[bytes]:
-    received = b""
+def read_until(stream: socket.socket, pattern: bytes, received: bytes = b"") -> re.Match[bytes]:
+    began, timeout = time.monotonic(), stream.gettimeout()
     while not (found := re.search(pattern, received)):
         if not (chunk := stream.recv(65536)):
             raise ConnectionError(f"the stream ended: {received!r}")
         received += chunk
+        if timeout and time.monotonic() > began + timeout:
+            raise TimeoutError(f"no {pattern!r} within {timeout} s: {received[-1000:]!r}")
     return found
 
 
@@ -34,11 +37,11 @@ def send_handshake(stream: socket.socket, secret: str) -> None:
     stream.sendall(handshake(read_until(stream, rb"""\bid=['"](.+?)['"].*?>""")[1].decode(), secret).encode())
 
 
-def authenticate(stream: socket.socket, domain: str, secret: str) -> None:
+def authenticate(stream: socket.socket, domain: str, secret: str) -> re.Match[bytes]:
     """Makes a component of a blocking socket."""
     open_stream(stream, domain)
     send_handshake(stream, secret)
-    read_until(stream, rb"<handshake\s*/>")
+    return read_until(stream, rb"<handshake\s*/>")
 
 
 class Component:

@@ -86,7 +86,7 @@ class Program:
         with log.open("ab") as output:
             self.process = subprocess.Popen(
                 list(map(str, command)), stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-                start_new_session=True, **more)
+                **{"start_new_session": True} | more)
 
     def stop(self):
         if self.process.poll() is None:

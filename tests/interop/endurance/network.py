@@ -1,12 +1,12 @@
-"""The deployment of `replicas`, with a machine for each copy of a gateway, and a cut between the nodes and Prosody."""
+"""A machine for each copy of a gateway, and a cut between the nodes and Prosody."""
 
 import contextlib
 import os
 import pathlib
-import signal
 from collections.abc import Iterator
 
 from driver import machines, servers
+from driver.launcher import Launcher
 from replication import deployment
 from replication.deployment import NODES, PROSODY
 
@@ -32,42 +32,25 @@ class Machine(machines.Machine):
             self.run("ip", "route", "add", "table", table, network, "via", machines.OWN_ADDRESS, "src", self.address)
 
 
-class Deployment(deployment.Deployment):
-    # Its jabber-muc has a standby.
-    scaled = ("bot",)
+def create() -> None:
+    machines.create_network()
+    pathlib.Path(f"/proc/sys/net/ipv4/conf/{machines.BRIDGE}/route_localnet").write_text("1")
 
-    def __init__(self, directory: pathlib.Path, binary: str) -> None:
-        super().__init__(directory, binary)
-        # By the name of the program that runs there.
-        self.machines: dict[str, Machine] = {}
-        machines.create_network()
-        pathlib.Path(f"/proc/sys/net/ipv4/conf/{machines.BRIDGE}/route_localnet").write_text("1")
 
-    def add_machine(self, program: str) -> None:
-        number = FIRST_MACHINE + len(self.machines)
-        self.machines[program] = Machine(f"machine{number}", f"10.0.0.{number}")
+def add_machine(launcher: Launcher, connector: str) -> None:
+    number = FIRST_MACHINE + len(launcher.machines)
+    launcher.machines[connector] = Machine(f"machine{number}", f"10.0.0.{number}")
 
-    def spawn(self, name: str, *command: object, **options: object) -> servers.Program:
-        if machine := self.machines.get(name):
-            command = tuple(machine.command("env", f"--chdir={self.directory}", *command))
-        return super().spawn(name, *command, **options)
 
-    def start_database(self) -> None:
-        super().start_database()
-        with (self.directory / "postgresql/pg_hba.conf").open("a") as rules:
-            print("host all all 10.0.0.0/24 trust", file=rules)
-        self.programs[-1].process.send_signal(signal.SIGHUP)
-
-    def power_off(self, program: servers.Program) -> None:
-        machine = self.machines[program.name]
-        pids = machine.pids()
-        self.killed.append(program)
-        machine.power_off()
-        program.process.wait()
-        # This process is init here. jabber-muc would take an orphan that nobody has reaped for a running copy.
-        for pid in pids:
-            with contextlib.suppress(ChildProcessError):
-                os.waitpid(pid, 0)
+def power_off(launcher: Launcher, connector: servers.Program) -> None:
+    machine = launcher.machines[connector.name]
+    pids = machine.pids()
+    machine.power_off()
+    launcher.kill(connector)
+    # This process is init here. jabber-muc would take an orphan that nobody has reaped for a running copy.
+    for pid in pids:
+        with contextlib.suppress(ChildProcessError):
+            os.waitpid(pid, 0)
 
 
 @contextlib.contextmanager

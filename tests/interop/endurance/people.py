@@ -5,12 +5,12 @@ import logging
 import time
 import xml.etree.ElementTree as ET
 
-from comparison.endpoints import Client, Endpoint, body, condition, kind
 from comparison.rooms import codes
 from driver import irc
+from driver.endpoints import Client, Endpoint, body, condition, kind
 from replication.deployment import HOST, PROSODY, SECRET
 
-from .ledger import Flow, Ledger, Member, Place
+from .history import Flow, History, Member, Place
 
 JOIN = "<x xmlns='http://jabber.org/protocol/muc'><history maxchars='0' maxstanzas='0'/></x>"
 JOIN_RETRY_SECONDS = 10
@@ -18,20 +18,20 @@ LOG = logging.getLogger("people")
 
 
 class Person:
-    def __init__(self, ledger: Ledger, name: str, place: Place) -> None:
+    def __init__(self, ledger: History, name: str, place: Place) -> None:
         self.ledger, self.member = ledger, Member(name, place)
 
     def say(self, flow: Flow) -> None:
         raise NotImplementedError
 
     def number(self, flow: Flow) -> str:
-        return self.ledger.send(flow, self.member, time.monotonic())
+        return self.ledger.number(flow, self.member, time.monotonic())
 
 
 class XmppPerson(Person):
     """`addresses` has the room or the other member of each flow in which it can write now."""
 
-    def __init__(self, ledger: Ledger, name: str, place: Place) -> None:
+    def __init__(self, ledger: History, name: str, place: Place) -> None:
         super().__init__(ledger, name, place)
         self.endpoint: Endpoint = Endpoint(name)
         self.addresses: dict[Flow, str] = {}
@@ -73,7 +73,7 @@ class XmppPerson(Person):
 
 
 class User(XmppPerson):
-    def __init__(self, ledger: Ledger, name: str) -> None:
+    def __init__(self, ledger: History, name: str) -> None:
         super().__init__(ledger, name, Place.SERVER)
 
     async def log_in(self) -> None:
@@ -103,7 +103,7 @@ class User(XmppPerson):
 
 
 class Bot(XmppPerson):
-    def __init__(self, ledger: Ledger, domain: str, connector: tuple[str, int]) -> None:
+    def __init__(self, ledger: History, domain: str, connector: tuple[str, int]) -> None:
         super().__init__(ledger, domain, Place.CONNECTOR)
         self.connector = connector
 
@@ -114,7 +114,7 @@ class Bot(XmppPerson):
 
 
 class IrcUser(Person):
-    def __init__(self, ledger: Ledger, name: str) -> None:
+    def __init__(self, ledger: History, name: str) -> None:
         super().__init__(ledger, name, Place.IRC)
         self.user = irc.User(name)
 

@@ -8,7 +8,7 @@ import unittest
 from itertools import pairwise
 
 from .growth import MIB, NODE_MEMORY, Growth
-from .ledger import Fault, Flow, Ledger, Member, Place
+from .history import Fault, Flow, History, Member, Place
 from .schedule import KINDS, SPARED, Plan, Schedule
 
 ANNA, BEN = Member("anna", Place.SERVER), Member("ben", Place.SERVER)
@@ -35,14 +35,14 @@ def plans(seed: int, count: int, kinds: tuple[str, ...] = KINDS, is_late: bool =
 
 
 def failures(event: Fault, flow: Flow, sender: Member, sent: float, *heard: Member, bounce: str = "") -> list[str]:
-    ledger = Ledger()
+    ledger = History()
     ledger.faults.append(event)
-    text = ledger.send(flow, sender, sent)
+    text = ledger.number(flow, sender, sent)
     for member in heard:
         ledger.receive(text, member)
     if bounce:
         ledger.bounce(text, sender, bounce)
-    ledger.judge(sent + 1)
+    ledger.judge_until(sent + 1)
     return [it.kind for it in ledger.failures]
 
 
@@ -107,6 +107,21 @@ class Messages(unittest.TestCase):
     def test_duplicate(self) -> None:
         self.assertEqual(failures(fault("node"), CHAT, ANNA, UNDER_WAY, BOT, BOT), ["duplicate"])
 
+    def test_reordering(self) -> None:
+        for event, flow, receiver, sent, expected in [
+            (fault("node"), CHAT, ANNA, BEFORE, ["reordering"]),
+            (fault("node"), CHAT, ANNA, UNDER_WAY, []),
+            (fault("node", False), INSIDE, OTHER_BOT, UNDER_WAY, ["reordering"]),
+            (fault("gateway"), CHAT, ANNA, UNDER_WAY, ["reordering"]),
+        ]:
+            ledger = History()
+            ledger.faults.append(event)
+            for text in reversed([ledger.number(flow, BOT, sent) for _ in range(2)]):
+                ledger.receive(text, receiver)
+            ledger.judge_until(sent + 1)
+            with self.subTest((event, flow, sent)):
+                self.assertEqual([failure.kind for failure in ledger.failures], expected)
+
     def test_bounces(self) -> None:
         timeout, unexplained = "remote-server-timeout", ["unexplained bounce"]
         self.assertEqual(failures(fault("node"), CHAT, ANNA, RECOVERING, bounce=timeout), [])
@@ -119,9 +134,9 @@ class Messages(unittest.TestCase):
         self.assertEqual(failures(cut(50), INSIDE, BOT, RECOVERING, bounce=timeout), unexplained)
 
     def test_a_user_who_can_write_but_not_read_is_stranded(self) -> None:
-        ledger = Ledger()
-        ledger.receive(ledger.send(CHAT, BOT, 1), ANNA)
-        ledger.receive(ledger.send(CHAT, ANNA, 3), BOT)
+        ledger = History()
+        ledger.receive(ledger.number(CHAT, BOT, 1), ANNA)
+        ledger.receive(ledger.number(CHAT, ANNA, 3), BOT)
         self.assertEqual(ledger.stranded([CHAT], since=0), [])
         self.assertEqual(ledger.stranded([CHAT], since=2), [CHAT])
         self.assertEqual([it.kind for it in ledger.failures], ["stranded user"])

@@ -12,13 +12,12 @@ from driver import page, servers
 from driver.report import expect
 from replication import connectors, rooms
 from replication.copies import Copies
-from replication.deployment import HOST, NODES, SECRET, USERS, ZONES
+from replication.deployment import HOST, NODES, SECRET, USERS, ZONES, LoopbackDeployment
 from replication.gateway import Gateway
 from replication.groups import REGISTRATION, Groups
 
-from . import growth
-from .ledger import IN_FLIGHT, Fault, Flow, Ledger
-from .network import Deployment, cut_from_server
+from . import growth, network
+from .history import IN_FLIGHT, Fault, Flow, History
 from .people import Bot, IrcUser, Person, User
 
 # The longest that any step of a recovery may take. Only something broken takes so long, even on a loaded machine.
@@ -54,7 +53,7 @@ def is_running(pid: int) -> bool:
 class Conference(Copies):
     """Two copies of jabber-muc, as commands under `standby`."""
 
-    def __init__(self, deployment: Deployment, route: str) -> None:
+    def __init__(self, deployment: LoopbackDeployment, route: str) -> None:
         super().__init__(deployment, route, f"rooms.{ZONES[route]}")
         self.room = f"lobby@{self.domain}"
 
@@ -71,7 +70,7 @@ class Conference(Copies):
 
 
 class World:
-    def __init__(self, deployment: Deployment, ledger: Ledger) -> None:
+    def __init__(self, deployment: LoopbackDeployment, ledger: History) -> None:
         self.deployment, self.ledger = deployment, ledger
         self.users = [User(ledger, name) for name in USERS[:3]]
         self.bots: list[Bot] = []
@@ -87,6 +86,7 @@ class World:
 
     async def start(self) -> None:
         deployment = self.deployment
+        network.create()
         await deployment.start()
         await asyncio.gather(*(user.log_in() for user in self.users))
         gateways = [*(Gateway(deployment, it) for it in ZONES), Groups(deployment, "uplink"),
@@ -113,7 +113,7 @@ class World:
         self.gateways[gateway.domain] = gateway
         people: list[Person] = [*self.users]
         for copy, roles in enumerate([("active",), ("active", "standby")]):
-            self.deployment.add_machine(f"{gateway.domain}-{copy}-connector")
+            network.add_machine(self.deployment, f"{gateway.domain}-{copy}-connector")
             gateway.connectors[copy] = gateway.start(copy)
             await patiently(lambda roles=roles: self.deployment.instances(gateway.domain, *roles))
         await patiently(lambda: self.find_command(gateway))
@@ -202,7 +202,7 @@ class World:
         """The machine stays off until the users are back, because its resets would free their nicknames early."""
         gateway = self.gateways[fault.target]
         copy, connector = gateway.active, gateway.connectors[gateway.active]
-        self.deployment.power_off(connector)
+        network.power_off(self.deployment, connector)
         fault.exited = time.monotonic()
         self.has_stale_joins &= not isinstance(gateway, Groups)
         await patiently(lambda: self.find_command(gateway))
@@ -212,7 +212,7 @@ class World:
         await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
 
     async def cut(self, fault: Fault) -> None:
-        with cut_from_server():
+        with network.cut_from_server():
             await asyncio.sleep(fault.downtime)
         fault.recovered = await self.recover()
 
@@ -229,15 +229,10 @@ class World:
         return any(self.ledger.silent_pairs(flow, since) for flow in self.flows)
 
     async def stop(self, program: servers.Program, fault: Fault) -> None:
-        self.deployment.killed.append(program)
-        program.process.send_signal(signal.SIGKILL if fault.is_kill else signal.SIGTERM)
-        deadline = time.monotonic() + RECOVERY_SECONDS
-        while program.process.poll() is None:
-            if time.monotonic() > deadline:
-                self.deployment.kill(program)
-            await asyncio.sleep(0.05)
-        if not fault.is_kill and fault.kind != "server" and program.process.returncode != 0:
-            self.ledger.fail("process", f"{program.name} ended with {program.process.returncode} after SIGTERM")
+        how = signal.SIGKILL if fault.is_kill else signal.SIGTERM
+        [status] = await self.deployment.stop(program, how=how, seconds=RECOVERY_SECONDS)
+        if not fault.is_kill and fault.kind != "server" and status != 0:
+            self.ledger.fail("process", f"{program.name} ended with {status} after SIGTERM")
 
     async def recover(self, seconds: float = RECOVERY_SECONDS) -> float:
         """Waits until every member hears every other without a backlog, and returns that time.
@@ -253,10 +248,9 @@ class World:
 
     async def check_processes(self) -> None:
         """Records whatever has ended without a fault, and replaces it where possible."""
-        for program in self.deployment.programs:
-            if program.process.poll() is not None and program not in self.deployment.killed:
-                self.deployment.killed.append(program)
-                self.ledger.fail("process", f"{program.name} exited with {program.process.returncode}")
+        for program in self.deployment.exited():
+            self.deployment.ended.append(program)
+            self.ledger.fail("process", f"{program.name} exited with {program.process.returncode}")
         await patiently(self.deployment.start_nodes)
         for domain, gateway in self.gateways.items():
             if not is_running(self.commands[domain]):

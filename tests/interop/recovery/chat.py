@@ -5,14 +5,15 @@ import time
 import xml.etree.ElementTree as ET
 from collections.abc import Callable
 
-from comparison.endpoints import IDS, Client, body, eventually, kind
 from comparison.rooms import codes, join
 from driver import irc
+from driver.endpoints import IDS, Client, body, eventually, kind
+from driver.ledger import Exemptions, Ledger, Message
+from driver.occupants import IrcUser, Occupant, has_any
 from driver.report import PATIENCE, expect
-from replication.conversation import IrcUser, Occupant
 from replication.deployment import HOST
 
-from .deployment import DOMAIN, IRC, PROSODY, USERS, Deployment
+from .deployment import DOMAIN, IRC, PROSODY, USERS, GuideDeployment
 from .silence import Traffic
 
 CHANNELS = {"#tea": ("anna", "ben", "cleo"), "#coffee": ("cleo", "dirk")}
@@ -42,12 +43,9 @@ class Member(Occupant):
     """One user in one channel."""
 
     def __init__(self, client: Client, nick: str, witness: IrcUser) -> None:
-        super().__init__(client, f"{witness.channel}%{IRC}@{DOMAIN}")
+        super().__init__(witness.ledger, client, f"{witness.channel}%{IRC}@{DOMAIN}")
         self.nick, self.witness, self.name = nick, witness, f"{nick} in {witness.channel}"
         self.address, self.joined_at = f"{self.room}/{nick}", 0
-
-    def __repr__(self) -> str:
-        return self.name
 
     async def join(self) -> None:
         assert await join(self.client, self.room, self.nick), f"{self} cannot join"
@@ -61,22 +59,14 @@ class Member(Occupant):
         """The status codes with which the user was told of being out, or none."""
         return next((codes(it) for it in self.departures_of(self) if "110" in codes(it)), [])
 
-    def hears(self, texts: list[str]) -> bool:
-        self.update()
-        return any(text in self.heard for text in texts)
-
-    def error(self, text: str) -> str | None:
-        self.update()
-        return dict(self.bounced).get(text)
-
 
 class Chat:
-    def __init__(self, deployment: Deployment) -> None:
-        self.deployment = deployment
-        self.witnesses = {channel: IrcUser(f"{channel[1:]}pot", channel) for channel in CHANNELS}
+    def __init__(self, deployment: GuideDeployment) -> None:
+        self.deployment, self.ledger = deployment, Ledger()
+        self.witnesses = {channel: IrcUser(self.ledger, f"{channel[1:]}pot", channel) for channel in CHANNELS}
         self.members: list[Member] = []
-        # Every message of a user, with its sender.
-        self.sent: dict[str, Member] = {}
+        # The users' messages that `account` judges.
+        self.sent: list[Message] = []
         self.traffic = Traffic()
 
     async def open_channels(self) -> None:
@@ -96,29 +86,29 @@ class Chat:
             await member.join()
             self.traffic.reply()
 
-    def write(self, member: Member) -> str:
-        text = f"{member.nick}-{next(IDS)}"
-        self.sent[text] = member
+    def write(self, member: Member) -> Message:
         self.traffic.request(time.monotonic())
-        member.say(text)
-        return text
+        self.sent.append(member.say(f"{member.nick}-{next(IDS)}", [member.witness]))
+        return self.sent[-1]
 
-    def write_on_irc(self) -> str:
-        text = f"irc-{next(IDS)}"
-        if any(not (it.client.ended or it.removal()) for it in self.members):
+    def write_on_irc(self) -> list[Message]:
+        """Writes one message in each channel."""
+        if any(not (member.client.ended or member.removal()) for member in self.members):
             self.traffic.request(time.monotonic())
+        messages = []
         for witness in self.witnesses.values():
             witness.update()
-            witness.say(text)
-        return text
+            readers = [member for member in self.members if member.witness is witness]
+            messages.append(witness.say(f"irc-{next(IDS)}", readers))
+        return messages
 
-    async def write_for(self, seconds: float, count: int) -> list[str]:
+    async def write_for(self, seconds: float, count: int) -> list[Message]:
         """The members take turns to write `count` messages. Returns what the IRC users wrote, once in each round."""
         began, from_irc = time.monotonic(), []
         for number in range(count):
             self.write(self.members[number % len(self.members)])
             if number % len(self.members) == 0:
-                from_irc.append(self.write_on_irc())
+                from_irc.extend(self.write_on_irc())
             await asyncio.sleep(began + seconds * (number + 1) / count - time.monotonic())
         return from_irc
 
@@ -127,47 +117,47 @@ class Chat:
 
         A member who is told of being out fails this, unless `may_be_told`."""
         deadline = time.monotonic() + seconds
-        from_irc: list[str] = []
-        replies: dict[Member, list[str]] = {member: [] for member in self.members}
+        from_irc: list[Message] = []
+        replies: dict[Member, list[Message]] = {member: [] for member in self.members}
         asked, replied = 0.0, dict.fromkeys(self.members, 0.0)
         while True:
             now, removed = time.monotonic(), {it: it.removal() for it in self.members if it.removal()}
             assert may_be_told or not removed, f"removed, with these status codes: {removed}"
             waiting = [it for it in self.members
-                       if it not in removed and not any(text in it.witness.heard for text in replies[it])]
+                       if it not in removed and not has_any(it.witness, replies[it])]
             if not waiting:
                 return
-            deaf = [it for it in waiting if not it.hears(from_irc)]
+            deaf = [it for it in waiting if not has_any(it, from_irc)]
             assert now < deadline, f"after {seconds:.0f} s, these are cut off and not told: {waiting}; deaf: {deaf}"
             if deaf and now > asked + 0.25:
-                from_irc.append(self.write_on_irc())
+                from_irc.extend(self.write_on_irc())
                 asked = now
             for member in (it for it in waiting if it not in deaf):
                 # biboumi passes on one message per second and user, so only a bounce is repeated soon.
-                wait = 3 * sum(not member.error(text) for text in replies[member])
-                if not replies[member] or now > replied[member] + (0.25 if member.error(replies[member][-1]) else wait):
+                wait = 3 * sum(not reply.bounce for reply in replies[member])
+                if not replies[member] or now > replied[member] + (0.25 if replies[member][-1].bounce else wait):
                     replies[member].append(self.write(member))
                     replied[member] = now
             await asyncio.sleep(0.02)
 
     async def account(self, may_bounce: bool = True) -> str:
-        """Every message of a user has reached IRC once, or has bounced."""
-        def missing() -> list[str]:
-            return [text for text, member in self.sent.items() if text not in member.witness.heard]
+        """Every message of a user has reached IRC once and in order, or has bounced."""
+        # Contract U7 and C5: a message that has arrived can bounce as well.
+        exemptions = Exemptions(bounce=lambda message: may_bounce or not message.missing)
 
-        await wait_until_none(lambda: [text for text in missing() if not self.sent[text].error(text)],
-                              f"of {len(self.sent)} messages have neither arrived nor bounced")
-        bounced = [(text, self.sent[text].error(text)) for text in missing()]
-        assert may_bounce or not bounced, f"{len(bounced)} of {len(self.sent)} messages bounced: {bounced[:6]}"
-        for reader in [*self.members, *self.witnesses.values()]:
-            reader.update()
-            repeated = [text for text, count in reader.heard.items() if count > 1]
-            assert not repeated, f"{reader.name} received {repeated[:6]} more than once"
-        return f"{len(self.sent) - len(bounced)} arrived, {len(bounced)} bounced"
+        async def check() -> str:
+            waiting = {message.sender for message in self.sent if message.missing}
+            for reader in {*waiting, *self.members, *self.witnesses.values()}:
+                reader.update()
+            return str(self.ledger.check(self.sent, exemptions))
+        return await eventually(check)
 
-    async def all_read(self, texts: list[str]) -> None:
-        await wait_until_none(lambda: [(text, it) for text in texts for it in self.members if not it.hears([text])],
-                              f"of {len(texts) * len(self.members)} deliveries are missing", 10)
+    async def all_read(self, from_irc: list[Message]) -> str:
+        async def check() -> str:
+            for member in self.members:
+                member.update()
+            return str(self.ledger.check(from_irc))
+        return await eventually(check, 10)
 
     async def nobody_left(self) -> None:
         seen = [(member, other, codes(stanza)) for member in self.members for other in self.members

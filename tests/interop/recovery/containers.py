@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from driver import irc, machines, servers
 from replication.deployment import direct_biboumi
 
-from .deployment import BIBOUMI_CONFIG, DOMAIN, GATEWAYS, IRC, NODES, WORKSTATION, Deployment, install_package
+from .deployment import BIBOUMI_CONFIG, DOMAIN, GATEWAYS, IRC, NODES, WORKSTATION, GuideDeployment, install_package
 
 ADDRESSES = NODES | GATEWAYS | {"node4": "10.0.0.14"}
 
@@ -37,7 +37,7 @@ class Container:
         servers.run("docker", "kill", self.name)
 
 
-class PackagedDeployment(Deployment):
+class PackagedDeployment(GuideDeployment):
     """Runs the guides' commands with the real apt and systemctl."""
 
     def __init__(self, directory: pathlib.Path, binary: str, prefix: str) -> None:

@@ -5,12 +5,12 @@ import functools
 import signal
 import time
 
-from comparison.endpoints import eventually
 from comparison.rooms import leave
+from driver.endpoints import eventually
 from driver.report import expect
 
 from . import placement
-from .deployment import DOMAIN, Deployment
+from .deployment import DOMAIN, GuideDeployment
 from .restarts import start_all
 from .trial import Scenario, Trial
 
@@ -20,7 +20,7 @@ SAVED_SECONDS = 5
 TOLERANCE = 3
 
 
-async def writes_nothing(deployment: Deployment) -> str:
+async def writes_nothing(deployment: GuideDeployment) -> str:
     def files() -> set[tuple[str, int]]:
         return {(str(it), it.stat().st_mtime_ns) for it in deployment.directory.glob("node*/var/lib/switchyard/**/*")}
     before = files()

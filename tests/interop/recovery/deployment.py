@@ -11,12 +11,12 @@ import signal
 import time
 from collections.abc import Iterable
 
-from comparison.endpoints import Client, eventually
 from driver import irc, machines, page, servers
+from driver.endpoints import Client, eventually
+from driver.launcher import Launcher, output_of
 from driver.machines import Machine
 from driver.report import expect
 from driver.units import Unit
-from replication import deployment
 from replication.connectors import DEPLOY, ENVIRONMENT_FILE
 from replication.deployment import HOST, SECRET, direct_biboumi, prosody_component
 
@@ -58,12 +58,11 @@ def install_package(binary: str) -> None:
     pathlib.Path("/etc/switchyard").mkdir(exist_ok=True)
 
 
-class Deployment(deployment.Deployment):
+class GuideDeployment(Launcher):
     """Each machine has a directory of its name, in which its programs run."""
 
     def __init__(self, directory: pathlib.Path, binary: str) -> None:
         super().__init__(directory, binary)
-        self.machines: dict[str, Machine] = {}
         self.connectors: dict[str, servers.Program] = {}
         self.node_names: list[str] = []
         self.services: dict[tuple[str, str], servers.Program] = {}
@@ -81,10 +80,7 @@ class Deployment(deployment.Deployment):
         return home
 
     def spawn_on(self, machine: str, name: str, *command: object) -> servers.Program:
-        self.programs.append(servers.Program(
-            name, self.machines[machine].command(*command), self.directory / f"{name}.log",
-            cwd=self.directory / machine, umask=0o022))
-        return self.programs[-1]
+        return self.spawn(name, *self.machines[machine].command(*command), cwd=self.directory / machine, umask=0o022)
 
     def file(self, machine: str, path: str) -> pathlib.Path:
         """A relative path is in the directory where commands run."""
@@ -137,8 +133,7 @@ class Deployment(deployment.Deployment):
 
     async def stop_service(self, machine: str, name: str) -> None:
         if program := self.services.pop((machine, name), None):
-            program.process.terminate()
-            expect(await asyncio.to_thread(program.process.wait, 60), 0)
+            expect(await self.stop(program), [0])
 
     async def reload(self, machine: str) -> None:
         node, unit = self.nodes[machine], self.unit(machine, "switchyard")
@@ -261,14 +256,12 @@ class Deployment(deployment.Deployment):
 
     async def stop_nodes(self, names: Iterable[str], how: signal.Signals) -> float:
         """Signals them together, and returns the seconds until the last has exited."""
-        began, processes = time.monotonic(), [self.nodes[name].process for name in names]
-        for process in processes:
-            process.send_signal(how)
-        for process in processes:
-            expect(await asyncio.to_thread(process.wait, 60), 0 if how == signal.SIGTERM else -how)
+        began = time.monotonic()
+        for status in await self.stop(*(self.nodes[name] for name in names), how=how):
+            expect(status, 0 if how == signal.SIGTERM else -how)
         return time.monotonic() - began
 
-    def start_connector(self, machine: str, command: list[str] | None = None, as_root: bool = False) -> None:
+    def start_gateway(self, machine: str, command: list[str] | None = None, as_root: bool = False) -> None:
         """Starts the gateway's unit, or its connector with another command."""
         if command is None:
             return self.start_service(machine, GATEWAY_UNIT)
@@ -282,9 +275,9 @@ class Deployment(deployment.Deployment):
         async def connected() -> None:
             expect(list(await self.uplinks()), [DOMAIN])
         await eventually(connected)
-        self.start_connector("gateway1")
+        self.start_gateway("gateway1")
         await self.instances(DOMAIN, "active")
-        self.start_connector("gateway2")
+        self.start_gateway("gateway2")
         await self.instances(DOMAIN, "active", "standby")
 
     def biboumis(self) -> dict[str, list[int]]:
@@ -295,23 +288,9 @@ class Deployment(deployment.Deployment):
         [[pid]] = self.biboumis().values()
         os.kill(pid, how)
 
-    async def run_on(self, machine: str, line: str) -> str:
-        process = await asyncio.create_subprocess_exec(
-            *map(str, self.machines[machine].command(*self.command(line))),
-            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE)
-        output, errors = await process.communicate()
-        assert process.returncode == 0, f"{line}: {(errors + output).decode()}"
-        return output.decode()
-
-    async def query(self, line: str, node: str | None = None) -> dict:
-        return json.loads(await self.run_on(node or self.live_nodes()[0], f"{line} --json"))
-
     async def output(self, machine: str, *command: str) -> str:
         """What a command prints within `QUERY_SECONDS`, whatever its exit code."""
-        process = await asyncio.create_subprocess_exec(
-            *map(str, self.machines[machine].command("timeout", QUERY_SECONDS, *command)),
-            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL)
-        return (await process.communicate())[0].decode()
+        return await output_of(self.machines[machine].command("timeout", QUERY_SECONDS, *command), may_fail=True)
 
     async def status(self, node: str) -> dict:
         """Empty if the node does not respond."""

@@ -6,16 +6,16 @@ import itertools
 import sys
 import time
 
-from comparison.endpoints import Client, body, condition
 from comparison.rooms import join
 from driver import servers
+from driver.endpoints import Client, body, condition
 from driver.report import expect
 from replication import groups
 from replication.deployment import HOST, SECRET
 
 from . import restarts, server
 from .chat import wait_until_none
-from .deployment import ACCOUNTS, CONNECTOR_PORT, DOMAIN, GATEWAYS, PROSODY, USERS, Deployment
+from .deployment import ACCOUNTS, CONNECTOR_PORT, DOMAIN, GATEWAYS, PROSODY, USERS, GuideDeployment
 from .trial import Scenario, Trial
 
 DEBIAN = ["ejabberd", "libmagic1"]
@@ -36,7 +36,7 @@ STARTED = "Slidge has successfully started"
 LOSS_SECONDS = 150
 
 
-class EjabberdDeployment(Deployment):
+class EjabberdDeployment(GuideDeployment):
     def install_server(self) -> None:
         home = self.add_machine("server", PROSODY, "/var/lib/ejabberd")
         self.write("server/ejabberd.yml", CONFIG)
@@ -60,13 +60,13 @@ async def with_ejabberd(scenario: Scenario, trial: Trial) -> None:
     await scenario(trial)
 
 
-async def start_slidge(deployment: Deployment) -> list[Client]:
+async def start_slidge(deployment: GuideDeployment) -> list[Client]:
     slidge = [
         sys.executable, "-P", str(groups.NETWORK), "--server", "127.0.0.1", "--port", str(CONNECTOR_PORT),
         "--jid", DOMAIN, "--secret", SECRET, "--home-dir", str(deployment.directory / "slidge"),
         "--user-jid-validator", f".*@{HOST}"]
     for machine, roles in zip(GATEWAYS, [("active",), ("active", "standby")]):
-        deployment.start_connector(machine, slidge, as_root=True)
+        deployment.start_gateway(machine, slidge, as_root=True)
         await deployment.instances(DOMAIN, *roles)
     await logged(deployment.connectors["gateway1"], STARTED)
     clients = [await deployment.log_in(name) for name in USERS]

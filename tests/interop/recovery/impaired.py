@@ -6,7 +6,7 @@ import functools
 from driver import machines, page, servers
 
 from . import placement
-from .deployment import CONFIG, GATEWAYS, Deployment
+from .deployment import CONFIG, GATEWAYS, GuideDeployment
 from .trial import Scenario, Trial
 
 UPLINK_PORT, PEER_PORT, LISTENER_PORT = 5347, 7371, 8888
@@ -28,7 +28,7 @@ commonName = supplied
 """
 
 
-class OwnCaDeployment(Deployment):
+class OwnCaDeployment(GuideDeployment):
     """Each node has a certificate file for its peer port and one for its listener, named after the port."""
 
     async def encrypt(self) -> None:
@@ -62,7 +62,7 @@ def reset_connections(trial: Trial, node: str, *ports: int) -> None:
     assert "SOCK_DESTROY" not in closed, closed
 
 
-async def is_reported(deployment: Deployment, node: str, *words: str) -> None:
+async def is_reported(deployment: GuideDeployment, node: str, *words: str) -> None:
     log = deployment.nodes[node].log.read_text().lower()
     assert any(word in log for word in words), f"its log has none of {words}"
     for name in placement.others(node):

@@ -2,12 +2,12 @@
 
 import random
 
-from comparison.endpoints import eventually
 from driver import page
+from driver.endpoints import eventually
 from driver.report import expect
 from replication.connectors import ENVIRONMENT_FILE
 
-from .deployment import DOMAIN, GATEWAYS, NODES, Deployment
+from .deployment import DOMAIN, GATEWAYS, NODES, GuideDeployment
 from .trial import Trial
 
 
@@ -15,7 +15,7 @@ def others(*nodes: str) -> list[str]:
     return [name for name in NODES if name not in nodes]
 
 
-async def uplink_holder(deployment: Deployment, other_than: str | None = None) -> str:
+async def uplink_holder(deployment: GuideDeployment, other_than: str | None = None) -> str:
     async def find() -> str:
         streams = (await deployment.query("switchyard s2s status", others(other_than or "")[0]))["streams"]
         holders = [it["node"] for it in streams if (it["direction"], it["state"]) == ("uplink", "open")]
@@ -24,7 +24,7 @@ async def uplink_holder(deployment: Deployment, other_than: str | None = None) -
     return await eventually(find)
 
 
-async def arrange(deployment: Deployment, together: bool = False) -> dict[str, str]:
+async def arrange(deployment: GuideDeployment, together: bool = False) -> dict[str, str]:
     """Drains nodes until the leader holds the uplink, or does not. The `follower` has neither role."""
     for _ in range(30):
         holder, leader = await uplink_holder(deployment), await eventually(deployment.leader)
@@ -38,7 +38,7 @@ async def arrange(deployment: Deployment, together: bool = False) -> dict[str, s
     raise AssertionError("cannot arrange the leader and the uplink")
 
 
-def prefer(deployment: Deployment, first: str) -> None:
+def prefer(deployment: GuideDeployment, first: str) -> None:
     """Puts a node first in the connectors' lists."""
     printed, wanted = (",".join(f"{name}.internal:8888" for name in it) for it in (NODES, [first, *others(first)]))
     for machine in GATEWAYS:

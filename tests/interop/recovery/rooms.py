@@ -6,9 +6,9 @@ import os
 import shutil
 import signal
 
-from comparison.endpoints import Client, body, condition
 from comparison.rooms import codes, join, say
 from driver import page
+from driver.endpoints import Client, body, condition
 from driver.report import expect
 from replication import rooms
 from replication.deployment import SECRET
@@ -33,7 +33,7 @@ async def start(trial: Trial, locks: bool) -> list[Client]:
             domain=DOMAIN, address="127.0.0.1", port=CONNECTOR_PORT, secret=SECRET, home=home, node=machine)
         # Debian's configuration lacks this element, so a new room is locked until its owner configures it.
         (home / "muc.xml").write_text(page.changed(config, {"<defaults/>": ""}) if locks else config)
-        deployment.start_connector(machine, ["/usr/sbin/mu-conference", "-c", f"{home}/muc.xml"])
+        deployment.start_gateway(machine, ["/usr/sbin/mu-conference", "-c", f"{home}/muc.xml"])
         await deployment.instances(DOMAIN, *roles)
     return [await deployment.log_in(name) for name in USERS]
 

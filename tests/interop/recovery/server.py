@@ -5,9 +5,9 @@ import functools
 import sys
 import time
 
-from comparison.endpoints import Client, condition
 from driver import machines, page
 from driver.biboumi import INFO
+from driver.endpoints import Client, condition
 from replication import connectors
 from replication.deployment import SECRET
 
@@ -74,7 +74,7 @@ async def early_gateway(trial: Trial) -> None:
     await trial.start_nodes()
     trial.note("the connectors start 40 s before Prosody")
     for machine in GATEWAYS:
-        trial.deployment.start_connector(machine)
+        trial.deployment.start_gateway(machine)
     await asyncio.sleep(40)
     await check_gateway_serves(trial)
 

@@ -5,14 +5,14 @@ import functools
 import signal
 import ssl
 
-from comparison.endpoints import Endpoint, eventually
 from driver import machines
+from driver.endpoints import Endpoint, eventually
 from driver.report import PATIENCE, expect
 from replication.deployment import HOST
 
 from . import placement
 from .chat import wait_until_none
-from .deployment import DOMAIN, GATEWAY_UNIT, PROSODY, WORKSTATION, Deployment
+from .deployment import DOMAIN, GATEWAY_UNIT, PROSODY, WORKSTATION, GuideDeployment
 from .trial import Scenario, Trial, within
 
 # The connectors try it second.
@@ -20,7 +20,7 @@ STALE = "node2"
 SHARED_SECRET = "the secret of all other teams"
 
 
-class LateDeployment(Deployment):
+class LateDeployment(GuideDeployment):
     """The nodes start before the gateway is declared."""
 
     async def declare_gateway(self) -> None:
@@ -33,7 +33,7 @@ class LateDeployment(Deployment):
         await placement.uplink_holder(self)
 
 
-async def difference_is_reported(deployment: Deployment, node: str) -> None:
+async def difference_is_reported(deployment: GuideDeployment, node: str) -> None:
     async def check() -> None:
         for name in placement.others(node):
             status = await deployment.status(name)

@@ -7,13 +7,13 @@ import signal
 import time
 from collections.abc import Iterable
 
-from comparison.endpoints import eventually
 from driver.disks import Disk
+from driver.endpoints import eventually
 from driver.report import PATIENCE, expect
 
 from . import placement
 from .chat import wait_until_none
-from .deployment import DOMAIN, GATEWAY_UNIT, NODES, Deployment
+from .deployment import DOMAIN, GATEWAY_UNIT, NODES, GuideDeployment
 from .trial import Scenario, Trial
 
 # Past the end of the node's lease, the command's lease and `hold`.
@@ -21,7 +21,7 @@ LONG_SECONDS = 40
 BRIEF_SECONDS = 4
 
 
-class StallingDeployment(Deployment):
+class StallingDeployment(GuideDeployment):
     @functools.cached_property
     def disks(self) -> dict[str, Disk]:
         return {name: Disk() for name in NODES}
@@ -36,11 +36,11 @@ class StallingDeployment(Deployment):
         await self.instances(DOMAIN, "active")
         for name in names:
             self.disks[name].stall()
-        self.start_connector("gateway2")
+        self.start_gateway("gateway2")
         await wait_until_none(lambda: [] if any(self.disks[it].is_blocking for it in names) else names, "never sync")
 
 
-async def names_disk(deployment: Deployment, node: str) -> None:
+async def names_disk(deployment: GuideDeployment, node: str) -> None:
     code, reasons = await deployment.get(node, "/readyz")
     assert code == 503 and "disk" in reasons, f"/readyz: {code} {reasons}"
     assert re.search(r"(WARN|ERROR).*\b[Dd]isk\b", deployment.nodes[node].log.read_text()), "its log does not"
@@ -48,7 +48,7 @@ async def names_disk(deployment: Deployment, node: str) -> None:
     assert "disk" in status, f"its status does not: {status}"
 
 
-async def holds_nothing(deployment: Deployment, node: str) -> None:
+async def holds_nothing(deployment: GuideDeployment, node: str) -> None:
     async def check() -> None:
         for other in placement.others(node):
             rows = await deployment.rows(DOMAIN, other)
@@ -59,16 +59,12 @@ async def holds_nothing(deployment: Deployment, node: str) -> None:
     await eventually(check)
 
 
-async def stops(deployment: Deployment, node: str) -> str:
-    began, process = time.monotonic(), deployment.nodes[node].process
-    process.send_signal(signal.SIGTERM)
-    try:
-        await wait_until_none(lambda: [node] if process.poll() is None else [], "still runs", PATIENCE)
-    finally:
-        process.kill()
-        process.wait()
-    assert process.returncode in (0, 1), f"it ended with {process.returncode}"
-    return f"{time.monotonic() - began:.1f} s, exit code {process.returncode}"
+async def stops(deployment: GuideDeployment, node: str) -> str:
+    began = time.monotonic()
+    [status] = await deployment.stop(deployment.nodes[node], seconds=PATIENCE)
+    measured = f"{time.monotonic() - began:.1f} s, exit code {status}"
+    assert status in (0, 1), measured
+    return measured
 
 
 async def long_stall(trial: Trial, role: str, connectors_on: str, together: bool = False, stop: bool = False) -> None:

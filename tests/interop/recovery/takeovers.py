@@ -3,14 +3,15 @@
 import asyncio
 import signal
 
-from comparison.endpoints import body, condition, eventually
 from comparison.rooms import codes, join
 from driver import irc, page
+from driver.endpoints import body, condition, eventually
+from driver.ledger import MAY_BOUNCE, Ledger
 from driver.report import expect
 from replication.deployment import SECRET
 
 from .chat import wait_until_none
-from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, IRC, PROSODY, Deployment
+from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, IRC, PROSODY, GuideDeployment
 from .trial import Scenario, Trial, within
 
 LISTENER_KEYS = """port = 8888
@@ -24,7 +25,7 @@ rejoin = true
 UPLINK = f'[[uplink]]\nserver = "{PROSODY}:5347"\ndomains = ["{DOMAIN}"]\npassword = "{SECRET}"\nrequired = true\n'
 
 
-class UndeclaredDeployment(Deployment):
+class UndeclaredDeployment(GuideDeployment):
     """The gateway has its listener's secret and settings, so its connection outlasts a change of that secret."""
 
     async def declare_gateway(self) -> None:
@@ -47,7 +48,7 @@ async def power_loss(trial: Trial) -> None:
     running = deployment.biboumis()
     trial.note("gateway1 boots")
     deployment.machines["gateway1"].power_on()
-    deployment.start_connector("gateway1")
+    deployment.start_gateway("gateway1")
 
     async def returns() -> None:
         await deployment.instances(DOMAIN, "active", "standby")
@@ -135,23 +136,27 @@ async def private_messages(trial: Trial) -> None:
     deployment, person = trial.deployment, irc.User("person")
     await trial.start()
     await person.join(deployment.ircd)
-    client, sent, heard = trial.chat.members[0].client, [], []
+    client, ledger = trial.chat.members[0].client, Ledger()
 
     async def listen() -> None:
         while True:
-            heard.append((await person.expect(" PRIVMSG person :(.*)"))[1])
+            ledger.receive((await person.expect(" PRIVMSG person :(.*)"))[1], person.nick)
+
+    async def account() -> str:
+        for stanza in filter(condition, client.received):
+            ledger.bounce(stanza.get("id"), client.jid, condition(stanza))
+        return str(ledger.check(ledger.messages.values(), MAY_BOUNCE))
     listening = asyncio.create_task(listen())
     trial.note("gateway1 loses power")
     deployment.machines["gateway1"].power_off()
     for text in (f"private{number}" for number in range(30)):
-        sent.append(client.post("message", f"person%{IRC}@{DOMAIN}", f"<body>{text}</body>", type="chat", id=text))
+        ledger.send(text, client.jid, [person.nick])
+        client.post("message", f"person%{IRC}@{DOMAIN}", f"<body>{text}</body>", type="chat", id=text)
         await asyncio.sleep(1)
-    await trial.check("each has arrived or bounced", wait_until_none(
-        lambda: [text for text in sent if text not in heard and not any(map(condition, client.by_id.get(text, [])))],
-        "have vanished", 210))
+    await trial.check("each has arrived or bounced", eventually(account, 210))
     listening.cancel()
     deployment.machines["gateway1"].power_on()
-    deployment.start_connector("gateway1")
+    deployment.start_gateway("gateway1")
 
 
 async def channel_key(trial: Trial) -> None:

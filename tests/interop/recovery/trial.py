@@ -8,16 +8,16 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from comparison.endpoints import eventually
+from driver.endpoints import eventually
 from driver.report import Report, expect
 
 from .chat import Chat
-from .deployment import DOMAIN, Deployment
+from .deployment import DOMAIN, GuideDeployment
 from .silence import LIMIT
 from .verdict import Monitor
 
 Scenario = Callable[["Trial"], Awaitable[None]]
-Variant = TypeVar("Variant", bound=Deployment)
+Variant = TypeVar("Variant", bound=GuideDeployment)
 
 
 async def within(limit: float, since: float, step: Awaitable[object]) -> str:
@@ -31,7 +31,7 @@ async def within(limit: float, since: float, step: Awaitable[object]) -> str:
 class Trial:
     def __init__(self, name: str, directory: pathlib.Path, binary: str) -> None:
         self.name, self.report = name, Report()
-        self.deployment = Deployment(directory, binary)
+        self.deployment = GuideDeployment(directory, binary)
         self.chat = Chat(self.deployment)
 
     async def run(self, scenario: Scenario) -> None:
@@ -122,8 +122,7 @@ class Trial:
 
     def excuse_gap(self, seconds: float) -> None:
         """Forgets the messages of the first seconds of `check_service`, which the server wrote to a dead connection."""
-        for text in list(self.chat.sent)[:round(seconds) + 1]:
-            del self.chat.sent[text]
+        del self.chat.sent[:round(seconds) + 1]
 
     async def check_takeover(self) -> None:
         async def has_standby() -> None:

@@ -7,11 +7,11 @@ import math
 import time
 import xml.etree.ElementTree as ET
 
-from comparison.endpoints import Client, condition, eventually
 from driver.biboumi import INFO
+from driver.endpoints import Client, condition, eventually
 from replication.deployment import HOST
 
-from .deployment import DOMAIN, NODES, OBSERVER, PROSODY, QUERY_SECONDS, Deployment
+from .deployment import DOMAIN, NODES, OBSERVER, PROSODY, QUERY_SECONDS, GuideDeployment
 from .silence import LIMIT, RECOVERY, Sample, Traffic
 
 # Seconds between the samples of a node: while users get replies, and once they have had none for too long.
@@ -34,7 +34,7 @@ class Observer(Client):
 
 
 class Monitor:
-    def __init__(self, deployment: Deployment, in_rooms: Traffic) -> None:
+    def __init__(self, deployment: GuideDeployment, in_rooms: Traffic) -> None:
         self.deployment, self.in_rooms, self.queries = deployment, in_rooms, Traffic()
         self.samples: list[Sample] = []
         # When each node was seen running.

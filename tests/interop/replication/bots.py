@@ -3,8 +3,8 @@
 import asyncio
 
 from comparison.deployment import connected
-from comparison.endpoints import Endpoint, body, kind
 from driver import page
+from driver.endpoints import Endpoint, body, kind
 from driver.report import expect
 
 from .deployment import GUIDE, HOST, NODES, ZONES

@@ -5,6 +5,7 @@ import shlex
 
 import yaml
 from driver import page, servers
+from driver.report import expect
 from driver.units import Unit
 
 from .deployment import CONNECT, GUIDE, SCALE, TLS_PORT
@@ -68,8 +69,13 @@ def address(deployment, line):
 
 
 def spawn(deployment, name, line, *wrapper):
-    command = deployment.command(line.replace("127.0.0.1", address(deployment, line)[0]))
-    return deployment.spawn(f"{name}-connector", *wrapper, *command)
+    """The connector runs on the machine of its name, if there is one."""
+    name = f"{name}-connector"
+    _, subcommand, *arguments = deployment.command(line.replace("127.0.0.1", address(deployment, line)[0]))
+    expect(subcommand, "connect")
+    if machine := deployment.machines.get(name):
+        wrapper = machine.command("env", f"--chdir={deployment.directory}", *wrapper)
+    return deployment.start_connector(name, *arguments, wrapper=wrapper)
 
 
 def start(deployment, name, line):

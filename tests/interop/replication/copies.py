@@ -7,12 +7,13 @@ import signal
 import time
 from collections.abc import Awaitable, Callable
 
-from comparison.endpoints import eventually
 from driver import servers
+from driver.endpoints import eventually
+from driver.ledger import Ledger
 from driver.report import expect
 
-from .conversation import Conversation
-from .deployment import Deployment
+from .conversation import LOSSY, Conversation
+from .deployment import LoopbackDeployment
 
 Step = tuple[str, Callable[[], Awaitable[None]]]
 
@@ -20,10 +21,11 @@ Step = tuple[str, Callable[[], Awaitable[None]]]
 class Copies:
     """A subclass starts the connectors and has the users, who join their room once."""
 
-    def __init__(self, deployment: Deployment, route: str, domain: str) -> None:
+    def __init__(self, deployment: LoopbackDeployment, route: str, domain: str) -> None:
         self.deployment, self.route, self.domain = deployment, route, domain
         self.connectors: dict[int, servers.Program] = {}
         self.active = 0
+        self.ledger = Ledger()
 
     def start(self, copy: int) -> servers.Program:
         raise NotImplementedError
@@ -48,7 +50,7 @@ class Copies:
 
     async def chat(self) -> None:
         [conversation] = self.conversations()
-        await conversation.finish(lossless=True)
+        await conversation.finish()
 
     async def add_standby(self) -> None:
         [oldest] = await self.deployment.instances(self.domain, "active")
@@ -63,10 +65,7 @@ class Copies:
         os.kill(self.pids(copy)[-1], signal.SIGSTOP)
 
     async def deploy(self, copy: int) -> None:
-        connector = self.connectors[copy]
-        self.deployment.killed.append(connector)
-        connector.process.terminate()
-        expect(await asyncio.to_thread(connector.process.wait), 0)
+        expect(await self.deployment.stop(self.connectors[copy]), [0])
         self.connectors[copy] = self.start(copy)
 
     async def fail_over(self, event: Callable[[int], Awaitable[None]]) -> None:
@@ -88,7 +87,7 @@ class Copies:
               f"and everyone was heard after {time.monotonic() - began:.1f} s", flush=True)
         await happening
         # This also finds repeated messages, and occupants who have left.
-        await conversation.finish(lossless=False)
+        await conversation.finish(LOSSY)
         self.active = new
         expect((await self.deployment.instances(self.domain, "active", "standby"))[0], standby)
         await self.chat()

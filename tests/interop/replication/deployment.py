@@ -1,17 +1,14 @@
 """DNS, Prosody, ngircd, PostgreSQL and three nodes, configured from the cluster, gateway and replica guides."""
 
-import asyncio
-import json
 import os
 import pathlib
-import shlex
 import shutil
 import subprocess
-import sys
 import time
 
-from comparison.endpoints import Client, eventually
 from driver import irc, page, servers
+from driver.endpoints import Client, eventually
+from driver.launcher import Launcher
 from driver.report import expect
 
 DEBIAN = [
@@ -92,37 +89,10 @@ def dns_records():
     return records
 
 
-class Deployment:
-    scaled = ("bot", "rooms")
-
-    def __init__(self, directory, binary):
-        self.directory, self.binary = directory, binary
-        self.programs, self.killed, self.nodes, self.ircds = [], [], {}, {}
-
-    def spawn(self, name, *command, **options):
-        log = self.directory / f"{name}.log"
-        self.programs.append(servers.Program(name, command, log, cwd=self.directory, **options))
-        return self.programs[-1]
-
-    def kill(self, program):
-        self.killed.append(program)
-        program.process.kill()
-        program.process.wait()
-
-    async def none_exited(self):
-        expect([it.name for it in self.programs
-                if it.process.poll() is not None and it not in self.killed and it.name not in NODES], [])
-
-    def command(self, line):
-        """The arguments of a `switchyard` command line."""
-        program, *arguments = shlex.split(line.replace("\\\n", ""))
-        expect(program, "switchyard")
-        return [self.binary, *arguments]
-
-    def write(self, name, text):
-        path = self.directory / name
-        path.write_text(text)
-        return path
+class LoopbackDeployment(Launcher):
+    def __init__(self, directory, binary, scaled=("bot", "rooms")):
+        super().__init__(directory, binary, NODES)
+        self.scaled, self.ircds = scaled, {}
 
     async def start(self):
         authority = servers.Authority(self.directory)
@@ -151,6 +121,9 @@ class Deployment:
         data.mkdir()
         shutil.chown(data, "postgres")
         servers.run(tools / "initdb", "--no-sync", "--auth=trust", "-U", "biboumi", data, user="postgres", cwd=data)
+        # `soak` runs the gateways on machines in this network.
+        with (data / "pg_hba.conf").open("a") as rules:
+            print("host all all 10.0.0.0/24 trust", file=rules)
         options = ["-F", "-D", data, "-k", data, "-h", DATABASE]
         server = self.spawn("postgresql", tools / "postgres", *options, user="postgres")
         while subprocess.call([tools / "pg_isready", "-q", "-h", DATABASE, "-U", "biboumi", "-d", "postgres"]) != 0:
@@ -171,8 +144,7 @@ class Deployment:
         """Starts the nodes that are not running, and waits until the cluster is healthy."""
         for name in NODES.keys() - self.live_nodes():
             config = self.write(f"{name}.toml", node_config(NODES[name], self.scaled))
-            environment = os.environ | {"HOSTNAME": name}
-            self.nodes[name] = self.spawn(name, self.binary, "serve", "--config", config, env=environment)
+            self.start_node(name, config, env=os.environ | {"HOSTNAME": name})
 
         async def healthy():
             for name, address in NODES.items():
@@ -195,53 +167,8 @@ class Deployment:
             await self.run(f"switchyard cluster undrain {name} --api {NODES[target]}:7381")
         await self.start_nodes()
 
-    async def run(self, line):
-        """Runs a `switchyard` command line and returns its output."""
-        done = await asyncio.to_thread(subprocess.run, self.command(line), capture_output=True, text=True)
-        assert done.returncode == 0, f"{line}: {done.stderr}{done.stdout}"
-        return done.stdout
-
-    async def query(self, line, node=None):
-        return json.loads(await self.run(f"{line} --json --api {NODES[node or self.live_nodes()[0]]}:7381"))
-
-    def live_nodes(self):
-        return [name for name, node in self.nodes.items() if node.process.poll() is None]
-
-    async def leader(self):
-        return (await self.query("switchyard cluster status"))["leader"]
-
-    async def uplinks(self):
-        """The node of each open uplink, by domain."""
-        streams = (await self.query("switchyard s2s status"))["streams"]
-        return {it["own"]: it["node"] for it in streams if (it["direction"], it["state"]) == ("uplink", "open")}
-
-    async def rows(self, domain, node=None):
-        return (await self.query(f"switchyard components --domain {domain}", node))["components"]
-
-    async def instances(self, domain, *roles):
-        """Waits until every live node lists the same instances on live nodes, with these roles. Sorted by role."""
-        async def check():
-            views = []
-            for node in self.live_nodes():
-                rows = await self.rows(domain, node)
-                views.append(sorted((row["role"], row["instance"], row["node"]) for row in rows))
-                expect(tuple(role for role, _, _ in views[-1]), roles)
-                expect(views[-1], views[0])
-                expect({row["node"] for row in rows} - set(self.live_nodes()), set())
-            return [instance for _, instance, _ in views[0]]
-        return await eventually(check)
-
     async def users(self, count=None):
         clients = [Client(HOST) for _ in USERS[:count]]
         for client, name in zip(clients, USERS):
             await client.log_in(PROSODY, name)
         return clients
-
-    def show_logs(self):
-        for program in {it.log: it for it in self.programs}.values():
-            print(f"--- the end of the log of {program.name}\n{servers.tail(program.log, 20)}", file=sys.stderr)
-
-    def stop(self):
-        for program in reversed(self.programs):
-            program.process.kill()
-            program.process.wait()

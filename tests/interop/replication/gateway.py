@@ -1,12 +1,13 @@
 """Two copies of biboumi, with three users in an IRC channel."""
 
-from comparison.endpoints import IDS
 from comparison.rooms import join
 from driver import irc, page
+from driver.endpoints import IDS
+from driver.occupants import IrcUser, Occupant
 from driver.report import expect
 
 from . import connectors
-from .conversation import Conversation, IrcUser, Occupant
+from .conversation import Conversation
 from .copies import Copies
 from .deployment import ZONES, direct_biboumi
 
@@ -21,7 +22,7 @@ class Gateway(Copies):
         super().__init__(deployment, route, f"irc.{ZONES[route]}")
         self.ircd = deployment.ircds[route]
         self.room = f"{irc.CHANNEL}%{self.ircd.address}@{self.domain}"
-        self.witness = IrcUser("witness")
+        self.witness = IrcUser(self.ledger, "witness")
         self.shares_database = route == "s2s"
         self.occupants, self.first_messages = [], set()
 
@@ -37,7 +38,7 @@ class Gateway(Copies):
 
     def conversations(self):
         # biboumi sends each user's messages to IRC at one per second, after a burst of ten.
-        return [Conversation([*self.occupants, self.witness], 0.1)]
+        return [Conversation(self.ledger, [*self.occupants, self.witness], 0.1)]
 
     def start(self, copy):
         name, line = f"{self.domain}-{copy}", CONNECTORS[self.route][copy]()
@@ -60,9 +61,9 @@ class Gateway(Copies):
         await self.add(0, "active")
         for user in users:
             assert await join(user, self.room, next(IDS)), f"{user.jid} cannot join"
-        self.occupants = [Occupant(user, self.room) for user in users]
+        self.occupants = [Occupant(self.ledger, user, self.room) for user in users]
         await self.chat()
-        self.first_messages = set(self.witness.heard)
+        self.first_messages = set(self.ledger.heard[self.witness])
 
     async def read_history(self):
         """Asks for the oldest archived message."""

@@ -5,12 +5,13 @@ import pathlib
 import shlex
 import sys
 
-from comparison.endpoints import eventually
 from comparison.rooms import join
+from driver.endpoints import eventually
+from driver.occupants import Occupant
 from driver.report import expect
 
 from . import connectors
-from .conversation import Conversation, Occupant
+from .conversation import Conversation
 from .copies import Copies
 from .deployment import HOST, SECRET, ZONES
 
@@ -31,7 +32,7 @@ class Groups(Copies):
         ]
 
     def conversations(self):
-        return [Conversation(self.occupants, 0.5)]
+        return [Conversation(self.ledger, self.occupants, 0.5)]
 
     def start(self, copy):
         line = CONNECTORS[copy]()
@@ -56,5 +57,5 @@ class Groups(Copies):
             result = await user.expect_id("its registration", user.post("iq", self.domain, REGISTRATION, type="set"))
             expect(result.get("type"), "result")
             await eventually(joined)
-        self.occupants = [Occupant(user, self.room) for user in users]
+        self.occupants = [Occupant(self.ledger, user, self.room) for user in users]
         await self.chat()

@@ -3,13 +3,15 @@
 import asyncio
 import collections
 
-from comparison.endpoints import eventually
+from driver.endpoints import eventually
+from driver.ledger import STRICT, Exemptions
 from driver.report import PATIENCE, expect
 
+from .conversation import LOSSY
 from .deployment import NODES
 
 # Prosody bounces what it wrote to an s2s stream after a stopping node's last acknowledgement.
-ALLOWED_BOUNCES = {"uplink": None, "s2s": "recipient-unavailable"}
+LOSSLESS = {"uplink": STRICT, "s2s": Exemptions(bounce=lambda message: message.bounce == "recipient-unavailable")}
 
 
 class Outages:
@@ -38,20 +40,22 @@ class Outages:
             await event()
 
         async def verify(gateway):
-            allowed = ALLOWED_BOUNCES[gateway.route]
-            counts = await asyncio.gather(*(it.finish(lossless, allowed) for it in conversations[gateway]))
-            sent, incomplete = map(sum, zip(*counts))
-            print(f"   {gateway.domain}: {sent - incomplete} of {sent} messages reached everyone", flush=True)
+            exemptions = LOSSLESS[gateway.route] if lossless else LOSSY
+            for tally in await asyncio.gather(*(each.finish(exemptions) for each in conversations[gateway])):
+                print(f"   {gateway.domain}: {tally}", flush=True)
             roles = [role for role, _ in before[gateway]]
             expect(list(zip(roles, await self.deployment.instances(gateway.domain, *roles))), before[gateway])
 
         if not await self.report.check("cluster", what, happen(), 6 * PATIENCE):
             return
-        outcome = "no message is lost or duplicated" if lossless else "everyone still reads and writes"
+        outcome = "no message is lost, duplicated or reordered" if lossless else "everyone still reads and writes"
         await asyncio.gather(*(
             self.report.check(gateway.domain, f"{outcome}, and the instances stay", verify(gateway), 4 * PATIENCE)
             for gateway in self.gateways))
-        await self.report.check("cluster", "no gateway or connector has exited", self.deployment.none_exited())
+        await self.report.check("cluster", "no program has exited by itself", self.none_exited())
+
+    async def none_exited(self):
+        expect([program.name for program in self.deployment.exited()], [])
 
     async def identities(self, gateway):
         return sorted((row["role"], row["instance"]) for row in await self.deployment.rows(gateway.domain))
@@ -70,9 +74,7 @@ class Outages:
 
     async def restart_all(self):
         for name in NODES:
-            process = self.deployment.nodes[name].process
-            process.terminate()
-            expect(await asyncio.to_thread(process.wait), 0)
+            expect(await self.deployment.stop(self.deployment.nodes[name]), [0])
             await self.deployment.start_nodes()
 
     async def gather_on_leader(self):

@@ -1,12 +1,14 @@
 """Two copies of jabber-muc under `recipient`, each behind a connector."""
 
 from comparison.deployment import connected
-from comparison.endpoints import body, eventually
 from comparison.rooms import codes, join, say
+from driver.endpoints import body, eventually
+from driver.ledger import Ledger
+from driver.occupants import Occupant
 from driver.report import expect
 
 from . import connectors
-from .conversation import Conversation, Occupant
+from .conversation import Conversation
 from .deployment import NODES, OBSERVERS, SECRET, ZONES
 
 PORT = 8888
@@ -38,7 +40,8 @@ class Rooms:
     def conversations(self):
         """One busy room on each copy."""
         rooms = {host: room for room, host in self.hosts.items()}.values()
-        return [Conversation([Occupant(user, room) for user in self.users], 0.2) for room in rooms]
+        ledger = Ledger()
+        return [Conversation(ledger, [Occupant(ledger, user, room) for user in self.users], 0.2) for room in rooms]
 
     def start(self, node):
         home = self.deployment.directory / f"{self.domain}-{node}"

@@ -1,10 +1,12 @@
-"""Every message and fault of a soak run, and whether the manual allows what became of each message. No I/O."""
+"""The flows and faults of a soak run, and what the manual lets each fault do to a message. No I/O."""
 
 import collections
 import dataclasses
 import enum
 import math
 from collections.abc import Iterator
+
+from driver.ledger import Exemptions, Ledger, Message, Tally
 
 # How long before a fault a message can have been sent and still be under way, on a loaded machine.
 IN_FLIGHT = 5.0
@@ -24,6 +26,9 @@ class Place(enum.Enum):
 class Member:
     name: str
     place: Place
+
+    def __str__(self) -> str:
+        return self.name
 
 
 @dataclasses.dataclass(frozen=True)
@@ -65,28 +70,12 @@ class Fault:
         return True
 
 
-@dataclasses.dataclass
-class Message:
-    text: str
-    flow: Flow
-    sender: Member
-    sent: float
-    receivers: set[Member] = dataclasses.field(default_factory=set)
-    bounce: str | None = None
-
-
-@dataclasses.dataclass(frozen=True)
-class Failure:
-    kind: str
-    detail: str
-
-
 def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | None:
     """The case of docs/guides/high-availability.md or replicas.md that lets `receiver` miss it without an error."""
     flow, sender = message.flow, message.sender
     was_under_way = message.sent <= fault.exited + NOTICE
     # Somebody has it, or it never was a stanza: the loss is on the way from the room to an occupant.
-    has_reached_room = flow.is_room and (bool(message.receivers) or sender.place is Place.IRC)
+    has_reached_room = flow.is_room and (bool(message.reached) or sender.place is Place.IRC)
     # With an IRC user in the room, a message that only went missing on the way back still has a receiver.
     may_be_broadcast = has_reached_room or (flow.is_room and all(it.place is Place.SERVER for it in flow.members))
     if fault.kind == "node" and fault.is_kill:
@@ -123,44 +112,35 @@ def explains_bounce(message: Message, fault: Fault) -> bool:
     return True
 
 
-class Ledger:
+def explains_reordering(message: Message, fault: Fault) -> bool:
+    """Contract D2 orders the stanzas of one connection, which a fault can replace. C4 covers a connector's move."""
+    return fault.is_kill or message.flow.route is not None
+
+
+class History(Ledger):
+    """A ledger whose exemptions follow from the faults around each message."""
+
     def __init__(self) -> None:
-        self.messages: dict[str, Message] = {}
+        super().__init__()
         self.unjudged: collections.deque[Message] = collections.deque()
         self.faults: list[Fault] = []
-        self.failures: list[Failure] = []
-        # When the newest message that got from one member to another was sent.
-        self.latest: dict[tuple[Flow, Member, Member], float] = {}
-        self.outcomes: collections.Counter[str] = collections.Counter()
-        self.bounces: collections.Counter[str] = collections.Counter()
-        self.documented: collections.Counter[str] = collections.Counter()
+        self.tally = Tally()
 
-    def fail(self, kind: str, detail: str) -> None:
-        self.failures.append(Failure(kind, detail))
-
-    def send(self, flow: Flow, sender: Member, now: float) -> str:
-        """Returns the text, which is also the stanza's id."""
-        message = Message(f"soak-{len(self.messages)}", flow, sender, now)
-        self.messages[message.text] = message
+    def number(self, flow: Flow, sender: Member, now: float) -> str:
+        """Records a new message. Returns its text, which is also the stanza's id."""
+        message = self.send(f"soak-{len(self.messages)}", sender, flow.receivers(sender), flow, now)
         self.unjudged.append(message)
         return message.text
 
     def receive(self, text: str, receiver: Member) -> None:
-        if message := self.messages.get(text):
-            if receiver in message.receivers:
-                self.fail("duplicate", f"{receiver.name} again received {self.describe(message)}")
-            message.receivers.add(receiver)
-            pair = (message.flow, message.sender, receiver)
-            self.latest[pair] = max(message.sent, self.latest.get(pair, -math.inf))
-
-    def bounce(self, text: str, receiver: Member, condition: str) -> None:
-        if (message := self.messages.get(text)) and message.sender == receiver:
-            message.bounce = condition
+        """Ignores the gateways' own notices, which they repeat after each restart."""
+        if text in self.messages:
+            super().receive(text, receiver)
 
     def silent_pairs(self, flow: Flow, since: float) -> list[str]:
         """The senders and receivers between whom nothing has arrived that was sent after `since`."""
         return [f"{sender.name} to {receiver.name}" for sender in flow.members for receiver in flow.receivers(sender)
-                if self.latest.get((flow, sender, receiver), -math.inf) < since]
+                if not (newest := self.newest.get((flow, sender, receiver))) or newest.sent < since]
 
     def stranded(self, flows: list[Flow], since: float) -> list[Flow]:
         """Call this when the time for recovery is over. Records a failure for each flow that it returns."""
@@ -169,28 +149,20 @@ class Ledger:
             self.fail("stranded user", f"{flow.name}: nothing from {', '.join(self.silent_pairs(flow, since))}")
         return found
 
-    def judge(self, sent_before: float) -> None:
+    def judge_until(self, sent_before: float) -> None:
+        exemptions = Exemptions(self.may_bounce, self.reason_for_loss, self.may_be_late)
         while self.unjudged and self.unjudged[0].sent < sent_before:
-            message = self.unjudged.popleft()
-            self.outcomes[self.outcome(message)] += 1
+            self.failures += self.judge(self.unjudged.popleft(), exemptions, self.tally)
 
-    def outcome(self, message: Message) -> str:
-        faults = list(self.faults_around(message))
-        if message.bounce:
-            self.bounces[message.bounce] += 1
-            if not any(explains_bounce(message, fault) for fault in faults):
-                self.fail("unexplained bounce", f"{message.bounce} for {self.describe(message)}")
-            return "bounced"
-        missing = [it for it in message.flow.receivers(message.sender) if it not in message.receivers]
-        if not missing:
-            return "delivered"
-        cases = {it: next(filter(None, (documented_loss(message, it, fault) for fault in faults)), None)
-                 for it in missing}
-        if names := [it.name for it, case in cases.items() if case is None]:
-            self.fail("silent loss", f"{', '.join(names)} never received {self.describe(message)}")
-            return "lost silently"
-        self.documented[str(cases[missing[0]])] += 1
-        return "lost as documented"
+    def may_bounce(self, message: Message) -> bool:
+        return any(explains_bounce(message, fault) for fault in self.faults_around(message))
+
+    def reason_for_loss(self, message: Message, receiver: Member) -> str | None:
+        reasons = (documented_loss(message, receiver, fault) for fault in self.faults_around(message))
+        return next(filter(None, reasons), None)
+
+    def may_be_late(self, message: Message) -> bool:
+        return any(explains_reordering(message, fault) for fault in self.faults_around(message))
 
     def faults_around(self, message: Message) -> Iterator[Fault]:
         for fault in self.faults:

@@ -7,9 +7,9 @@ import itertools
 import xml.etree.ElementTree as ET
 from xml.sax.saxutils import quoteattr
 
-from driver.component import Component
-from driver.report import PATIENCE
-from driver.servers import PASSWORD
+from .component import Component
+from .report import PATIENCE
+from .servers import PASSWORD
 
 IDS = (f"id{number}" for number in itertools.count())
 # asyncio holds tasks weakly: without this list, the garbage collector would close idle connections at random.
@@ -36,9 +36,9 @@ def condition(stanza):
     return next((kind(child) for child in stanza.findall("{*}error/*") if kind(child) != "text"), None)
 
 
-async def eventually(check):
+async def eventually(check, seconds=PATIENCE):
     """Repeats an async function until it raises no AssertionError."""
-    deadline = asyncio.get_running_loop().time() + PATIENCE
+    deadline = asyncio.get_running_loop().time() + seconds
     while asyncio.get_running_loop().time() < deadline:
         with contextlib.suppress(AssertionError):
             return await check()
