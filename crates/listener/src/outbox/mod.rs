@@ -39,8 +39,7 @@ use tokio::sync::Notify;
 
 use self::fence::Fence;
 use crate::meter::{Backlog, Meter, Timestamp};
-use crate::settings::{AccessRule, Declaration, InstanceOptions, LiveConfig, OutboxLimits};
-use crate::xmpp::{Component, Domain};
+use crate::settings::{AccessRule, ConnectionSettings, InstanceOptions, LiveConfig, OutboxLimits};
 use crate::xmpp::{StreamCondition, StreamError};
 
 pub(crate) use account::{LARGE_BYTES, Loan};
@@ -68,13 +67,8 @@ pub(crate) use turns::Burst;
 pub struct Outbox {
     limits: OutboxLimits,
     account: Arc<OutboxAccount>,
-    /// The configuration of the listener that accepted the connection, if any.
-    listener: Option<Arc<LiveConfig>>,
-    /// The name under which the component is declared, if it is.
-    declared: Option<Domain>,
-    component: Option<Box<Component>>,
-    /// The last `rejoin` that [`Self::instance_options`] returned.
-    rejoined: AtomicBool,
+    /// `None` unless a listener accepted the connection.
+    settings: Option<Arc<ConnectionSettings>>,
     state: Mutex<OutboxState>,
     /// Written under the `state` lock, and read without it.
     congested: AtomicBool,
@@ -176,10 +170,7 @@ impl Outbox {
     pub fn within(limits: OutboxLimits, account: Arc<OutboxAccount>) -> Self {
         Self {
             limits,
-            listener: None,
-            declared: None,
-            component: None,
-            rejoined: AtomicBool::new(false),
+            settings: None,
             state: Mutex::new(OutboxState {
                 queue: VecDeque::new(),
                 bytes: 0,
@@ -217,50 +208,26 @@ impl Outbox {
     /// Creates the outbox of a component or server that has connected to `listener`.
     #[must_use]
     pub fn of_listener(listener: Arc<LiveConfig>, account: Arc<OutboxAccount>) -> Self {
-        let limits = listener.load().outbox;
-        let is_strict = listener.load().strict;
+        Self::of_connection(ConnectionSettings::of_listener(listener), account)
+    }
+
+    pub(crate) fn of_connection(
+        settings: Arc<ConnectionSettings>,
+        account: Arc<OutboxAccount>,
+    ) -> Self {
+        let limits = settings.fixed().outbox;
         Self {
-            is_strict,
-            listener: Some(listener),
+            is_strict: settings.fixed().strict,
+            settings: Some(settings),
             ..Self::within(limits, account)
         }
-    }
-
-    /// Makes the settings of the declaration `name` override those of the listener.
-    pub(crate) fn declared_as(mut self, component: &Component, name: Option<Domain>) -> Self {
-        self.component = Some(Box::new(component.clone()));
-        self.declared = name;
-        self
-    }
-
-    /// Whether a reload has added or removed its declaration, which resets the connection.
-    fn is_redeclared(&self) -> bool {
-        let both = self.listener.as_ref().zip(self.component.as_ref());
-        both.is_some_and(|(live, component)| live.settings_for(component).declared != self.declared)
-    }
-
-    fn declaration<T>(&self, read: impl FnOnce(&Declaration) -> T) -> Option<T> {
-        let name = self.declared.as_ref()?;
-        self.listener.as_ref()?.declarations().get(name).map(read)
-    }
-
-    /// Whether the JID `raw` is at a declared name other than that of its component.
-    pub(crate) fn is_reserved_for_another(&self, raw: &[u8]) -> bool {
-        self.listener.as_ref().is_some_and(|listener| {
-            let (declarations, config) = (listener.declarations(), listener.load());
-            declarations.is_reserved_for_another(raw, self.component.as_deref(), &config.hosts)
-        })
     }
 
     /// The current rule on who may send to the component (contract L2), or `None` if all may.
     /// Callers must apply it before they push, because the outbox does not inspect stanzas.
     #[must_use]
     pub fn access(&self) -> Option<Arc<AccessRule>> {
-        if let Some(own) = self.declaration(|it| it.access.clone()).flatten() {
-            return (!own.admits_all()).then_some(own);
-        }
-        let config = self.listener.as_ref()?.load();
-        (!config.access.admits_all()).then(|| Arc::clone(&config.access))
+        self.settings.as_ref()?.access()
     }
 
     /// Whether the component connected to a `strict` listener (contract G2).
@@ -272,30 +239,24 @@ impl Outbox {
     /// Whether the component may exchange stanzas with remote servers (contract F2).
     #[must_use]
     pub fn is_federated(&self) -> bool {
-        self.listener
-            .as_ref()
-            .is_none_or(|listener| listener.load().s2s)
+        self.settings
+            .as_deref()
+            .is_none_or(ConnectionSettings::is_federated)
     }
 
     /// See [`ListenerConfig::flood_rate`](crate::ListenerConfig::flood_rate).
     #[must_use]
     pub fn flood_rate(&self) -> Option<u64> {
-        self.listener.as_ref()?.load().flood_rate
+        self.settings.as_ref()?.flood_rate()
     }
 
-    /// The current options of its component's declaration or listener.
+    /// The options for the connection's instance. A reload does not change their `rejoin`.
     #[must_use]
     pub fn instance_options(&self) -> InstanceOptions {
-        let mut options = self
-            .declaration(|it| it.instances)
-            .or_else(|| Some(self.listener.as_ref()?.instance_options()))
-            .unwrap_or_default();
-        if options.rejoin != self.rejoined.load(Ordering::Relaxed) {
-            // Losing `rejoin` just before a reset would discard the joins that a successor needs.
-            options.rejoin = options.rejoin || self.is_redeclared();
-            self.rejoined.store(options.rejoin, Ordering::Relaxed);
-        }
-        options
+        self.settings
+            .as_deref()
+            .map(ConnectionSettings::instance_options)
+            .unwrap_or_default()
     }
 
     /// Records the node's ids for the connection and its stream. Later calls do not change them.

@@ -16,7 +16,9 @@ use super::slots::SlotPool;
 use super::sockets;
 use crate::guard::ConnectionLimiter;
 use crate::outbox::OutboxAccount;
-use crate::settings::{Declarations, InstanceOptions, ListenerConfig, LiveConfig};
+use crate::settings::{
+    Declarations, InstanceOptions, ListenerConfig, LiveConfig, SettingsSnapshot,
+};
 use crate::system::TcpListener;
 
 /// Default limit per listener on unauthenticated connections, and on authenticated servers.
@@ -284,11 +286,7 @@ impl ListenerHandle {
     ///
     /// When `config` has a different address. Nothing is changed then.
     pub fn reload(&self, config: ListenerConfig) -> Result<(), ReloadError> {
-        let bound = self.address();
-        if config.address != bound {
-            let wanted = config.address;
-            return Err(ReloadError { bound, wanted });
-        }
+        self.check_address(&config)?;
         self.config.replace(config);
         Ok(())
     }
@@ -298,10 +296,27 @@ impl ListenerHandle {
         self.config.set_instance_options(options);
     }
 
-    /// Replaces the declared components (contract L5).
+    /// Like [`Self::reload`], and replaces the options for instances and the declared components
+    /// (contract L5) in the same step.
     #[doc(hidden)]
-    pub fn set_declarations(&self, declarations: Arc<Declarations>) {
-        self.config.set_declarations(declarations);
+    pub fn reload_all(
+        &self,
+        config: ListenerConfig,
+        instances: InstanceOptions,
+        declarations: Arc<Declarations>,
+    ) -> Result<(), ReloadError> {
+        self.check_address(&config)?;
+        let snapshot = SettingsSnapshot::new(Arc::new(config), instances, declarations);
+        self.config.publish(snapshot);
+        Ok(())
+    }
+
+    fn check_address(&self, config: &ListenerConfig) -> Result<(), ReloadError> {
+        let (bound, wanted) = (self.address(), config.address);
+        match wanted == bound {
+            true => Ok(()),
+            false => Err(ReloadError { bound, wanted }),
+        }
     }
 
     /// Removes the listener, which must be serving. It stops accepting, and its connections

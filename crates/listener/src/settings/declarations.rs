@@ -25,6 +25,42 @@ pub struct Declaration {
     pub instances: InstanceOptions,
 }
 
+impl Declaration {
+    /// The default of [`Self::hold`]: long enough for a connector's lease to run out (contract C7).
+    pub const HOLD: Duration = Duration::from_secs(15);
+    const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// A declaration with the default for every other key.
+    #[must_use]
+    pub const fn new(secrets: SecretSet) -> Self {
+        Self {
+            secrets,
+            balance: Balance::Standby,
+            hold: Self::HOLD,
+            access: None,
+            instances: InstanceOptions {
+                ping_timeout: Some(Self::PING_TIMEOUT),
+                needs_replacement: true,
+                rejoin: true,
+            },
+        }
+    }
+
+    /// The component's settings on `listener`. No other code combines the two.
+    pub(super) fn applied_to(&self, listener: &ListenerConfig) -> ListenerConfig {
+        ListenerConfig {
+            secrets: Secrets::new(Some(self.secrets.clone()), BTreeMap::new()),
+            disconnect_revoked: true,
+            share: true,
+            conflict_scope: ConflictScope::Node,
+            balance: self.balance,
+            hold: self.hold,
+            access: Arc::clone(self.access.as_ref().unwrap_or(&listener.access)),
+            ..listener.clone()
+        }
+    }
+}
+
 /// All declared components of a node, by name.
 #[derive(Debug, Default)]
 pub struct Declarations {
@@ -32,14 +68,6 @@ pub struct Declarations {
     /// The names that most nodes declare differently, each with those of this node's secrets that
     /// remain valid for it (contract L6).
     overruled: BTreeMap<Domain, Vec<Secret>>,
-}
-
-/// The settings for one component on one listener.
-#[derive(Debug, Clone)]
-pub(crate) struct ComponentSettings {
-    pub(crate) config: Arc<ListenerConfig>,
-    /// The name of its declaration, if it has one.
-    pub(crate) declared: Option<Domain>,
 }
 
 impl FromIterator<(Domain, Declaration)> for Declarations {
@@ -89,40 +117,23 @@ impl Declarations {
         })
     }
 
-    pub(crate) fn get(&self, name: &Domain) -> Option<&Declaration> {
-        self.own.get(name)
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Domain, &Declaration)> {
+        self.own.iter()
     }
 
-    pub(super) fn secrets(&self) -> impl Iterator<Item = &SecretSet> {
-        self.own.values().map(|it| &it.secrets)
+    /// The name under which `component` is declared.
+    pub(super) fn name_of(&self, component: &Component, hosts: &[Domain]) -> Option<&Domain> {
+        let hosts = if component.is_subdomain { &[] } else { hosts };
+        self.owner(&component.domain, hosts)
     }
 
-    /// The settings for `component` on `listener`. A prefix that covers another component's name
-    /// has no secrets.
-    pub(crate) fn resolve(
-        &self,
-        component: &Component,
-        listener: &Arc<ListenerConfig>,
-    ) -> ComponentSettings {
-        let (name, hosts) = (&component.domain, &*listener.hosts);
-        let found = match component.is_subdomain {
-            true => self.own.get_key_value(name),
-            false => self.owner(name, hosts),
-        };
-        let covers_another = component.is_subdomain
+    /// Whether `component` is a prefix that stands for another declared name under some host.
+    pub(super) fn covers_another(&self, component: &Component, hosts: &[Domain]) -> bool {
+        let name = &component.domain;
+        component.is_subdomain
             && (hosts.iter().filter_map(|host| name.under(host)))
                 .filter_map(|domain| self.owner(&domain, hosts))
-                .any(|(owner, _)| owner != name);
-        let config = match found {
-            _ if covers_another => Arc::new(ListenerConfig {
-                secrets: Secrets::default(),
-                ..ListenerConfig::clone(listener)
-            }),
-            Some((_, declaration)) => Arc::new(declaration.applied_to(listener)),
-            None => Arc::clone(listener),
-        };
-        let declared = found.map(|(name, _)| name.clone());
-        ComponentSettings { config, declared }
+                .any(|owner| owner != name)
     }
 
     /// Whether the JID `raw` is at a reserved name other than that of `sender`.
@@ -146,9 +157,9 @@ impl Declarations {
         owner.is_some() && owner != sender.and_then(name_of)
     }
 
-    /// The declaration of `domain`, or of its prefix under a served host.
-    fn owner(&self, domain: &Domain, hosts: &[Domain]) -> Option<(&Domain, &Declaration)> {
-        names_of(domain, hosts).find_map(|name| self.own.get_key_value(name))
+    /// The declared name that is `domain`, or its prefix under a served host.
+    fn owner(&self, domain: &Domain, hosts: &[Domain]) -> Option<&Domain> {
+        names_of(domain, hosts).find_map(|name| Some(self.own.get_key_value(name)?.0))
     }
 
     /// The declared name that is most like the undeclared `name`.
@@ -156,7 +167,7 @@ impl Declarations {
         // The client is not authenticated, so its name must not decide how long this takes.
         let start: String = name.as_str().chars().take(64).collect();
         let names = self.own.keys().filter(|_| !self.own.contains_key(name));
-        names.min_by_key(|it| strsim::levenshtein(&start, it.as_str()))
+        names.min_by_key(|declared| strsim::levenshtein(&start, declared.as_str()))
     }
 }
 
@@ -169,72 +180,4 @@ fn names_of<'a>(domain: &'a Domain, hosts: &'a [Domain]) -> impl Iterator<Item =
             .strip_suffix('.')
     };
     std::iter::once(domain.as_str()).chain(hosts.iter().filter_map(prefix))
-}
-
-impl Declaration {
-    fn applied_to(&self, listener: &ListenerConfig) -> ListenerConfig {
-        ListenerConfig {
-            secrets: Secrets::new(Some(self.secrets.clone()), BTreeMap::new()),
-            disconnect_revoked: true,
-            share: true,
-            conflict_scope: ConflictScope::Node,
-            balance: self.balance,
-            hold: self.hold,
-            access: Arc::clone(self.access.as_ref().unwrap_or(&listener.access)),
-            ..listener.clone()
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The secret for `name`, which is a prefix if it ends with `.*`. Each declared name is its own
-    /// secret.
-    fn secret_for(name: &str, declared: &[&str]) -> String {
-        let domain = |name: &str| Domain::prepare(name).unwrap();
-        let declare = |name: &&str| Declaration {
-            secrets: SecretSet::new(Secret::new(name)),
-            balance: Balance::Standby,
-            hold: Duration::ZERO,
-            access: None,
-            instances: InstanceOptions::default(),
-        };
-        let declared = declared.iter().map(|it| (domain(it), declare(it)));
-        let mut listener = ListenerConfig::new("[::]:1".parse().unwrap(), Secret::new("shared"));
-        listener.hosts = ["example.org", "sub.example.org"].map(domain).into();
-        let component = Component {
-            domain: domain(name.trim_end_matches(".*")),
-            is_subdomain: name.ends_with(".*"),
-            hidden: false,
-        };
-        let found = Declarations::from_iter(declared).resolve(&component, &Arc::new(listener));
-        let secrets = found.config.secrets.shared().into_iter();
-        let secrets = secrets.flat_map(SecretSet::secrets);
-        secrets.map(Secret::expose).collect()
-    }
-
-    #[test]
-    fn contract_l5_no_form_of_a_declared_name_takes_another_secret() {
-        for (name, declared, expected) in [
-            ("irc.test", &["irc.test"][..], "irc.test"),
-            ("IRC.Test.", &["irc.test"], "irc.test"),
-            ("a.irc.test", &["irc.test"], "shared"),
-            ("irc.*", &["irc"], "irc"),
-            ("irc.example.org", &["irc"], "irc"),
-            ("irc.*", &["irc.example.org"], ""),
-            ("irc.*", &["irc", "irc.example.org"], ""),
-            (
-                "irc.example.org",
-                &["irc", "irc.example.org"],
-                "irc.example.org",
-            ),
-            ("x.sub.*", &["x"], ""),
-            ("x.*", &["x.sub"], ""),
-            ("bot.*", &["irc"], "shared"),
-        ] {
-            assert_eq!(secret_for(name, declared), expected, "{name} {declared:?}");
-        }
-    }
 }

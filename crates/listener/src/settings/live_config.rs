@@ -5,81 +5,48 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::watch;
 
-use super::declarations::{ComponentSettings, Declarations};
 use super::listener_config::{InstanceOptions, ListenerConfig};
-use super::secrets::SecretSet;
-use crate::guard::Secret;
-use crate::xmpp::Component;
+use super::snapshot::{ComponentSettings, SettingsSnapshot};
 
 /// The configuration of a running listener, replaced atomically and read without a lock.
-///
-/// A connection keeps the configuration that it was accepted with ([`Self::current`]). Settings
-/// that apply to open connections are read again through [`Self::load`] and [`Self::subscribe`].
 #[derive(Debug)]
 pub struct LiveConfig {
-    current: ArcSwap<ListenerConfig>,
-    instances: ArcSwap<InstanceOptions>,
-    declarations: ArcSwap<Declarations>,
+    snapshot: ArcSwap<SettingsSnapshot>,
     /// Signalled on every change.
     changes: watch::Sender<()>,
 }
 
 impl LiveConfig {
     pub(crate) fn new(config: ListenerConfig) -> Self {
+        let snapshot =
+            SettingsSnapshot::new(Arc::new(config), InstanceOptions::default(), Arc::default());
         Self {
-            current: ArcSwap::from_pointee(config),
-            instances: ArcSwap::default(),
-            declarations: ArcSwap::default(),
+            snapshot: ArcSwap::from_pointee(snapshot),
             changes: watch::Sender::default(),
         }
     }
 
-    /// An owned snapshot of the configuration.
-    #[must_use]
-    pub fn current(&self) -> Arc<ListenerConfig> {
-        self.current.load_full()
+    /// The settings of the latest reload. The guard must not be held across an `await`.
+    pub(crate) fn snapshot(&self) -> Guard<Arc<SettingsSnapshot>> {
+        self.snapshot.load()
     }
 
-    /// A short-lived snapshot. It is cheaper than [`Self::current`], but must not be held across an
-    /// `await`.
+    /// The listener's current configuration.
+    #[must_use]
+    pub fn current(&self) -> Arc<ListenerConfig> {
+        Arc::clone(&self.snapshot().listener.config)
+    }
+
+    /// Like [`Self::current`], as a guard.
     #[must_use]
     pub fn load(&self) -> Guard<Arc<ListenerConfig>> {
-        self.current.load()
+        Guard::from_inner(self.current())
     }
 
     /// The current options for instances.
     #[must_use]
     pub fn instance_options(&self) -> InstanceOptions {
-        **self.instances.load()
-    }
-
-    pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
-        self.instances.store(Arc::new(options));
-        self.changes.send_replace(());
-    }
-
-    pub(crate) fn declarations(&self) -> Guard<Arc<Declarations>> {
-        self.declarations.load()
-    }
-
-    pub(crate) fn set_declarations(&self, declarations: Arc<Declarations>) {
-        self.declarations.store(declarations);
-        self.changes.send_replace(());
-    }
-
-    /// The current settings for `component`.
-    pub(crate) fn settings_for(&self, component: &Component) -> ComponentSettings {
-        self.declarations().resolve(component, &self.load())
-    }
-
-    /// Every secret with which some name can authenticate.
-    pub(crate) fn all_secrets(&self) -> Vec<Secret> {
-        let (config, declarations) = (self.load(), self.declarations());
-        let sets = config.secrets.by_name().values();
-        let sets = sets
-            .chain(config.secrets.shared())
-            .chain(declarations.secrets());
-        sets.flat_map(SecretSet::secrets).cloned().collect()
+        self.snapshot().listener.instances
     }
 
     /// Subscribes to later changes.
@@ -88,9 +55,30 @@ impl LiveConfig {
         self.changes.subscribe()
     }
 
-    /// Replaces the configuration and notifies subscribers.
+    /// Replaces all settings, and notifies subscribers.
+    pub(crate) fn publish(&self, snapshot: SettingsSnapshot) {
+        self.snapshot.store(Arc::new(snapshot));
+        self.changes.send_replace(());
+    }
+
+    /// Replaces only the listener's configuration.
     pub(crate) fn replace(&self, config: ListenerConfig) {
-        self.current.store(Arc::new(config));
+        let config = Arc::new(config);
+        self.amend(|listener| listener.config = Arc::clone(&config));
+    }
+
+    /// Replaces only the listener's options for instances.
+    pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
+        self.amend(|listener| listener.instances = options);
+    }
+
+    fn amend(&self, change: impl Fn(&mut ComponentSettings)) {
+        self.snapshot.rcu(|old| {
+            let mut listener = old.listener.clone();
+            change(&mut listener);
+            let declarations = Arc::clone(&old.declarations);
+            SettingsSnapshot::new(listener.config, listener.instances, declarations)
+        });
         self.changes.send_replace(());
     }
 }

@@ -38,7 +38,7 @@ struct Pause<'a> {
 impl Shaper {
     /// Creates the shaper for a connection to `listener`.
     pub(crate) fn new(listener: Arc<LiveConfig>) -> Self {
-        let rate = listener.load().max_rate;
+        let rate = listener.snapshot().listener.config.max_rate;
         Self {
             listener: Some(listener),
             rate,
@@ -94,7 +94,7 @@ impl Shaper {
     /// Applies the currently configured rate, and keeps the debt in bytes.
     fn update_rate(&mut self) {
         let listener = self.listener.as_ref();
-        let rate = listener.and_then(|listener| listener.load().max_rate);
+        let rate = listener.and_then(|listener| listener.snapshot().listener.config.max_rate);
         if rate == self.rate {
             return;
         }

@@ -5,10 +5,9 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use switchyard_listener::internal::Declaration;
-use switchyard_listener::{Balance, Domain, InstanceOptions, ListenerConfig};
+use switchyard_listener::{Domain, InstanceOptions, ListenerConfig};
 use switchyard_registry::Setting;
 
 use super::listen::{
@@ -21,9 +20,6 @@ use super::parser::{
 use super::uplink::{UplinkChecks, UplinkSection, domain_with_spelling};
 use super::{ComponentListener, HostPort};
 
-/// Long enough for a connector's lease to run out (contract C7).
-pub(super) const DEFAULT_HOLD: Duration = Duration::from_secs(15);
-const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COPIES: u64 = 10_000;
 
 /// One `[[component]]` table.
@@ -116,10 +112,6 @@ impl DeclaredComponent {
             Ok((Arc::new(rules.rule(name)?), rules.describe(string(name)?)))
         });
         let (access, access_description) = access.unzip();
-        let mut instances = InstanceOptions::default();
-        (instances.ping_timeout, instances.rejoin) = (Some(DEFAULT_PING_TIMEOUT), true);
-        instances.needs_replacement = !section.has("ping_timeout");
-        INSTANCE_KEYS.read(section, &mut instances);
         let why = "a component's uplink is plain text: for TLS, omit server and write an [[uplink]]. \
                    For TLS towards the component, see [listen.component.tls]";
         section.reject_misplaced("tls", why);
@@ -131,11 +123,8 @@ impl DeclaredComponent {
         let mut component = Self {
             domain,
             declaration: Declaration {
-                secrets,
-                balance: Balance::Standby,
-                hold: DEFAULT_HOLD,
                 access,
-                instances,
+                ..Declaration::new(secrets)
             },
             copies: 1,
             has_written_copies: section.has("copies"),
@@ -143,6 +132,9 @@ impl DeclaredComponent {
             origin,
             access_description,
         };
+        let instances = &mut component.declaration.instances;
+        instances.needs_replacement = !section.has("ping_timeout");
+        INSTANCE_KEYS.read(section, instances);
         KEYS.read(section, &mut component);
         is_valid.then_some((component, spelling))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::internal::Declarations;
-use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
+use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle, ReloadError};
 use switchyard_registry::{DomainKey, Name};
 
 use super::node::WaitingLimits;
@@ -74,21 +74,21 @@ impl NodeConfig {
         })
     }
 
-    /// Gives each component listener among `handles` its instance options and the declared
-    /// components.
-    pub(crate) fn configure_listeners(
+    /// Gives the listener of `handle` all its settings in one step, if this configuration has it.
+    pub(crate) fn configure_listener(
         &self,
-        handles: &[ListenerHandle],
-        declarations: Declarations,
-    ) {
-        let declarations = Arc::new(declarations);
-        for handle in handles {
-            let mut listeners = self.listeners.iter();
-            if let Some(found) = listeners.find(|it| it.config.address == handle.address()) {
-                // First, so that a newly declared instance does not lose the listener's `rejoin`.
-                handle.set_declarations(Arc::clone(&declarations));
-                handle.set_instance_options(found.instances);
-            }
+        handle: &ListenerHandle,
+        declarations: &Arc<Declarations>,
+    ) -> Result<(), ReloadError> {
+        let is_own = |config: &ListenerConfig| config.address == handle.address();
+        let Some(config) = self.listener_configs().find(is_own) else {
+            return Ok(());
+        };
+        let mut listeners = self.listeners.iter();
+        match listeners.find(|listener| is_own(&listener.config)) {
+            Some(own) => handle.reload_all(config, own.instances, Arc::clone(declarations)),
+            // An s2s listener has no components.
+            None => handle.reload(config),
         }
     }
 

@@ -212,20 +212,8 @@ impl Reloader {
         self.domains.configure(new);
         for handle in self.ports.handles() {
             let address = handle.address();
-            match new
-                .listener_configs()
-                .find(|config| config.address == address)
-            {
-                Some(config) => {
-                    if let Err(error) = handle.reload(config) {
-                        tracing::error!(
-                            event = "listener_reload_failed",
-                            %error,
-                            "Listener not reloaded"
-                        );
-                    }
-                }
-                None => self.ports.remove(address).await,
+            if new.ports().all(|config| config.address != address) {
+                self.ports.remove(address).await;
             }
         }
         for listener in added {

@@ -83,8 +83,8 @@ pub(super) fn switch(
     }
 }
 
-/// Gives the listeners and the router the declared components of `config`, and corrects those
-/// whenever most nodes declare something else (contract L6).
+/// Gives the listeners their settings, and the router the declared components of `config`. Corrects
+/// both whenever most nodes declare something else (contract L6).
 pub(super) fn declare(
     config: &NodeConfig,
     switch: &Switch,
@@ -94,7 +94,16 @@ pub(super) fn declare(
     let (config, switch, listeners) = (config.clone(), switch.clone(), Vec::from_iter(listeners));
     declared.declare(config.votes(), move |rulings| {
         switch.expect(config.expected_under(rulings));
-        config.configure_listeners(&listeners, config.declarations(rulings));
+        let declarations = Arc::new(config.declarations(rulings));
+        for listener in &listeners {
+            if let Err(error) = config.configure_listener(listener, &declarations) {
+                tracing::error!(
+                    event = "listener_reload_failed",
+                    %error,
+                    "Listener not reloaded"
+                );
+            }
+        }
         if !rulings.is_empty() {
             tracing::warn!(
                 event = "config_overruled",

@@ -261,6 +261,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let (mut reader, mut session) = reader.map_handler(|handler| {
             let paused = ComponentHandler {
                 rule: handler.rule,
+                settings: handler.settings,
                 session: NoSession,
                 outbox: handler.outbox,
                 resumable: handler.resumable,
@@ -304,7 +305,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let reason = open.outbox.close_reason();
         // A component that closes its own stream may read the rest slowly (contract P2).
         let is_orderly = reason == Some(CloseReason::Ended) && !close_frame.is_fault();
-        let deadline = is_orderly.then(|| Instant::now() + self.config.write_timeout);
+        let deadline = is_orderly.then(|| Instant::now() + self.settings.fixed().write_timeout);
         let is_stuck = finished.is_stuck;
         let close = ClosePolicy {
             frame: close_frame,
@@ -434,9 +435,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         // A successor is waiting for whatever this connection does not take at once.
         let limit = match outbox.close_reason() {
             Some(CloseReason::Replaced | CloseReason::Disconnected) => {
-                REPLACED_FLUSH_TIMEOUT.min(self.config.flush_timeout)
+                REPLACED_FLUSH_TIMEOUT.min(self.settings.fixed().flush_timeout)
             }
-            _ => self.config.flush_timeout,
+            _ => self.settings.fixed().flush_timeout,
         };
         let mut finished = writer
             .finish(Flush::Within(limit))

@@ -7,6 +7,7 @@ use super::pings::{PingKey, Pings, responsive_backlog};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
+use crate::settings::ConnectionSettings;
 use crate::wire::{ReadEnd, StreamHandler, note_stream_error};
 use crate::xmpp::xml::Framer;
 use crate::xmpp::{SenderRule, Stanza, StanzaCondition, StanzaFault};
@@ -14,6 +15,7 @@ use crate::xmpp::{SenderRule, Stanza, StanzaCondition, StanzaFault};
 /// The reader's handler for a component's open stream.
 pub(super) struct ComponentHandler<S> {
     pub(super) rule: SenderRule,
+    pub(super) settings: Arc<ConnectionSettings>,
     pub(super) session: S,
     pub(super) outbox: Arc<Outbox>,
     /// `None` on a plain XEP-0114 stream.
@@ -113,7 +115,7 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
     #[inline]
     fn veto(&self, buffer: &[u8], stanza: &Stanza) -> Option<StanzaFault> {
         let from = stanza.from.filter(|_| !self.rule.check_from)?.of(buffer);
-        self.outbox
+        self.settings
             .is_reserved_for_another(from)
             .then(|| StanzaFault {
                 condition: StanzaCondition::BadRequest,

@@ -31,7 +31,7 @@ use crate::port::{
     AcceptedSocket, ConnectionSlot, Gauge, Listener, ListenerMetrics, ListenerState,
     NegotiationSlot, PeerEvent, PeerEventKind, ProxyReadError, proxy_source,
 };
-use crate::settings::ListenerConfig;
+use crate::settings::{ConnectionSettings, ListenerConfig};
 use crate::system::TcpStream;
 use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
@@ -77,8 +77,7 @@ async fn receive<R: Registrar, Q: Router>(
         return;
     };
     let peer = accepted.peer;
-    let config = shared.port.config.current();
-    let connection = match ComponentConnection::new(Arc::clone(&shared), config, peer) {
+    let connection = match ComponentConnection::new(Arc::clone(&shared), peer) {
         Ok(connection) => connection,
         Err(error) => {
             tracing::error!(
@@ -107,11 +106,8 @@ struct ComponentContext<R, Q> {
 
 struct ComponentConnection<R, Q> {
     shared: Arc<ComponentContext<R, Q>>,
-    /// The configuration at the time of the accept. A declaration overrides it once the component
-    /// is authenticated.
-    config: Arc<ListenerConfig>,
-    /// The name of that declaration.
-    declared: Option<Domain>,
+    /// The listener's settings until the stream names its domain, and then those for that name.
+    settings: Arc<ConnectionSettings>,
     id: ConnectionId,
     /// The client's address. A PROXY header replaces it.
     peer: SocketAddr,
@@ -147,23 +143,23 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Fails if the system has no randomness for the stream id.
     fn new(
         shared: Arc<ComponentContext<R, Q>>,
-        config: Arc<ListenerConfig>,
         peer: SocketAddr,
     ) -> Result<Box<Self>, getrandom::Error> {
         // One sequence for all listeners: a connection to another listener may take over a name,
         // and only this id tells the two apart when one unregisters.
         static NEXT: AtomicU64 = AtomicU64::new(1);
+        let settings = ConnectionSettings::of_listener(Arc::clone(&shared.port.config));
+        let config = settings.fixed();
         Ok(Box::new(Self {
             shaper: Shaper::new(Arc::clone(&shared.port.config)),
             shared,
             id: ConnectionId(NEXT.fetch_add(1, Ordering::Relaxed)),
             peer,
             deadline: Instant::now() + config.state_timeout,
-            stream: ComponentStream::new(Arc::clone(&config), XmppStreamId::random()?),
+            stream: ComponentStream::new(Arc::clone(config), XmppStreamId::random()?),
             framer: None,
             buffer: ReadBuffer::default(),
-            config,
-            declared: None,
+            settings,
         }))
     }
 
@@ -214,7 +210,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     }
 
     fn direct_tls(&self) -> Option<ListenerTls> {
-        let tls = self.config.tls.as_ref();
+        let tls = self.stream.tls();
         tls.filter(|tls| tls.mode == TlsMode::Tls).cloned()
     }
 
@@ -330,7 +326,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
     /// Takes the client's address from the PROXY header, if the listener expects one.
     async fn read_proxy_header(&mut self, socket: &mut TcpStream) -> Result<(), NegotiationError> {
-        if !self.config.proxy_protocol {
+        if !self.settings.fixed().proxy_protocol {
             return Ok(());
         }
         let stop = &self.shared.port.stop;
@@ -361,7 +357,6 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         transport: &'a mut Transport,
     ) -> ComponentNegotiation<'a, R> {
         ComponentNegotiation {
-            config: &self.config,
             live: &shared.port.config,
             registrar: &*shared.registrar,
             connection: self.id,
@@ -371,7 +366,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             stream: &mut self.stream,
             framer: self
                 .framer
-                .get_or_insert_with(|| Box::new(new_framer(&self.config))),
+                .get_or_insert_with(|| Box::new(new_framer(self.settings.fixed()))),
+            settings: &mut self.settings,
             buffer: &mut self.buffer,
             shaper: &mut self.shaper,
             deadline: self.deadline,
@@ -390,21 +386,17 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
     async fn register(
         &mut self,
-        authenticated: Authenticated,
+        mut authenticated: Authenticated,
         request: Option<ResumptionRequest>,
         transport: &mut Transport,
     ) -> Result<RegisteredStream, NegotiationError> {
         let shared = Arc::clone(&self.shared);
         self.negotiation(&shared, transport)
-            .authorize(&authenticated, request.as_ref())
+            .authorize(&mut authenticated, request.as_ref())
             .await?;
         let component = &authenticated.component;
-        let live = Arc::clone(&shared.port.config);
-        let settings = live.declarations().resolve(component, &self.config);
-        (self.config, self.declared) = (settings.config, settings.declared);
-        self.stream.configure(Arc::clone(&self.config));
-        let outbox = Outbox::of_listener(live, Arc::clone(&shared.port.outboxes));
-        let outbox = Arc::new(outbox.declared_as(component, self.declared.clone()));
+        let account = Arc::clone(&shared.port.outboxes);
+        let outbox = Arc::new(Outbox::of_connection(Arc::clone(&self.settings), account));
         outbox
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
@@ -423,11 +415,16 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             self.return_undelivered(&outbox, outbox.finish()).await;
         }
         let (admission, ping_key) = outcome?;
-        let pings = outbox.instance_options().ping_timeout.map(|timeout| {
-            transport.acknowledge_promptly();
-            let (hosts, runs_command) = (&self.config.hosts, self.stream.runs_command());
-            Pings::new(component, hosts, ping_key, timeout, runs_command, &outbox)
-        });
+        let pings = self
+            .settings
+            .instance_options()
+            .ping_timeout
+            .map(|timeout| {
+                transport.acknowledge_promptly();
+                let (hosts, runs_command) =
+                    (&self.settings.fixed().hosts, self.stream.runs_command());
+                Pings::new(component, hosts, ping_key, timeout, runs_command, &outbox)
+            });
         Ok(RegisteredStream {
             pings,
             authenticated,
@@ -453,7 +450,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Runs the TLS handshake after `<proceed/>`, and discards the earlier stream (RFC 6120
     /// §5.4.3.3).
     async fn restart(&mut self, transport: Transport) -> Result<Transport, TlsFailure> {
-        let (Some(tls), Some(socket)) = (&self.config.tls, transport.into_tcp()) else {
+        let (Some(tls), Some(socket)) = (self.stream.tls(), transport.into_tcp()) else {
             return Err(TlsFailure::Lost(io::ErrorKind::NotConnected.into()));
         };
         let id =
@@ -496,7 +493,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 None => registrar.unregister(&component, id).await,
             }
         });
-        if timeout(self.config.flush_timeout, task).await.is_err() {
+        if timeout(self.settings.fixed().flush_timeout, task)
+            .await
+            .is_err()
+        {
             tracing::debug!("Component is still being unregistered");
         }
     }
@@ -526,8 +526,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         };
         let (domain, mut reason) = (self.stream.requested_domain(), error.to_string());
         if error.condition == StreamCondition::HostUnknown
-            && let declarations = self.shared.port.config.declarations()
-            && let Some(nearest) = domain.and_then(|it| declarations.nearest(it))
+            && let snapshot = self.shared.port.config.snapshot()
+            && let Some(nearest) = domain.and_then(|name| snapshot.declarations.nearest(name))
         {
             // Only the log says so: the client may not know the other names.
             reason = format!("{reason}; did you mean {nearest}?");

@@ -18,7 +18,7 @@ use crate::component::stream::{Authenticated, ComponentStream, ResumptionRequest
 use crate::component::uplink_check;
 use crate::outbox::Outbox;
 use crate::port::StopSignal;
-use crate::settings::{ListenerConfig, LiveConfig, Secrets};
+use crate::settings::{ConnectionSettings, ListenerConfig, LiveConfig, Secrets};
 use crate::wire::{ReadBuffer, Shaper, Transport, note_stream_error};
 use crate::xmpp::xml::{Framer, Outcome};
 use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError, Tree};
@@ -30,10 +30,9 @@ const MAX_PIPELINED: usize = 64 * 1024;
 
 /// Borrows a connection's state until its stream is open.
 pub(super) struct ComponentNegotiation<'a, R> {
-    /// The configuration at the time of the accept.
-    pub(super) config: &'a ListenerConfig,
-    /// The current configuration, so that a secret revoked since then is refused.
-    pub(super) live: &'a LiveConfig,
+    pub(super) settings: &'a mut Arc<ConnectionSettings>,
+    /// The current configuration, so that a secret revoked during the negotiation is refused.
+    pub(super) live: &'a Arc<LiveConfig>,
     pub(super) registrar: &'a R,
     pub(super) connection: ConnectionId,
     pub(super) source: IpAddr,
@@ -96,7 +95,9 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             let bytes = self.stream.fail(error).bytes;
             return Err(CloseFrame { bytes, error: None }.into());
         }
-        let response = self.stream.header(&header)?;
+        let mut component = self.stream.component_in(&header)?;
+        self.resolve_settings(&mut component);
+        let response = self.stream.respond(&header, component)?;
         self.write(&response).await?;
         if self.current_config().secrets == Secrets::default() && !self.stream.is_nameless_check() {
             return Err(self.stream.undeclared().into());
@@ -120,10 +121,19 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         Ok(NegotiationStep::Authenticated(authenticated, request))
     }
 
+    /// Gives the connection, its stream and its framer the current settings for `component`.
+    fn resolve_settings(&mut self, component: &mut Component) {
+        *self.settings = ConnectionSettings::resolve(self.live, component);
+        let config = self.settings.fixed();
+        component.hidden = config.hidden_components;
+        self.framer.limits.max_stanza_size = config.max_stanza_size;
+        self.stream.configure(Arc::clone(config));
+    }
+
     /// The current settings for the name in the client's header.
     fn current_config(&self) -> Arc<ListenerConfig> {
         match self.stream.requested() {
-            Some(component) => self.live.settings_for(component).config,
+            Some(component) => self.live.snapshot().resolve(component).config,
             None => self.live.current(),
         }
     }
@@ -136,7 +146,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             self.read_element(&mut element).await?;
         }
         if self.stream.is_nameless_check() {
-            let secrets = self.live.all_secrets();
+            let secrets = self.live.snapshot().all_secrets();
             self.stream.handshake_with_any(&element, &secrets)?;
         } else {
             let config = self.current_config();
@@ -154,13 +164,15 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
     /// Refuses a component that only this node's configuration admits (contract L6).
     pub(super) async fn authorize(
         &mut self,
-        authenticated: &Authenticated,
+        authenticated: &mut Authenticated,
         request: Option<&ResumptionRequest>,
     ) -> Result<(), NegotiationError> {
         let updating = self.registrar.update_declarations();
         if let Err(error) = self.await_registrar(updating, true).await? {
             self.stream.registered(Err(error))?;
         }
+        // A reload, or the other nodes, may have changed the declaration since the header.
+        self.resolve_settings(&mut authenticated.component);
         let can_move = matches!(
             request,
             Some(ResumptionRequest::Enable | ResumptionRequest::Resume(_))
@@ -175,7 +187,8 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         Authenticated { component, secret }: &Authenticated,
         can_move: bool,
     ) -> Result<(), CloseFrame> {
-        let (declarations, hosts) = (self.live.declarations(), &self.config.hosts);
+        let snapshot = self.live.snapshot();
+        let (declarations, hosts) = (&snapshot.declarations, snapshot.hosts());
         let error = if declarations.revokes(component, secret, hosts) {
             let text = "Most nodes do not accept this secret for this name";
             StreamError::new(StreamCondition::NotAuthorized, text)
@@ -212,14 +225,15 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         let admissible = registrar.until_admissible(component, &arrival);
         self.await_registrar(admissible, false).await?;
         self.deadline += began.elapsed();
+        let config = self.settings.fixed();
         let registration = RegisterRequest {
             component: component.clone(),
             connection: self.connection,
-            conflict: self.config.conflict,
-            scope: self.config.conflict_scope,
-            share: self.config.share,
-            balance: self.config.balance,
-            hold: self.config.hold,
+            conflict: config.conflict,
+            scope: config.conflict_scope,
+            share: config.share,
+            balance: config.balance,
+            hold: config.hold,
             deadline: self.deadline,
             outbox: Arc::clone(outbox),
         };

@@ -21,7 +21,6 @@ use crate::component::stream::Authenticated;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;
 use crate::port::{Gauge, PeerEventKind};
-use crate::settings::ComponentSettings;
 use crate::wire::{
     AckTracker, ReadHalf, Reader, StanzaAcks, Transport, WriteHalf, Writer, WriterTask,
 };
@@ -43,7 +42,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let acks = (open.admission == Admission::Resumable).then(|| {
             transport.limit_receive_buffer(RECEIVE_BUFFER);
             let registrar = Arc::clone(&shared.registrar);
-            stanza_acks(registrar, supervision.clone(), self.config.write_timeout)
+            stanza_acks(
+                registrar,
+                supervision.clone(),
+                self.settings.fixed().write_timeout,
+            )
         });
         // A stream is read until its client has paused, or has replied to a last ping.
         let stop = match acks.is_some() || open.pings.is_some() {
@@ -117,22 +120,18 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
 
     /// Why the listener's current state requires the stream to close, if it does.
     fn cause(&self, authenticated: &Authenticated) -> CloseCause {
-        let port = &self.shared.port;
-        let ComponentSettings { config, declared } =
-            port.config.settings_for(&authenticated.component);
-        let (stop, is_removed) = (&port.stop, self.declared.is_some() && declared.is_none());
         let Authenticated { component, secret } = authenticated;
-        let is_overruled = (port.config.declarations()).revokes(component, secret, &config.hosts);
-        if is_removed || is_overruled || !authenticated.is_valid_under(&config) {
+        let (stop, snapshot) = (&self.shared.port.stop, self.shared.port.config.snapshot());
+        let latest = snapshot.resolve(component);
+        let is_removed = self.settings.is_declared() && latest.declared.is_none();
+        let is_overruled = snapshot
+            .declarations
+            .revokes(component, secret, snapshot.hosts());
+        if is_removed || is_overruled || !authenticated.is_valid_under(&latest.config) {
             CloseCause::Revoked
         } else if stop.token.is_cancelled() {
             CloseCause::Stopping(stop.reason())
-        } else if config.s2s != self.config.s2s
-            || declared != self.declared
-            || declared.is_some() && config.balance != self.config.balance
-        {
-            // The registration records its policy, and whether remote servers may reach the
-            // component, so it must register again.
+        } else if self.settings.must_register_again(&latest) {
             CloseCause::Reconfigured
         } else {
             CloseCause::Connection
@@ -167,8 +166,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             socket,
             outbox: Arc::clone(&open.outbox),
             metrics: Arc::clone(&self.shared.port.metrics),
-            keepalive: self.config.keepalive,
-            write_timeout: self.config.write_timeout,
+            keepalive: self.settings.fixed().keepalive,
+            write_timeout: self.settings.fixed().write_timeout,
             size_limit: None,
         }
     }
@@ -178,8 +177,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         socket: ReadHalf,
         open: &RegisteredStream,
     ) -> Box<Reader<ComponentHandler<Q::Session>>> {
-        let (config, component, outbox) =
-            (&self.config, &open.authenticated.component, &open.outbox);
+        let config = self.settings.fixed();
+        let (component, outbox) = (&open.authenticated.component, &open.outbox);
         let handler = ComponentHandler {
             rule: SenderRule {
                 domain: component.domain.clone(),
@@ -187,6 +186,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 hosts: Arc::clone(&config.hosts),
                 check_from: config.check_from,
             },
+            settings: Arc::clone(&self.settings),
             session: self.shared.router.session(Arc::clone(outbox)),
             outbox: Arc::clone(outbox),
             resumable: None,
@@ -196,7 +196,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let framer = self
             .framer
             .take()
-            .map_or_else(|| new_framer(config), |it| *it);
+            .map_or_else(|| new_framer(config), |framer| *framer);
         let (shaper, metrics) = (self.shaper.clone(), Arc::clone(&self.shared.port.metrics));
         let mut reader = Reader::new(socket, framer, handler, Arc::clone(outbox), shaper, metrics);
         reader.buffer = std::mem::take(&mut self.buffer);

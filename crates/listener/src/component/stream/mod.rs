@@ -19,7 +19,7 @@ use crate::guard::Secret;
 use crate::outbox::CloseReason;
 use crate::port::ProxyFault;
 use crate::settings::{ConflictBehaviour, ListenerConfig, Secrets};
-use crate::tls::TlsMode;
+use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::SM;
 use crate::xmpp::xml::{
     COMPONENT_ACCEPT, Protocol, STREAMS, StreamHeader, XmlError, XmlErrorKind, escape,
@@ -45,6 +45,9 @@ const END: &[u8] = b"</stream:stream>";
 /// Methods that end the stream return the [`CloseFrame`] to write.
 #[derive(Debug)]
 pub struct ComponentStream {
+    /// The listener's configuration at the accept, which decides on TLS and the allowed names.
+    port: Arc<ListenerConfig>,
+    /// The settings for the requested name: see [`Self::configure`].
     config: Arc<ListenerConfig>,
     id: XmppStreamId,
     state: State,
@@ -76,6 +79,7 @@ impl ComponentStream {
         let tls = config.tls.as_ref();
         let in_tls = tls.is_some_and(|tls| tls.mode == TlsMode::Tls);
         Self {
+            port: Arc::clone(&config),
             config,
             id,
             state: State::AwaitHeader,
@@ -110,7 +114,11 @@ impl ComponentStream {
         }
     }
 
-    /// Continues with the settings of the authenticated component.
+    pub(crate) fn tls(&self) -> Option<&ListenerTls> {
+        self.port.tls.as_ref()
+    }
+
+    /// Continues with the settings for the name in the client's header.
     pub(crate) fn configure(&mut self, config: Arc<ListenerConfig>) {
         self.config = config;
     }
@@ -124,11 +132,17 @@ impl ComponentStream {
     /// Handles the client's header and returns the response header, to be sent at once (contract
     /// S1).
     pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, CloseFrame> {
+        let component = self.component_in(header)?;
+        self.respond(header, component)
+    }
+
+    /// The first half of [`Self::header`]: checks the header, and returns the component it names.
+    pub(crate) fn component_in(&mut self, header: &StreamHeader) -> Result<Component, CloseFrame> {
         if self.state != State::AwaitHeader {
             return Err(self.fail(out_of_order()));
         }
         let is_nameless = self.is_check && header.to.as_deref() == Some(ANY_NAME);
-        let allowed = self.config.domains.as_ref().filter(|_| !is_nameless);
+        let allowed = self.port.domains.as_ref().filter(|_| !is_nameless);
         let domain = match header::check(header, &self.config.hosts, allowed) {
             Ok(domain) => domain,
             Err(fault) => {
@@ -137,6 +151,19 @@ impl ComponentStream {
             }
         };
         self.requested_domain = Some(domain.clone());
+        Ok(Component {
+            domain,
+            is_subdomain: header.is_subdomain,
+            hidden: self.config.hidden_components,
+        })
+    }
+
+    /// The second half of [`Self::header`].
+    pub(crate) fn respond(
+        &mut self,
+        header: &StreamHeader,
+        component: Component,
+    ) -> Result<Bytes, CloseFrame> {
         let mut out = BytesMut::new();
         let required = self.offered_tls() == Some(TlsMode::StartTlsRequired);
         // An XEP-0114 client without a version expects nothing before the handshake response, so it
@@ -144,7 +171,7 @@ impl ComponentStream {
         let features = required
             || (self.offered_tls().is_some()
                 && header::expects_features(header.version.as_deref()));
-        self.write_header(Some(&domain), features, &mut out);
+        self.write_header(Some(&component.domain), features, &mut out);
         if features && !header.is_empty {
             write_features(required, &mut out);
         }
@@ -156,11 +183,7 @@ impl ComponentStream {
                 error: None,
             });
         }
-        self.state = State::AwaitHandshake(Component {
-            domain,
-            is_subdomain: header.is_subdomain,
-            hidden: self.config.hidden_components,
-        });
+        self.state = State::AwaitHandshake(component);
         Ok(out.freeze())
     }
 
@@ -373,7 +396,7 @@ impl ComponentStream {
 
     /// The STARTTLS mode, if TLS is configured and not yet active.
     fn offered_tls(&self) -> Option<TlsMode> {
-        let tls = self.config.tls.as_ref().filter(|_| !self.in_tls);
+        let tls = self.tls().filter(|_| !self.in_tls);
         tls.map(|tls| tls.mode)
     }
 
