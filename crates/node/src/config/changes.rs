@@ -7,7 +7,7 @@ use switchyard_listener::ListenerConfig;
 use super::parser::FromFiles;
 use super::{
     COMPONENT_KEYS, Cluster, ComponentListener, DeclaredComponent, GENERAL_KEYS, KeyTable,
-    NodeConfig, NodeSection, OUTGOING_KEYS, SERVER_KEYS, ServerListener, UplinkSection,
+    NODE_KEYS, NodeConfig, OUTGOING_KEYS, SERVER_KEYS, ServerListener, UplinkSection,
 };
 
 /// The differences between the running configuration and a new one. Holds key names only, because
@@ -42,25 +42,11 @@ impl ConfigChanges {
             certificates: _,
             snapshot: _,
         } = new;
-        let NodeSection {
-            name,
-            data_dir,
-            max_outbox_bytes: budget,
-            max_join_bytes: joins,
-        } = node;
-        let live = GENERAL_KEYS.live_changes(&old.general, general);
-        let mut changes = Self {
-            live: live.iter().map(|key| format!("general.{key}")).collect(),
-            pending: GENERAL_KEYS.pending_changes("general", &old.general, general),
-        };
+        let mut changes = Self::default();
+        changes.add_keys("general", &GENERAL_KEYS, &old.general, general);
+        changes.add_keys("node", &NODE_KEYS, &old.node, node);
         let is_same_api = api.has_same_port(&old.api);
         changes.pending.extend(changed([
-            ("node.name", *name != old.node.name),
-            ("node.data_dir", *data_dir != old.node.data_dir),
-            (
-                "node.max_outbox_bytes",
-                *budget != old.node.max_outbox_bytes,
-            ),
             (
                 "cluster",
                 !is_same_cluster(cluster.as_ref(), old.cluster.as_ref()),
@@ -75,7 +61,6 @@ impl ConfigChanges {
         let secret = tls.is_some_and(|(old, new)| old.from_secret != new.from_secret);
         let tokens = api.access.tokens != old.api.access.tokens;
         changes.live.extend(changed([
-            ("node.max_join_bytes", *joins != old.node.max_join_bytes),
             ("log.format", *log != old.log),
             ("cluster.tls", files),
             ("cluster secret or certificate names", secret),
@@ -113,6 +98,12 @@ impl ConfigChanges {
             changes.live.push("modules.mod_disco".to_owned());
         }
         changes
+    }
+
+    fn add_keys<T>(&mut self, section: &str, keys: &KeyTable<T>, old: &T, new: &T) {
+        let live = keys.live_changes(old, new).into_iter();
+        self.live.extend(live.map(|key| format!("{section}.{key}")));
+        self.pending.extend(keys.pending_changes(section, old, new));
     }
 
     fn add_components(&mut self, old: &[DeclaredComponent], new: &[DeclaredComponent]) {

@@ -40,29 +40,31 @@ type KeyTarget = DeclaredComponent;
 
 /// Together with [`INSTANCE_KEYS`].
 const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
-    ConfigKey::resolved("password", |it: &KeyTarget| {
-        secrets_text(&it.declaration.secrets)
+    ConfigKey::resolved("password", |table: &KeyTarget| {
+        secrets_text(&table.declaration.secrets)
     })
     .cluster_wide_secret(),
-    ConfigKey::resolved("server", |it: &KeyTarget| {
-        list(it.server.as_ref()).to_ascii_lowercase()
+    ConfigKey::resolved("server", |table: &KeyTarget| {
+        list(table.server.as_ref()).to_ascii_lowercase()
     })
     .cluster_wide(),
-    ConfigKey::resolved("access", |it: &KeyTarget| {
-        list(it.declaration.access.iter().map(|it| it.canonical_text()))
+    ConfigKey::resolved("access", |table: &KeyTarget| {
+        list(
+            table
+                .declaration
+                .access
+                .iter()
+                .map(|rule| rule.canonical_text()),
+        )
     })
     .cluster_wide_secret(),
-    ConfigKey::<KeyTarget>::new(
-        "balance",
-        |section, key, it| section.assign(key, &mut it.declaration.balance, one_of),
-        |it| it.declaration.balance.to_string(),
-    )
-    .cluster_wide()
-    .always_shown(""),
+    key!("balance", declaration.balance, one_of)
+        .cluster_wide()
+        .always_shown(""),
     ConfigKey::<KeyTarget>::new(
         "hold",
-        |section, key, it| hold(section, key, &mut it.declaration.hold),
-        |it| millis_text(it.declaration.hold),
+        |section, key, table| hold(section, key, &mut table.declaration.hold),
+        |table| millis_text(table.declaration.hold),
     )
     .cluster_wide()
     .always_shown(" ms"),

@@ -11,7 +11,8 @@ use super::node::WaitingLimits;
 use super::parser::{ConfigSnapshot, FromFiles};
 use super::{
     Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, DeclaredComponent, Disco,
-    GENERAL_KEYS, General, Http, Log, NodeSection, RegistrySection, ServerListener, UplinkSection,
+    GENERAL_KEYS, General, Http, Log, NODE_KEYS, NodeSection, REGISTRY_KEYS, RegistrySection,
+    ServerListener, UplinkSection,
 };
 use crate::federation::{AddressScope, FederationSettings};
 use crate::tls::ClusterCa;
@@ -163,10 +164,7 @@ impl NodeConfig {
             snapshot: _,
         } = self;
         GENERAL_KEYS.keep_running(general, &running.general);
-        *node = NodeSection {
-            max_join_bytes: node.max_join_bytes,
-            ..running.node.clone()
-        };
+        NODE_KEYS.keep_running(node, &running.node);
         let mut keep_certificates = |section: &str| {
             let is_kept = |file: &CertificateFile| file.key.starts_with(section);
             certificates.retain(|file| !is_kept(file));
@@ -188,7 +186,7 @@ impl NodeConfig {
         } else {
             keep_certificates("cluster.");
         }
-        registry.clone_from(&running.registry);
+        REGISTRY_KEYS.keep_running(registry, &running.registry);
         if !api.has_same_port(&running.api) {
             api.clone_from(&running.api);
             keep_certificates("api.");

@@ -3,7 +3,9 @@
 use switchyard_listener::Domain;
 use toml::de::DeValue;
 
-use super::parser::{ConfigValue, Parsed, Section, boolean, domain, string, text};
+use super::parser::{
+    ConfigKey, ConfigValue, KeyTable, Parsed, Section, boolean, domain, key, set, string, text,
+};
 
 /// `[modules.mod_disco]`: what a served host returns to service discovery (contract H2).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,16 +36,28 @@ impl Default for Disco {
     }
 }
 
+type KeyTarget = Disco;
+
+pub(crate) const DISCO_KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
+    key!(
+        "users_can_see_hidden_services",
+        users_can_see_hidden_services,
+        boolean
+    )
+    .cluster_wide(),
+    ConfigKey::<KeyTarget>::new(
+        "extra_domains",
+        |section, key, disco| disco.extra_domains = section.set(key, domain).unwrap_or_default(),
+        |disco| set(&disco.extra_domains),
+    )
+    .cluster_wide(),
+    ConfigKey::new("server_info", read_server_info, server_info_text).cluster_wide(),
+]]);
+
 impl Disco {
     pub(crate) fn read(mut section: Section<'_>) -> Self {
-        let default = Self::default();
-        let disco = Self {
-            users_can_see_hidden_services: section
-                .optional("users_can_see_hidden_services", boolean)
-                .unwrap_or(default.users_can_see_hidden_services),
-            extra_domains: section.set("extra_domains", domain).unwrap_or_default(),
-            server_info: server_infos(&mut section),
-        };
+        let mut disco = Self::default();
+        DISCO_KEYS.read(&mut section, &mut disco);
         section.skip_unused(
             &["iqdisc"],
             "Switchyard does not use this MongooseIM setting",
@@ -55,9 +69,14 @@ impl Disco {
 
 /// Reads the `server_info` entries that apply to all modules or to `mod_disco`, which responds for
 /// the host.
-fn server_infos(section: &mut Section<'_>) -> Vec<ServerInfo> {
-    let entries = section.sections("server_info");
-    entries.into_iter().filter_map(server_info).collect()
+fn read_server_info(section: &mut Section<'_>, key: &'static str, disco: &mut Disco) {
+    let entries = section.sections(key);
+    disco.server_info = entries.into_iter().filter_map(server_info).collect();
+}
+
+fn server_info_text(disco: &Disco) -> String {
+    let entries = disco.server_info.iter();
+    set(entries.map(|info| format!("{}={}", info.name, info.urls.join(" "))))
 }
 
 fn server_info(mut section: Section<'_>) -> Option<ServerInfo> {

@@ -34,16 +34,16 @@ mod tests;
 
 pub(crate) use api::{Api, DEFAULT_API_LISTEN};
 pub(crate) use changes::ConfigChanges;
-pub(crate) use cluster::{Bootstrap, Cluster, ClusterTls, RegistrySection};
+pub(crate) use cluster::{Bootstrap, Cluster, ClusterTls, REGISTRY_KEYS, RegistrySection};
 pub(crate) use component::DeclaredComponent;
 pub(crate) use configuration::NodeConfig;
-pub(crate) use disco::{Disco, ServerInfo};
+pub(crate) use disco::{DISCO_KEYS, Disco, ServerInfo};
 pub(crate) use general::{GENERAL_KEYS, General, RoutingModule};
 pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
 pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, SERVER_KEYS};
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
-pub(crate) use node::{DEFAULT_JOIN_BYTES, NodeSection, WaitingLimits, is_name};
+pub(crate) use node::{DEFAULT_JOIN_BYTES, NODE_KEYS, NodeSection, WaitingLimits, is_name};
 pub(crate) use overruled::policy_of;
 pub(crate) use parser::{
     ConfigError, ConfigSnapshot, FileChange, FromFiles, HostPort, KeyTable, UnusedKeys, list,

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use switchyard_listener::OutboxAccount;
 
-use super::parser::{ConfigValue, Parsed, Section, integer, string, text};
+use super::parser::{
+    ConfigKey, ConfigValue, KeyTable, Parsed, Section, bytes, key, some, string, text,
+};
 
 /// The default name of a standalone node. It is not the host name, because the data directory
 /// records the name and host names change.
@@ -39,7 +41,36 @@ pub(crate) struct NodeSection {
     pub(crate) max_join_bytes: Option<usize>,
 }
 
+type KeyTarget = NodeSection;
+
+pub(crate) const NODE_KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
+    ConfigKey::resolved("name", |node: &KeyTarget| node.name.clone())
+        .needs_restart(|new, running| new.name.clone_from(&running.name)),
+    ConfigKey::new("data_dir", read_data_dir, data_dir_text)
+        .needs_restart(|new, running| new.data_dir.clone_from(&running.data_dir)),
+    key!("max_outbox_bytes", max_outbox_bytes, bytes(OUTBOX_BYTES))
+        .needs_restart(|new, running| new.max_outbox_bytes = running.max_outbox_bytes),
+    // A join that one node evicts ends on all. Defaults may differ, like the outbox budgets.
+    key!(
+        "max_join_bytes",
+        max_join_bytes,
+        some(bytes(JOIN_BYTES)),
+        join_bytes_text
+    )
+    .cluster_wide(),
+]]);
+
 impl NodeSection {
+    /// A node with the default for every other key.
+    fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            data_dir: DEFAULT_DATA_DIR.into(),
+            max_outbox_bytes: OutboxAccount::DEFAULT_BYTES,
+            max_join_bytes: None,
+        }
+    }
+
     /// The memory limit of the record of room joins. The default follows the outbox budget, so that
     /// a node that is sized for a small container needs no further key.
     pub(crate) fn join_limit(&self) -> usize {
@@ -62,12 +93,7 @@ impl NodeSection {
                 return None;
             }
             root.warn_at_key("node.name", &no_name());
-            return Some(Self {
-                name: DEFAULT_NAME.to_owned(),
-                data_dir: DEFAULT_DATA_DIR.into(),
-                max_outbox_bytes: OutboxAccount::DEFAULT_BYTES,
-                max_join_bytes: None,
-            });
+            return Some(Self::named(DEFAULT_NAME));
         };
         let name = match may_lack_name && !section.has("name") {
             true => {
@@ -77,23 +103,27 @@ impl NodeSection {
             }
             false => section.required("name", name),
         };
-        let data_dir = section.optional("data_dir", text);
-        let mut bytes = |key, range| {
-            let given = section.optional(key, integer(range));
-            given.map(|it| usize::try_from(it).unwrap_or(usize::MAX))
-        };
-        let max_outbox_bytes =
-            bytes("max_outbox_bytes", OUTBOX_BYTES).unwrap_or(OutboxAccount::DEFAULT_BYTES);
-        let max_join_bytes = bytes("max_join_bytes", JOIN_BYTES);
-        let directory = section.directory();
+        let mut node = Self::named(name.as_deref().unwrap_or_default());
+        NODE_KEYS.read(&mut section, &mut node);
         section.finish();
-        Some(Self {
-            name: name?,
-            data_dir: directory.join(data_dir.as_deref().unwrap_or(DEFAULT_DATA_DIR)),
-            max_outbox_bytes,
-            max_join_bytes,
-        })
+        name.is_some().then_some(node)
     }
+}
+
+fn read_data_dir(section: &mut Section<'_>, key: &'static str, node: &mut NodeSection) {
+    if let Some(path) = section.optional(key, text) {
+        node.data_dir = section.directory().join(path);
+    }
+}
+
+/// The path without repeated or trailing separators.
+fn data_dir_text(node: &NodeSection) -> String {
+    let path: PathBuf = node.data_dir.components().collect();
+    path.display().to_string()
+}
+
+fn join_bytes_text(limit: Option<usize>) -> String {
+    limit.map_or_else(|| "its default".to_owned(), |limit| limit.to_string())
 }
 
 fn no_name() -> String {
@@ -145,10 +175,8 @@ const MIN_WAITING_BYTES: u64 = 1024 * 1024;
 pub(super) fn read_waiting(mut section: Section<'_>) -> WaitingLimits {
     let default = WaitingLimits::default();
     let mut limit = |key, default| {
-        let given = section.optional(key, integer(MIN_WAITING_BYTES..=u64::from(u32::MAX) * 256));
-        given.map_or(default, |bytes| {
-            usize::try_from(bytes).unwrap_or(usize::MAX)
-        })
+        let given = section.optional(key, bytes(MIN_WAITING_BYTES..=u64::from(u32::MAX) * 256));
+        given.unwrap_or(default)
     };
     let limits = WaitingLimits {
         node: limit("max_bytes", default.node),

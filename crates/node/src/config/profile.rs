@@ -1,13 +1,13 @@
 //! What a node reports about itself for the cluster status (contract A6): its version, warnings and
 //! cluster-wide settings.
 
-use switchyard_listener::{DialbackSecret, Secret};
-use switchyard_registry::{Findings, OnNoQuorum, Profile, Setting};
+use switchyard_listener::DialbackSecret;
+use switchyard_registry::{Findings, Profile, Setting};
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::{
-    Bootstrap, COMPONENT_KEYS, Cluster, Disco, GENERAL_KEYS, INSTANCE_KEYS, NodeConfig,
-    OUTGOING_KEYS, SERVER_KEYS, UplinkSection, list, set,
+    Bootstrap, COMPONENT_KEYS, Cluster, DISCO_KEYS, GENERAL_KEYS, INSTANCE_KEYS, NODE_KEYS,
+    NodeConfig, OUTGOING_KEYS, REGISTRY_KEYS, SERVER_KEYS, UplinkSection, list, set,
 };
 use crate::federation::{FederationPolicy, FederationSettings};
 use crate::tls::expiry::{self, CertificateFile};
@@ -85,30 +85,17 @@ impl Profile for NodeProfile {
 ///
 /// Nodes of other versions compare these texts, so a key must keep its format or get a new name.
 fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
-    let on_no_quorum = match config.registry.on_no_quorum {
-        OnNoQuorum::Refuse => "refuse",
-        OnNoQuorum::AcceptLocal => "accept_local",
-    };
     let federates = if config.s2s.is_some() {
         "it on"
     } else {
         "it off"
     };
-    let mut settings = vec![
-        Setting::shown("registry.on_no_quorum", on_no_quorum),
-        Setting::shown("s2s", federates),
-        // A join that one node evicts ends on all. Defaults may differ, like the outbox budgets.
-        Setting::shown(
-            "node.max_join_bytes",
-            config
-                .node
-                .max_join_bytes
-                .map_or_else(|| "its default".to_owned(), |it| it.to_string()),
-        ),
-    ];
+    let mut settings = REGISTRY_KEYS.settings("registry.", &config.registry);
+    settings.push(Setting::shown("s2s", federates));
+    settings.extend(NODE_KEYS.settings("node.", &config.node));
     settings.extend(GENERAL_KEYS.settings("general.", &config.general));
     settings.extend(config.cluster.iter().flat_map(cluster));
-    settings.extend(disco(&config.disco));
+    settings.extend(DISCO_KEYS.settings("modules.mod_disco.", &config.disco));
     settings.extend(config.s2s.iter().flat_map(|it| s2s(&it.value)));
     let written = config.uplinks.iter().map(|it| &it.value);
     settings.extend(uplinks(written.filter(|it| !it.is_declared)));
@@ -161,19 +148,6 @@ fn cluster(cluster: &Cluster) -> Vec<Setting> {
     settings
 }
 
-fn disco(disco: &Disco) -> [Setting; 3] {
-    let info = disco.server_info.iter();
-    let info = info.map(|info| format!("{}={}", info.name, info.urls.join(" ")));
-    [
-        Setting::shown(
-            "modules.mod_disco.users_can_see_hidden_services",
-            disco.users_can_see_hidden_services,
-        ),
-        Setting::shown("modules.mod_disco.extra_domains", set(&disco.extra_domains)),
-        Setting::shown("modules.mod_disco.server_info", set(info)),
-    ]
-}
-
 fn s2s(s2s: &FederationSettings) -> Vec<Setting> {
     let access = |allows: bool| if allows { "allow" } else { "deny" };
     let hosts = |policy: &FederationPolicy| {
@@ -203,20 +177,7 @@ fn uplinks<'a>(uplinks: impl Iterator<Item = &'a UplinkSection>) -> Vec<Setting>
         let server = uplink.server.to_string().to_ascii_lowercase();
         for (domain, _) in &uplink.domains {
             let name = format!("{domain} at {server}");
-            let key = |key| format!("uplink.{key} ({name})");
-            settings.extend([
-                Setting::hidden(
-                    &key("password"),
-                    &list(uplink.secrets.secrets().map(Secret::expose)),
-                ),
-                Setting::shown(&key("tls"), list(uplink.tls.as_ref().map(|_| "tls"))),
-                Setting::shown(&key("max_stanza_size"), uplink.max_stanza_size),
-                Setting::shown(&key("check_from"), uplink.check_from),
-                Setting::shown(&key("reset_components"), uplink.reset_components),
-                Setting::shown(&key("hold"), uplink.hold.as_millis()),
-                Setting::shown(&key("required"), uplink.required),
-                Setting::shown(&key("server_type"), list(uplink.server_type)),
-            ]);
+            settings.extend(uplink.settings(&name));
             names.push(name);
         }
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +11,13 @@ use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
-use switchyard_listener::{Domain, SecretSet, ServerType};
+use switchyard_listener::{Domain, Secret, SecretSet, ServerType};
+use switchyard_registry::Setting;
 
-use super::listen::read_secret;
+use super::listen::{millis, millis_text, read_secret};
 use super::parser::{
-    ConfigValue, FromFiles, HostPort, Parsed, Section, boolean, domain, host_port, integer, one_of,
-    string,
+    ConfigKey, ConfigValue, FromFiles, HostPort, KeyTable, Parsed, Section, boolean, bytes, domain,
+    host_port, key, list, one_of, some, string,
 };
 use super::s2s::{LegacyTls, read_tls};
 
@@ -49,10 +51,34 @@ pub(crate) struct UplinkSection {
 }
 
 /// Prosody's limit for its own users. Its limit for components is higher.
-const DEFAULT_MAX_STANZA_SIZE: u64 = 262_144;
-/// In milliseconds. An uplink moves to another node within a lease (contract U1).
-const DEFAULT_HOLD: u64 = 30_000;
+const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
+const STANZA_SIZES: RangeInclusive<u64> = 10_000..=u32::MAX as u64;
+/// An uplink moves to another node within a lease (contract U1).
+const DEFAULT_HOLD: Duration = Duration::from_secs(30);
+/// In milliseconds.
 const MAX_HOLD: u64 = 600_000;
+
+type KeyTarget = UplinkSection;
+
+/// A reload that changes one of these keys reconnects the uplink.
+const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
+    ConfigKey::resolved("server", |uplink: &KeyTarget| uplink.server.to_string()),
+    ConfigKey::resolved("password", |uplink: &KeyTarget| {
+        list(uplink.secrets.secrets().map(Secret::expose))
+    })
+    .external()
+    .cluster_wide_secret(),
+    ConfigKey::resolved("tls", |uplink: &KeyTarget| {
+        list(uplink.tls.as_ref().map(|_| "tls"))
+    })
+    .cluster_wide(),
+    key!("max_stanza_size", max_stanza_size, bytes(STANZA_SIZES)).cluster_wide(),
+    key!("check_from", check_from, boolean).cluster_wide(),
+    key!("reset_components", reset_components, boolean).cluster_wide(),
+    key!("hold", hold, millis(0..=MAX_HOLD), millis_text).cluster_wide(),
+    key!("required", required, boolean).cluster_wide(),
+    key!("server_type", server_type, some(one_of), list).cluster_wide(),
+]]);
 
 /// Checks each uplink against the rest of the file.
 pub(super) struct UplinkChecks<'a> {
@@ -98,6 +124,23 @@ impl<'a> UplinkChecks<'a> {
 }
 
 impl UplinkSection {
+    /// An uplink with the default for every other key.
+    const fn new(server: HostPort, domains: Vec<(Domain, String)>, secrets: SecretSet) -> Self {
+        Self {
+            server,
+            domains,
+            secrets,
+            is_declared: false,
+            tls: None,
+            max_stanza_size: DEFAULT_MAX_STANZA_SIZE,
+            check_from: true,
+            reset_components: false,
+            hold: DEFAULT_HOLD,
+            required: false,
+            server_type: None,
+        }
+    }
+
     /// Reads all `[[uplink]]` entries. An invalid entry is reported and omitted.
     pub(super) fn read_all(
         root: &mut Section<'_>,
@@ -122,19 +165,11 @@ impl UplinkSection {
         secrets: SecretSet,
     ) -> FromFiles<Self> {
         let uplink = Self {
-            server: server.clone(),
-            domains: vec![domain],
-            secrets,
             is_declared: true,
-            tls: None,
-            max_stanza_size: usize::try_from(DEFAULT_MAX_STANZA_SIZE).unwrap_or(usize::MAX),
-            check_from: true,
-            reset_components: false,
-            hold: Duration::from_millis(DEFAULT_HOLD),
             required: true,
-            server_type: None,
+            ..Self::new(server, vec![domain], secrets)
         };
-        FromFiles::new(uplink, server)
+        FromFiles::new(uplink, |uplink, digest| KEYS.hash(uplink, digest))
     }
 
     fn read<'a>(
@@ -150,41 +185,26 @@ impl UplinkSection {
         }
         checks.check_served(section, "domains", domains.as_deref().unwrap_or_default());
         let secret = read_secret(section);
-        let max_stanza_size = section
-            .optional("max_stanza_size", integer(10_000..=u64::from(u32::MAX)))
-            .unwrap_or(DEFAULT_MAX_STANZA_SIZE);
-        let check_from = section.optional("check_from", boolean).unwrap_or(true);
-        let reset_components = section
-            .optional("reset_components", boolean)
-            .unwrap_or(false);
-        let hold = section
-            .optional("hold", integer(0..=MAX_HOLD))
-            .unwrap_or(DEFAULT_HOLD);
-        let required = section.optional("required", boolean).unwrap_or(false);
-        let server_type = section.optional("server_type", one_of::<ServerType>);
         let has_tls = section.value("tls").is_some();
         let tls = read_client(section, server.as_ref(), digest);
-        let secret = secret?;
-        let uplink = Self {
-            server: server?,
-            domains: domains?,
-            secrets: SecretSet::new(secret.clone()),
-            is_declared: false,
-            tls: match has_tls {
-                true => Some(tls?),
-                false => None,
-            },
-            max_stanza_size: usize::try_from(max_stanza_size).unwrap_or(usize::MAX),
-            check_from,
-            reset_components,
-            hold: Duration::from_millis(hold),
-            required,
-            server_type,
+        // The other keys are read even if these are invalid, so that all errors are reported.
+        let is_valid =
+            server.is_some() && domains.is_some() && secret.is_some() && has_tls == tls.is_some();
+        let server = server.or_else(|| "invalid:1".parse().ok())?;
+        let secret = secret.unwrap_or_else(|| Secret::new("invalid"));
+        secret.expose().hash(digest);
+        let mut uplink = Self {
+            tls,
+            ..Self::new(server, domains.unwrap_or_default(), SecretSet::new(secret))
         };
-        (&uplink.server, secret.expose(), has_tls).hash(digest);
-        (max_stanza_size, check_from, reset_components).hash(digest);
-        (hold, required, server_type).hash(digest);
-        Some(uplink)
+        KEYS.read(section, &mut uplink);
+        KEYS.hash(&uplink, digest);
+        is_valid.then_some(uplink)
+    }
+
+    /// The values that nodes compare for the connection called `name`.
+    pub(super) fn settings(&self, name: &str) -> Vec<Setting> {
+        KEYS.named_settings(|key| format!("uplink.{key} ({name})"), self)
     }
 }
 

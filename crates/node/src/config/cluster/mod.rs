@@ -11,8 +11,8 @@ use switchyard_registry::{DEFAULT_VOTERS, OnNoQuorum, Timings};
 
 use super::node::is_name;
 use super::parser::{
-    ConfigValue, Parsed, Section, boolean, host_port, integer, one_of, reject_plaintext,
-    socket_address, string,
+    ConfigKey, ConfigValue, KeyTable, Parsed, Section, boolean, host_port, integer, key, one_of,
+    reject_plaintext, socket_address, string,
 };
 use crate::config::HostPort;
 use crate::config::node::name;
@@ -340,12 +340,26 @@ pub(crate) struct RegistrySection {
     pub(crate) on_no_quorum: OnNoQuorum,
 }
 
+type KeyTarget = RegistrySection;
+
+pub(crate) const REGISTRY_KEYS: KeyTable<KeyTarget> = KeyTable(&[&[ON_NO_QUORUM]]);
+
+const ON_NO_QUORUM: ConfigKey<KeyTarget> = key!("on_no_quorum", on_no_quorum, one_of, policy_text)
+    .cluster_wide()
+    .needs_restart(|new, running| new.on_no_quorum = running.on_no_quorum);
+
 impl RegistrySection {
     pub(crate) fn read(mut section: Section<'_>) -> Self {
-        let on_no_quorum = section.optional("on_no_quorum", one_of);
+        let mut registry = Self::default();
+        REGISTRY_KEYS.read(&mut section, &mut registry);
         section.finish();
-        Self {
-            on_no_quorum: on_no_quorum.unwrap_or_default(),
-        }
+        registry
+    }
+}
+
+fn policy_text(policy: OnNoQuorum) -> String {
+    match policy {
+        OnNoQuorum::Refuse => "refuse".to_owned(),
+        OnNoQuorum::AcceptLocal => "accept_local".to_owned(),
     }
 }

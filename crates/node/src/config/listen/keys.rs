@@ -141,7 +141,7 @@ fn count(value: ConfigValue<'_>) -> Parsed<Option<usize>> {
     Ok(count.map(|count| usize::try_from(count).unwrap_or(usize::MAX)))
 }
 
-fn millis(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<Duration> {
+pub(crate) fn millis(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<Duration> {
     move |value| in_millis(value, integer(range.clone())(value)).map(Duration::from_millis)
 }
 

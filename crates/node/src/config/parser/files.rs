@@ -31,10 +31,10 @@ pub(crate) struct FromFiles<T> {
 }
 
 impl<T> FromFiles<T> {
-    /// A `value` that depends only on `options`.
-    pub(crate) fn new(value: T, options: impl Hash) -> Self {
+    /// A `value` that depends only on what `hash` takes from it.
+    pub(crate) fn new(value: T, hash: impl FnOnce(&T, &mut DefaultHasher)) -> Self {
         let mut digest = DefaultHasher::new();
-        options.hash(&mut digest);
+        hash(&value, &mut digest);
         let digest = digest.finish();
         Self { value, digest }
     }

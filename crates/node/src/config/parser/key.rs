@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::hash::{Hash, Hasher};
 
 use switchyard_registry::Setting;
 
@@ -41,14 +42,14 @@ pub(crate) struct KeyTable<T: 'static>(pub(crate) &'static [&'static [ConfigKey<
 /// Declares a key stored in one field: name, field, parser and, if not `Display`, the function that
 /// formats it. The calling module names the struct `KeyTarget`.
 macro_rules! key {
-    ($name:literal, $field:ident, $parse:expr) => {
-        key!($name, $field, $parse, |value| format!("{value}"))
+    ($name:literal, $($field:ident).+, $parse:expr) => {
+        key!($name, $($field).+, $parse, |value| format!("{value}"))
     };
-    ($name:literal, $field:ident, $parse:expr, $text:expr) => {
+    ($name:literal, $($field:ident).+, $parse:expr, $text:expr) => {
         ConfigKey::<KeyTarget>::new(
             $name,
-            |section, name, target| section.assign(name, &mut target.$field, $parse),
-            |target| $text(target.$field),
+            |section, name, target| section.assign(name, &mut target.$($field).+, $parse),
+            |target| $text(target.$($field).+),
         )
     };
 }
@@ -153,6 +154,13 @@ impl<T> KeyTable<T> {
         keys.filter(|key| key.differs(old, new))
             .map(|key| key.name)
             .collect()
+    }
+
+    /// Hashes the values that [`Self::live_changes`] compares.
+    pub(crate) fn hash(&self, target: &T, digest: &mut impl Hasher) {
+        for key in self.iter().filter(|key| matches!(key.reload, Reload::Live)) {
+            (key.text)(target).hash(digest);
+        }
     }
 
     /// The changed keys that need a restart, with their full names in `section`.

@@ -26,7 +26,7 @@ pub(crate) use snapshot::{ConfigSnapshot, FileChange};
 pub(super) use syntax::{check_syntax, decode};
 pub(crate) use users::user_name;
 pub(super) use value::{
-    ConfigValue, Parsed, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,
-    socket_address, string, text, unsigned_or_infinity,
+    ConfigValue, Parsed, boolean, bytes, domain, host_port, integer, one_of, port,
+    positive_or_infinity, socket_address, some, string, text, unsigned_or_infinity,
 };
 pub(super) use variables::{EnvLookup, Variables, quote_variables};

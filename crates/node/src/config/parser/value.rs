@@ -160,6 +160,19 @@ pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) ->
     }
 }
 
+/// A number of bytes within `range`.
+pub(crate) fn bytes(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<usize> {
+    let parse = integer(range);
+    move |value| Ok(usize::try_from(parse(value)?).unwrap_or(usize::MAX))
+}
+
+/// Adapts `parse` to a field that is `None` unless its key is written.
+pub(crate) fn some<T>(
+    parse: impl Fn(ConfigValue<'_>) -> Parsed<T>,
+) -> impl Fn(ConfigValue<'_>) -> Parsed<Option<T>> {
+    move |value| parse(value).map(Some)
+}
+
 /// A positive integer, or the string `"infinity"`, which is `None`.
 pub(crate) fn positive_or_infinity(value: ConfigValue<'_>) -> Parsed<Option<u64>> {
     or_infinity(value, 1, "a positive integer")
