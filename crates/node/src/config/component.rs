@@ -205,9 +205,13 @@ impl DeclaredComponent {
 
     /// The names and values that `check-config` prints.
     pub(crate) fn summary(&self) -> Vec<(&'static str, String)> {
+        let default = Self {
+            declaration: Declaration::new(self.declaration.secrets.clone()),
+            ..self.clone()
+        };
         let mut lines = vec![("secrets", format!("secret from {}", self.origin.key()))];
         lines.extend(self.access_description.clone().map(|it| ("access", it)));
-        lines.extend(KEYS.summary(self, self));
+        lines.extend(KEYS.summary(self, &default));
         let instances = &self.declaration.instances;
         lines.extend(INSTANCE_KEYS.summary(instances, &InstanceOptions::default()));
         if let Some((_, text)) = lines.iter_mut().find(|line| line.0 == "ping_timeout")

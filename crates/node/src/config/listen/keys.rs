@@ -34,9 +34,11 @@ const COMPONENT_ONLY: &[ConfigKey<KeyTarget>] = &[
     key!("check_from", check_from, boolean).cluster_wide(),
     key!("strict", strict, boolean),
     key!("hidden_components", hidden_components, boolean).cluster_wide(),
-    ConfigKey::new("conflict_behaviour", read_conflict, conflict_text)
-        .cluster_wide()
-        .always_shown(""),
+    ConfigKey::new("conflict_behaviour", read_conflict, |config| {
+        conflict_text((!config.share).then_some(config.conflict))
+    })
+    .cluster_wide()
+    .always_shown(""),
     key!("conflict_scope", conflict_scope, one_of)
         .cluster_wide()
         .always_shown(""),
@@ -99,19 +101,23 @@ enum OnConflict {
     Share,
 }
 
-fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut KeyTarget) {
-    match section.optional(key, one_of) {
-        None | Some(OnConflict::Disconnect) => {}
-        Some(OnConflict::KickOld) => config.conflict = ConflictBehaviour::KickOld,
-        Some(OnConflict::Share) => config.share = true,
-    }
+/// Parses a `conflict_behaviour`. `"share"` is `None`, because copies then have no conflict.
+pub(crate) fn conflict(value: ConfigValue<'_>) -> Parsed<Option<ConflictBehaviour>> {
+    Ok(match one_of(value)? {
+        OnConflict::Disconnect => Some(ConflictBehaviour::Disconnect),
+        OnConflict::KickOld => Some(ConflictBehaviour::KickOld),
+        OnConflict::Share => None,
+    })
 }
 
-fn conflict_text(config: &KeyTarget) -> String {
-    if config.share {
-        "share".to_owned()
-    } else {
-        config.conflict.to_string()
+pub(crate) fn conflict_text(behaviour: Option<ConflictBehaviour>) -> String {
+    behaviour.map_or_else(|| "share".to_owned(), |behaviour| behaviour.to_string())
+}
+
+fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut KeyTarget) {
+    if let Some(behaviour) = section.optional(key, conflict) {
+        config.share = behaviour.is_none();
+        config.conflict = behaviour.unwrap_or_default();
     }
 }
 
@@ -129,7 +135,7 @@ fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut KeyTa
 }
 
 /// Parses a size in bytes. 4 GiB or more is treated as infinite.
-fn size(value: ConfigValue<'_>) -> Parsed<u32> {
+pub(crate) fn size(value: ConfigValue<'_>) -> Parsed<u32> {
     let size = positive_or_infinity(value)?;
     Ok(size
         .and_then(|size| u32::try_from(size).ok())
@@ -211,7 +217,7 @@ pub(crate) fn millis_text(time: Duration) -> String {
     limit_text((time != ListenerConfig::NO_TIMEOUT).then_some(time.as_millis()))
 }
 
-fn size_text(size: u32) -> String {
+pub(crate) fn size_text(size: u32) -> String {
     limit_text((size != u32::MAX).then_some(size))
 }
 
