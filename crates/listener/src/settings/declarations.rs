@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access::AccessRule;
-use super::listener_config::{Balance, ConflictScope, InstanceOptions, ListenerConfig};
+use super::listener_config::{
+    Balance, ConflictBehaviour, ConflictScope, InstanceOptions, ListenerConfig,
+};
 use super::secrets::{SecretSet, Secrets};
 use crate::guard::Secret;
 use crate::xmpp::{Component, Domain, jid};
@@ -21,6 +23,12 @@ pub struct Declaration {
     pub hold: Duration,
     /// `None`: the listener's rule applies.
     pub access: Option<Arc<AccessRule>>,
+    /// What happens to a second copy, on any node. `None`: all copies stay.
+    pub conflict: Option<ConflictBehaviour>,
+    /// Replaces [`ListenerConfig::hidden_components`].
+    pub hidden: Option<bool>,
+    /// Replaces [`ListenerConfig::max_stanza_size`].
+    pub max_stanza_size: Option<u32>,
     /// Its pings and room joins.
     pub instances: InstanceOptions,
 }
@@ -38,6 +46,9 @@ impl Declaration {
             balance: Balance::Standby,
             hold: Self::HOLD,
             access: None,
+            conflict: None,
+            hidden: None,
+            max_stanza_size: None,
             instances: InstanceOptions {
                 ping_timeout: Some(Self::PING_TIMEOUT),
                 needs_replacement: true,
@@ -51,8 +62,14 @@ impl Declaration {
         ListenerConfig {
             secrets: Secrets::new(Some(self.secrets.clone()), BTreeMap::new()),
             disconnect_revoked: true,
-            share: true,
-            conflict_scope: ConflictScope::Node,
+            share: self.conflict.is_none(),
+            conflict: self.conflict.unwrap_or_default(),
+            conflict_scope: match self.conflict {
+                Some(_) => ConflictScope::Cluster,
+                None => ConflictScope::Node,
+            },
+            hidden_components: self.hidden.unwrap_or(listener.hidden_components),
+            max_stanza_size: self.max_stanza_size.unwrap_or(listener.max_stanza_size),
             balance: self.balance,
             hold: self.hold,
             access: Arc::clone(self.access.as_ref().unwrap_or(&listener.access)),

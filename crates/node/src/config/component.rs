@@ -11,11 +11,12 @@ use switchyard_listener::{Domain, InstanceOptions, ListenerConfig};
 use switchyard_registry::Setting;
 
 use super::listen::{
-    AccessRules, INSTANCE_KEYS, SecretOrigin, hold, millis_text, read_secret_set, secrets_text,
+    AccessRules, INSTANCE_KEYS, SecretOrigin, conflict, conflict_text, hold, millis_text,
+    read_secret_set, secrets_text, size, size_text,
 };
 use super::parser::{
-    ConfigKey, ConfigValue, FromFiles, KeyTable, Parsed, Section, integer, key, list, one_of,
-    string,
+    ConfigKey, ConfigValue, FromFiles, KeyTable, Parsed, Section, boolean, integer, key, list,
+    one_of, some, string,
 };
 use super::uplink::{UplinkChecks, UplinkSection, domain_with_spelling};
 use super::{ComponentListener, HostPort};
@@ -71,6 +72,28 @@ const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
     key!("copies", copies, integer(1..=MAX_COPIES))
         .cluster_wide()
         .always_shown(""),
+    key!(
+        "conflict_behaviour",
+        declaration.conflict,
+        conflict,
+        conflict_text
+    )
+    .cluster_wide(),
+    key!(
+        "hidden_components",
+        declaration.hidden,
+        some(boolean),
+        or_listener
+    )
+    .cluster_wide(),
+    key!(
+        "max_stanza_size",
+        declaration.max_stanza_size,
+        some(size),
+        |size: Option<u32>| or_listener(size.map(size_text))
+    )
+    .cluster_wide()
+    .with_unit(" bytes"),
 ]]);
 
 impl DeclaredComponent {
@@ -231,6 +254,11 @@ impl fmt::Display for DeclaredComponent {
             None => self.domain.fmt(f),
         }
     }
+}
+
+/// The text of a key that the listener decides unless the table has it.
+fn or_listener(value: Option<impl fmt::Display>) -> String {
+    value.map_or_else(|| "the listener's".to_owned(), |value| value.to_string())
 }
 
 fn exact_domain(value: ConfigValue<'_>) -> Parsed<(Domain, String)> {

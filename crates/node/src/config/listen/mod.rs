@@ -22,7 +22,10 @@ use super::parser::{
 
 pub(super) use access::{AccessRules, Acl};
 pub(crate) use keys::{COMPONENT_KEYS, INSTANCE_KEYS, SERVER_KEYS};
-pub(super) use keys::{hold, millis, millis_text, secrets_text, timeout, tls_mode};
+pub(super) use keys::{
+    conflict, conflict_text, hold, millis, millis_text, secrets_text, size, size_text, timeout,
+    tls_mode,
+};
 pub(crate) use secrets::{
     ListenerSecrets, SecretOrigin, read_inline_secret, read_secret, read_secret_set,
 };
