@@ -90,8 +90,10 @@ impl ConnectionSettings {
     /// Whether `latest` contradicts what the connection's registration records.
     pub(crate) fn must_register_again(&self, latest: &ComponentSettings) -> bool {
         let (old, new) = (&self.fixed.config, &latest.config);
+        // An exclusive registration would keep out the copies that the table now allows.
+        let is_opened_up = new.share && !old.share;
         latest.declared != self.fixed.declared
             || new.s2s != old.s2s
-            || self.is_declared() && new.balance != old.balance
+            || self.is_declared() && (new.balance != old.balance || is_opened_up)
     }
 }

@@ -199,6 +199,15 @@ impl HostStream {
         self
     }
 
+    /// Accepts the server's stanzas of up to `bytes`, if that is above the usual limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accept_stanzas_up_to(mut self, bytes: usize) -> Self {
+        let limit = &mut self.conversation.framer.limits.max_stanza_size;
+        *limit = u32::try_from(bytes).unwrap_or(u32::MAX).max(*limit);
+        self
+    }
+
     /// Keeps the connection of a silent server, and leaves it to the receiver of `reports` to end it.
     #[doc(hidden)]
     #[must_use]

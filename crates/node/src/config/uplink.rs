@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::internal::Declaration;
 use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
@@ -51,8 +52,10 @@ pub(crate) struct UplinkSection {
 }
 
 /// Prosody's limit for its own users. Its limit for components is higher.
-const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
-const STANZA_SIZES: RangeInclusive<u64> = 10_000..=u32::MAX as u64;
+pub(super) const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
+/// What every server must accept (RFC 6120 §13.12).
+pub(super) const MIN_STANZA_SIZE: u32 = 10_000;
+const STANZA_SIZES: RangeInclusive<u64> = MIN_STANZA_SIZE as u64..=u32::MAX as u64;
 /// An uplink moves to another node within a lease (contract U1).
 const DEFAULT_HOLD: Duration = Duration::from_secs(30);
 /// In milliseconds.
@@ -157,17 +160,20 @@ impl UplinkSection {
         sections.filter_map(read).collect()
     }
 
-    /// The required uplink of a `[[component]]`. Its digest excludes `secrets`, so that a rotation
+    /// The required uplink of a `[[component]]`. Its digest excludes secrets, so that a rotation
     /// keeps the connection.
     pub(super) fn declared(
         server: HostPort,
         domain: (Domain, String),
-        secrets: SecretSet,
+        declaration: &Declaration,
     ) -> FromFiles<Self> {
+        // The uplink also carries the node's bounces, which must fit under any limit.
+        let own_limit = declaration.max_stanza_size.map(|size| size.max(MIN_STANZA_SIZE) as usize);
         let uplink = Self {
             is_declared: true,
             required: true,
-            ..Self::new(server, vec![domain], secrets)
+            max_stanza_size: own_limit.unwrap_or(DEFAULT_MAX_STANZA_SIZE),
+..Self::new(server, vec![domain], declaration.secrets.clone())
         };
         FromFiles::new(uplink, |uplink, digest| KEYS.hash(uplink, digest))
     }

@@ -54,6 +54,7 @@ impl ConnectionTask {
         };
         let (reports, silence) = watch::channel(None);
         let stream = stream
+            .accept_stanzas_up_to(uplink.max_stanza_size)
             .report_silence(reports)
             .read_only_after(overlap.started.clone(), last)
             .probed_by(&probes);

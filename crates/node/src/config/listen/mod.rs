@@ -36,7 +36,7 @@ const DEFAULT_ACCESS: &str = "all";
 /// The error for a key of `[[component]]`.
 const MISPLACED: &str =
     "belongs in a [[component]] table: a listener has only domains, a list of allowed names";
-/// The keys that say how many instances a name may have. A declared name may have any number.
+/// The keys that say how many instances a name may have. A `[[component]]` decides that itself.
 const CONFLICT_KEYS: [&str; 2] = ["conflict_behaviour", "conflict_scope"];
 /// The keys that a `[[component]]` has itself, with its own defaults.
 const REPLACED_KEYS: [&str; 4] = ["balance", "hold", "ping_timeout", "rejoin"];
@@ -172,28 +172,31 @@ impl ComponentListener {
         }
     }
 
-    /// Reports the keys that an operator would expect to apply to the `declared` names.
+    /// Reports the keys that an operator would expect to apply to the `declared` names. `sharing`
+    /// has those whose tables do not write `conflict_behaviour`.
     pub(super) fn check_overridden(
         &self,
         declared: &[&Domain],
+        sharing: &[&Domain],
         hosts: &[Domain],
         diagnostics: &Diagnostics,
     ) {
-        let mut admitted = declared.iter().filter(|name| self.allows(name, hosts));
+        let kicks = self.config.conflict == ConflictBehaviour::KickOld;
+        for (key, at) in &self.overridden {
+let affected = match CONFLICT_KEYS.contains(key) { true => sharing, false => declared };
+        let mut admitted = affected.iter().filter(|name| self.allows(name, hosts));
         let names = match (admitted.next(), admitted.count()) {
-            (None, _) => return,
+            (None, _) => continue,
             (Some(name), 0) => name.to_string(),
             (Some(name), more) => format!("{name} and {more} more"),
         };
-        let kicks = self.config.conflict == ConflictBehaviour::KickOld;
-        for (key, at) in &self.overridden {
             let why = match *key {
                 "conflict_behaviour" if self.config.share => continue,
                 "conflict_scope" if self.config.conflict_scope == ConflictScope::Node => continue,
                 // Sample files spell out this default for the listener's own components.
                 "conflict_behaviour" if !kicks && !self.secrets.is_empty() => continue,
                 _ if CONFLICT_KEYS.contains(key) => {
-                    "a [[component]] keeps all its copies, and its balance decides which get traffic"
+                    "a [[component]] keeps all its copies, unless its own table sets conflict_behaviour"
                 }
                 // With a secret, the listener has components of its own that use the key.
                 _ if !self.secrets.is_empty() => continue,

@@ -158,8 +158,8 @@ impl Attempt {
             let other = rivals.iter().find(|it| it.name != name);
             let other = other.map_or_else(String::new, |it| format!(" as {}", it.name));
             let text = format!(
-                "is already connected to this node{other}: for several copies, declare it with \
-                 [[component]], or set conflict_behaviour = \"share\""
+                "is already connected to this node{other}: for several copies, set \
+                 conflict_behaviour = \"share\", which is the default in a [[component]]"
             );
             return Step::Decide(Err(application.conflict(&text)));
         }

@@ -3,11 +3,13 @@
 //! A table resolves into a [`Declaration`], which overrides the settings of any listener, and
 //! into an uplink.
 
+mod checks;
+
 use std::fmt;
 use std::sync::Arc;
 
 use switchyard_listener::internal::Declaration;
-use switchyard_listener::{Domain, InstanceOptions, ListenerConfig};
+use switchyard_listener::{Domain, InstanceOptions};
 use switchyard_registry::Setting;
 
 use super::listen::{
@@ -19,7 +21,7 @@ use super::parser::{
     one_of, some, string,
 };
 use super::uplink::{UplinkChecks, UplinkSection, domain_with_spelling};
-use super::{ComponentListener, HostPort};
+use super::{ComponentListener, HostPort, NodeSection};
 
 const MAX_COPIES: u64 = 10_000;
 
@@ -31,6 +33,7 @@ pub(crate) struct DeclaredComponent {
     /// How many instances the operator expects.
     pub(crate) copies: u64,
     pub(crate) has_written_copies: bool,
+    pub(super) has_written_conflict: bool,
     server: Option<HostPort>,
     origin: SecretOrigin,
     /// The name and clauses of its own access rule, for `check-config`.
@@ -102,6 +105,7 @@ impl DeclaredComponent {
     pub(super) fn read_all(
         root: &mut Section<'_>,
         rules: &AccessRules<'_>,
+        node: Option<&NodeSection>,
         listeners: &[ComponentListener],
         checks: &mut UplinkChecks<'_>,
         uplinks: &mut Vec<FromFiles<UplinkSection>>,
@@ -114,13 +118,14 @@ impl DeclaredComponent {
                     let message = format!("another [[component]] has {domain} already");
                     section.error_at_key("domain", &message);
                 } else if let Some(server) = component.server.clone() {
-                    let secrets = component.declaration.secrets.clone();
-                    let uplink =
-                        UplinkSection::declared(server, (domain.clone(), spelling), secrets);
+                    let name = (domain.clone(), spelling);
+                    let uplink = UplinkSection::declared(server, name, &component.declaration);
                     checks.check(&section, "domain", &uplink.value);
                     uplinks.push(uplink);
                 }
                 component.compare_with(listeners, checks.hosts, &section);
+                component.check_single_copy(&section);
+                component.check_size(uplinks, node, &section);
                 components.push(component);
             }
             section.finish();
@@ -140,6 +145,10 @@ impl DeclaredComponent {
         let why = "a component's uplink is plain text: for TLS, omit server and write an [[uplink]]. \
                    For TLS towards the component, see [listen.component.tls]";
         section.reject_misplaced("tls", why);
+        let why = "the conflict_behaviour of a [[component]] always applies to the whole cluster: \
+                   remove this key";
+        section.reject_misplaced("conflict_scope", why);
+        section.reject_misplaced("hidden", "write hidden_components");
         // The other keys are read even if these are invalid, so that all errors are reported.
         let is_valid = name.is_some() && secrets.is_some();
         let (domain, spelling) =
@@ -153,6 +162,7 @@ impl DeclaredComponent {
             },
             copies: 1,
             has_written_copies: section.has("copies"),
+has_written_conflict: section.has("conflict_behaviour"),
             server,
             origin,
             access_description,
@@ -162,40 +172,6 @@ impl DeclaredComponent {
         INSTANCE_KEYS.read(section, instances);
         KEYS.read(section, &mut component);
         is_valid.then_some((component, spelling))
-    }
-
-    /// Warns about listeners that contradict the declaration.
-    fn compare_with(
-        &self,
-        listeners: &[ComponentListener],
-        hosts: &[Domain],
-        section: &Section<'_>,
-    ) {
-        let domain = &self.domain;
-        if !listeners.is_empty() && !listeners.iter().any(|it| it.allows(domain, hosts)) {
-            let message =
-                format!("the domains of every listener exclude {domain}, so it cannot connect");
-            section.warn_at_key("domain", &message);
-        }
-        for ListenerConfig {
-            address, secrets, ..
-        } in listeners.iter().map(|it| &it.config)
-        {
-            if secrets.by_name().contains_key(domain) {
-                let message = format!(
-                    "the entry for {domain} in the passwords of {address} has no effect: remove it"
-                );
-                section.warn_at_key("domain", &message);
-            }
-            let mut shared = secrets.shared().into_iter().flat_map(|it| it.secrets());
-            if shared.any(|it| self.declaration.secrets.secrets().any(|own| own == it)) {
-                let message = format!(
-                    "this is also the secret of the listener on {address}, so each of its \
-                     components can log in as {domain}"
-                );
-                section.warn_at_key(self.origin.key(), &message);
-            }
-        }
     }
 
     /// The keys whose values, or what they refer to, differ from `old`.
