@@ -14,7 +14,8 @@ components:
   extraConfig: hold = 10000
   declared:
     - {domain: irc.example.org, existingSecret: irc, previousSecret: irc-old, server: "prosody:5347", balance: sender,
-       hold: 0, pingTimeout: 20000, rejoin: false, access: all, copies: 2}
+       hold: 0, pingTimeout: 20000, rejoin: false, access: all, copies: 2, conflictBehaviour: share, hiddenComponents: true,
+       maxStanzaSize: 2000000}
     - {domain: sms.example.org, existingSecret: irc}
 extraConfig: |
   [registry]

@@ -46,7 +46,7 @@ components:
   #     existingSecret: irc      # a Secret with the key "password"
   #     previousSecret: irc-old  # optional: also valid, during a rotation
   #     server: prosody:5347     # optional: a required uplink, with the same secret
-  # Also optional: balance, hold, pingTimeout, rejoin, access and copies.
+  # Also optional: balance, hold, pingTimeout, rejoin, access, copies, conflictBehaviour, hiddenComponents and maxStanzaSize.
   declared: []
   # Whether other names may connect, with one secret for all.
   sharedSecret: true

@@ -101,7 +101,8 @@ def check_components(objects_of: Callable[..., dict]) -> None:
     assert config(objects)["component"] == [
         {"domain": "irc.example.org", "password_file": ["component-irc.secret", "component-irc-old.secret"],
          "server": "prosody:5347", "balance": "sender", "hold": 0, "ping_timeout": 20000, "rejoin": False,
-         "access": "all", "copies": 2},
+         "access": "all", "copies": 2, "conflict_behaviour": "share", "hidden_components": True,
+         "max_stanza_size": 2000000},
         {"domain": "sms.example.org", "password_file": ["component-irc.secret"]}], config(objects)
     assert mounted_secrets(objects)[-4:] == ["components", "irc", "irc-old", "public"], mounted_secrets(objects)
     irc = {"domain": "irc.example.org", "existingSecret": "irc"}

@@ -31,7 +31,7 @@ configuration before it is replaced cannot give a domain another's secret.
 [[component]]
 domain = {{ toJson .domain }}
 password_file = ["component-{{ .existingSecret }}.secret"{{ with .previousSecret }}, "component-{{ . }}.secret"{{ end }}]
-{{- range list "server" "balance" "hold" "pingTimeout" "rejoin" "access" "copies" }}
+{{- range list "server" "balance" "hold" "pingTimeout" "rejoin" "access" "copies" "conflictBehaviour" "hiddenComponents" "maxStanzaSize" }}
 {{- if hasKey $component . }}
 {{ snakecase . }} = {{ get $component . | toJson }}
 {{- end }}
