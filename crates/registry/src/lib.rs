@@ -8,6 +8,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `record` | the encoding of entries that are not components, such as uplinks and leases |
 //! | `table` | the replicated state machine, without I/O, and [`Routes`], the index for routing |
 //! | `raft` | this node's replica, its storage (`disk`) and its connections to peers (`wire`) |
 //! | `cluster` | finding the leader, proposals and quorum reads |
@@ -44,6 +45,7 @@ mod pb;
 mod profile;
 mod progress;
 mod raft;
+mod record;
 mod registration;
 mod registrations;
 mod registry;

@@ -126,20 +126,9 @@ impl DomainKey {
         is_bounded(name).then(|| Self(name.into()))
     }
 
-    /// The prefix of internal keys that stand for queued stanzas. A drain does not wait for them.
-    #[doc(hidden)]
-    pub const BACKLOG_PREFIX: &str = "backlog/";
-
     /// A sentinel that sorts before every valid key.
     pub(crate) fn least() -> Self {
         Self("".into())
-    }
-
-    /// Whether the key can be a component's domain. Keys with a slash are internal, such as those
-    /// that assign an uplink to one node, and the API does not show them.
-    #[must_use]
-    pub fn is_domain(&self) -> bool {
-        !self.0.contains('/')
     }
 
     /// The prepared name.

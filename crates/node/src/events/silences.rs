@@ -4,18 +4,18 @@
 use std::time::SystemTime;
 
 use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::internal::{Delta, FullRow, TableChange};
+use switchyard_registry::internal::{Delta, FullRow, TableChange, UplinkTopic};
 
 use super::event::EventKind;
 use super::proto::Event;
 use crate::units::unix_millis;
 
 /// The node, the server and the domain.
-type UplinkKey = [String; 3];
+type HeldUplink = [String; 3];
 
 /// The silent connections, each with the event that waits for its server.
 #[derive(Default)]
-pub(super) struct Silences(HashMap<UplinkKey, Option<Event>>);
+pub(super) struct Silences(HashMap<HeldUplink, Option<Event>>);
 
 impl Silences {
     /// Takes the `events` of `delta`, and returns those to record now.
@@ -50,8 +50,7 @@ impl Silences {
 }
 
 /// `None` unless `row` marks a silent connection (`docs/internals/uplinks.md`).
-fn key_of(row: &FullRow) -> Option<UplinkKey> {
-    let name = row.registration.name.domain.as_str();
-    let (server, domain) = name.strip_prefix("silent/uplink/")?.rsplit_once('/')?;
-    Some([&*row.node_name, server, domain].map(str::to_owned))
+fn key_of(row: &FullRow) -> Option<HeldUplink> {
+    let uplink = UplinkTopic::Silent.uplink_in(&row.registration.name)?;
+    Some([&*row.node_name, uplink.server, uplink.domain].map(str::to_owned))
 }

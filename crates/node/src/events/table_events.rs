@@ -3,7 +3,9 @@
 use std::time::SystemTime;
 
 use switchyard_listener::internal::system::{HashMap, HashSet};
-use switchyard_registry::internal::{Delta, FullRow, IncarnationEnd, TableChange};
+use switchyard_registry::internal::{
+    Delta, FullRow, IncarnationEnd, TableChange, UplinkKey, UplinkRecord, UplinkTopic,
+};
 use switchyard_registry::{
     Incarnation, InstanceRole, Name, NodeId, Policy, Registration, RegistrationId,
 };
@@ -215,9 +217,8 @@ fn instance_fields(row: &FullRow) -> Event {
 
 /// `None` unless `row` is that of an open uplink (`docs/internals/uplinks.md`).
 fn uplink_fields(row: &FullRow) -> Option<Event> {
-    let name = row.registration.name.domain.as_str();
-    let (server, domain) = name.strip_prefix("uplink/")?.rsplit_once('/')?;
-    (!row.registration.hidden).then(|| Event {
+    let UplinkKey { server, domain } = UplinkTopic::Holder.uplink_in(&row.registration.name)?;
+    UplinkRecord::is_open(&row.registration).then(|| Event {
         domain: domain.to_owned(),
         node: row.node_name.to_string(),
         address: server.to_owned(),

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender, Timestamp};
 use switchyard_registry::Name;
+use switchyard_registry::internal::{Epoch, UplinkRecord};
 
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
@@ -171,10 +172,12 @@ impl RoomRouter for Arc<Dispatcher> {
         };
         let open_row = |uplink: &Arc<Uplink>| {
             let rows = topology.lookup(uplink.name.domain.as_str())?;
-            rows.iter().find(|row| !row.hidden).map(|row| OpenUplink {
-                connection: (row.node, row.id),
-                epoch: row.hold_ms,
-            })
+            rows.iter()
+                .find(|row| UplinkRecord::is_open(row))
+                .map(|row| OpenUplink {
+                    connection: (row.node, row.id),
+                    epoch: UplinkRecord::epoch_of(row).map_or(0, Epoch::get),
+                })
         };
         let uplinks = self.resolver.uplinks.group_of(domain);
         read(&DomainView {

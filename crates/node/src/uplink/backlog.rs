@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_registry::Claim;
+use switchyard_registry::internal::UplinkRecord;
 use tokio::time::sleep;
 
 use super::context::UplinkRouter;
@@ -22,7 +23,7 @@ pub(super) async fn publish(UplinkRows { cx, uplink }: UplinkRows, router: Arc<i
         sleep(POLL_INTERVAL).await;
     }
     // An earlier holder that still has the name has older stanzas.
-    let row = OwnedRow::hidden(&cx, uplink.backlog_name());
+    let row = OwnedRow::new(&cx, &uplink, UplinkRecord::Backlog);
     if row.register(Claim::Exclusive).await.is_ok() {
         while router.has_any_queue(domain) || router.is_on_a_link(domain) {
             sleep(POLL_INTERVAL).await;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
-use switchyard_registry::{DomainKey, Name, Registration, Registry};
+use switchyard_registry::internal::{RecordKey, UplinkRecord, UplinkTopic};
+use switchyard_registry::{Name, Registration, Registry};
 use tokio::time::{Instant, timeout_at};
 
-use super::table::{Outage, PROBES, Uplink, UplinkGroup, Uplinks};
+use super::table::{Outage, Uplink, UplinkGroup, Uplinks};
 use crate::instances::{ClusterView, StreamKey};
 use crate::peer::{Destination, InstanceSetHash, LinkBatch};
 use crate::stanzas::stanzas_in;
@@ -90,7 +91,7 @@ impl UplinkContext {
             self.cluster
                 .topology
                 .lookup(uplink.name.domain.as_str())
-                .is_some_and(|rows| rows.iter().any(|row| !row.hidden))
+                .is_some_and(|rows| rows.iter().any(UplinkRecord::is_open))
         };
         let servers = || {
             group
@@ -184,7 +185,7 @@ impl UplinkContext {
                 .unwrap_or_default();
             for row in rows.iter().filter(|row| row.node != topology.own_node()) {
                 let to = Destination {
-                    name: Name::of_domain(DomainKey::prepared(PROBES)),
+                    name: RecordKey::Probes.name(),
                     registration: row.id,
                 };
                 self.send_to_node(router, row, to, domain, probe.clone());
@@ -200,7 +201,7 @@ impl UplinkContext {
             .lookup(uplink.name.domain.as_str())
             .unwrap_or_default();
         rows.iter()
-            .filter(|row| !row.hidden)
+            .filter(|row| UplinkRecord::is_open(row))
             .any(|row| match row.node == topology.own_node() {
                 true => self.cluster.locals.outbox(&Destination::of(row)).is_some(),
                 false => {
@@ -214,7 +215,7 @@ impl UplinkContext {
         let is_lossy = || {
             self.cluster
                 .topology
-                .lookup(uplink.lossy_name().domain.as_str())
+                .lookup(uplink.row_name(UplinkTopic::Lossy).domain.as_str())
                 .is_some()
         };
         match self.is_open(uplink) {
@@ -227,7 +228,7 @@ impl UplinkContext {
     /// Whether a reachable node keeps the connection to a silent server (contract U7).
     fn is_kept(&self, uplink: &Uplink) -> bool {
         let topology = &self.cluster.topology;
-        let rows = topology.lookup(uplink.silent_name().domain.as_str());
+        let rows = topology.lookup(uplink.row_name(UplinkTopic::Silent).domain.as_str());
         let is_reachable = |row: &Registration| {
             row.node == topology.own_node()
                 || topology.link(row).is_some_and(|link| !link.is_down())

@@ -16,6 +16,7 @@ use switchyard_listener::{
     ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
     ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
 };
+use switchyard_registry::internal::UplinkTopic;
 use switchyard_registry::{Claim, NodeId, Registry};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -281,7 +282,7 @@ impl UplinkDriver {
                 resources.task.iter().for_each(|it| it.close(flushes))
             }
             UplinkCommand::Report => {
-                let successor = rows::find(cx, &uplink.successor_name());
+                let successor = rows::find(cx, &uplink.row_name(UplinkTopic::Successor));
                 if let Some((row, task)) = successor.zip(resources.task.as_ref()) {
                     // The marker keeps the batch from being empty. The link is faster than a
                     // commit.
@@ -355,7 +356,10 @@ impl UplinkDriver {
                 .push(AnnouncedOutbox(cx.clone(), instance));
         }
         if record == UplinkRecord::Ready {
-            resources.report = Some(cx.table.expect_report(uplink.successor_name()));
+            resources.report = Some(
+                cx.table
+                    .expect_report(uplink.row_name(UplinkTopic::Successor)),
+            );
         }
         resources.records.push((record, Box::new(row)));
     }

@@ -15,6 +15,7 @@ use switchyard_listener::{
     StanzaBatch, StanzaCondition, StanzaKind, error_reply, may_bounce,
 };
 use switchyard_registry::DomainKey;
+use switchyard_registry::internal::{UplinkRecord, UplinkTopic};
 use tokio::time::Instant;
 
 use super::announcements::{Announcement, Announcements};
@@ -179,8 +180,9 @@ impl<R: UplinkRouter> HostSession<R> {
     fn is_from_host(&mut self, from: &[u8], domain: &Domain) -> bool {
         let (cx, own, now) = (&self.cx, &self.uplink, Instant::now());
         let is_connecting = |it: &Arc<Uplink>| {
-            let is_dialling = rows::find(cx, &it.name).is_some_and(|row| row.hidden)
-                && rows::find(cx, &it.unreachable_name()).is_none();
+            let is_dialling = rows::find(cx, &it.name)
+                .is_some_and(|row| !UplinkRecord::is_open(&row))
+                && rows::find(cx, &it.row_name(UplinkTopic::Unreachable)).is_none();
             let group = cx.table.group_of(&it.domain);
             let opened_at = group.and_then(|it| cx.observe_uplinks(&it, now).opened_at);
             it.name != own.name

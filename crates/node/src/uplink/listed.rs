@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::internal::{Delta, TableChange, TableUpdate};
-use switchyard_registry::{DomainKey, Name};
+use switchyard_registry::Name;
+use switchyard_registry::internal::{Delta, TableChange, TableUpdate, UplinkRecord, UplinkTopic};
 use tokio::time::{Instant, sleep_until};
 
 use super::context::UplinkContext;
 use super::rows;
-use super::table::{DEFAULT_HOLD, SILENT_PREFIX, Uplink};
+use super::table::{DEFAULT_HOLD, Uplink};
 
 /// How long another node gets to open an uplink that a reload has removed from its holder.
 const RELOAD_GRACE: Duration = Duration::from_secs(2);
@@ -53,9 +53,9 @@ fn apply(cx: &UplinkContext, delta: &Delta, expiries: &mut HashMap<Name, Instant
         match change {
             TableChange::Added(row) => {
                 let row = &row.registration;
-                if let Some(name) = row.name.domain.as_str().strip_prefix(SILENT_PREFIX) {
-                    connected.push(Name::of_domain(DomainKey::prepared(name)));
-                } else if !row.hidden && Uplink::domain_in(&row.name).is_some() {
+                if let Some(uplink) = UplinkTopic::Silent.uplink_in(&row.name) {
+                    connected.push(uplink.name());
+                } else if UplinkRecord::is_open(row) {
                     connected.push(row.name.clone());
                 }
             }

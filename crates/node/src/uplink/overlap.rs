@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use switchyard_listener::Stanza;
+use switchyard_registry::internal::UplinkTopic;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -124,7 +125,7 @@ impl QueryGate {
         let is_over = || {
             let mut offers = uplinks
                 .iter()
-                .filter_map(|it| rows::find(cx, &it.offer_name()));
+                .filter_map(|it| rows::find(cx, &it.row_name(UplinkTopic::Offer)));
             *cx.registry.quorum_lost().borrow()
                 || !offers.any(|offer| cx.cluster.is_connected(&offer))
         };

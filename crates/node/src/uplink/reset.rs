@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
+use switchyard_registry::internal::UplinkRecord;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -59,8 +60,8 @@ pub(super) async fn watch_gaps(
 /// Each connection of a node that publishes no epochs counts as an epoch of its own.
 fn open_epochs(cx: &UplinkContext, domain: &Domain) -> Vec<(Option<Epoch>, Option<ConnectionRef>)> {
     let epoch = |uplink: &Arc<Uplink>| {
-        let row = rows::find(cx, &uplink.name).filter(|row| !row.hidden)?;
-        let epoch = rows::epoch_of(&row);
+        let row = rows::find(cx, &uplink.name).filter(UplinkRecord::is_open)?;
+        let epoch = UplinkRecord::epoch_of(&row);
         Some((epoch, epoch.is_none().then_some((row.incarnation, row.id))))
     };
     let group = cx.table.group_of(domain);

@@ -5,7 +5,7 @@
 
 use futures::FutureExt;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::internal::{InstanceRow, NodeView};
+use switchyard_registry::internal::{InstanceRow, NodeView, UplinkRecord, UplinkTopic};
 use switchyard_registry::{DomainKey, Name, Policy, TokenDigest};
 use tokio::time::{Instant, sleep_until};
 
@@ -45,12 +45,12 @@ pub(super) async fn watch_losses(cx: UplinkContext) {
 
 fn update(cx: &UplinkContext, uplink: &Uplink, tracker: Option<Tracker>) -> Tracker {
     let row = rows::find(cx, &uplink.name).filter(|_| cx.state(uplink) != UplinkState::Down);
-    let loss = rows::find(cx, &uplink.lossy_name());
+    let loss = rows::find(cx, &uplink.row_name(UplinkTopic::Lossy));
     let name = Name::of_domain(DomainKey::prepared(uplink.domain.as_str()));
     cx.registry.view(|view| {
         let seen = Observation {
             connection: row.map(|it| ((it.node, it.incarnation), it.id.0)),
-            loss_age: loss.as_ref().map(rows::loss_age),
+            loss_age: loss.as_ref().and_then(UplinkRecord::loss_age),
             running: running(&view, &name),
         };
         let mut tracker = tracker.unwrap_or_else(|| Tracker::new(&seen));

@@ -1,82 +1,40 @@
-//! Encodes the records of an uplink as registry rows that all releases understand. See
-//! docs/internals/uplinks.md.
+//! Publishes and reads the records of an uplink in the registry. See docs/internals/uplinks.md.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use switchyard_registry::internal::{RecordRow, UplinkTopic};
 use switchyard_registry::{
-    Claim, ClusterVersion, Incarnation, Name, NewRegistration, Registration, RegistrationError,
-    RegistrationId,
+    Claim, ClusterVersion, Incarnation, Name, Registration, RegistrationError, RegistrationId,
 };
 use tokio::time::Instant;
 
 use super::context::UplinkContext;
-use super::machine::{Epoch, ListedRecord, RecordOwner, RowError, UplinkRecord, UplinkView};
+use super::machine::{ListedRecord, RecordOwner, RowError, UplinkRecord, UplinkView};
 use super::table::Uplink;
 use crate::instances::millis;
-
-/// The name, the `hidden` flag and the epoch of a record's row.
-fn encode(uplink: &Uplink, record: UplinkRecord) -> (Name, bool, Option<Epoch>) {
-    match record {
-        UplinkRecord::Turn => (uplink.name.clone(), true, None),
-        UplinkRecord::Open(epoch) => (uplink.name.clone(), false, epoch),
-        UplinkRecord::Reconnecting => (uplink.offer_name(), true, None),
-        UplinkRecord::Offer(epoch) => (uplink.offer_name(), false, epoch),
-        UplinkRecord::Elected => (uplink.successor_name(), true, None),
-        UplinkRecord::Ready => (uplink.successor_name(), false, None),
-        UplinkRecord::Privileged => (uplink.privileged_name(), true, None),
-        UplinkRecord::Lossy => (uplink.lossy_name(), true, None),
-        UplinkRecord::Silent => (uplink.silent_name(), true, None),
-        UplinkRecord::Unreachable => (uplink.unreachable_name(), true, None),
-    }
-}
-
-/// The epoch travels in `hold_ms`, which has no other meaning for these rows.
-pub(super) fn epoch_of(row: &Registration) -> Option<Epoch> {
-    Epoch::new(row.hold_ms)
-}
-
-/// How long the first missing probe preceded the `Lossy` row. It also travels in `hold_ms`.
-pub(super) fn loss_age(row: &Registration) -> Duration {
-    Duration::from_millis(row.hold_ms.into())
-}
 
 /// An exclusive registration of this node. Dropping it restores the node's earlier row of that
 /// name, if any.
 pub(super) struct OwnedRow {
     cx: UplinkContext,
-    name: Name,
-    is_hidden: bool,
-    epoch: Option<Epoch>,
+    row: RecordRow,
     pub(super) id: RegistrationId,
 }
 
 impl OwnedRow {
     pub(super) fn new(cx: &UplinkContext, uplink: &Uplink, record: UplinkRecord) -> Self {
-        let (name, is_hidden, epoch) = encode(uplink, record);
         Self {
             cx: cx.clone(),
-            name,
-            is_hidden,
-            epoch,
+            row: RecordRow::uplink(&uplink.name, record),
             id: cx.cluster.locals.next_registration(),
         }
     }
 
-    /// A row that the state machine does not read.
-    pub(super) fn hidden(cx: &UplinkContext, name: Name) -> Self {
-        Self {
-            cx: cx.clone(),
-            name,
-            is_hidden: true,
-            epoch: None,
-            id: cx.cluster.locals.next_registration(),
-        }
-    }
-
-    /// See [`loss_age`].
+    /// See [`UplinkRecord::loss_age`].
     pub(super) fn with_loss_since(mut self, since: Option<Instant>) -> Self {
-        self.epoch = since.and_then(|it| Epoch::new(millis(it.elapsed())));
+        if let Some(since) = since {
+            self.row.set_loss_age(millis(since.elapsed()));
+        }
         self
     }
 
@@ -85,15 +43,8 @@ impl OwnedRow {
         &self,
         claim: Claim,
     ) -> impl Future<Output = Result<(), RowError>> + use<> {
-        let (cx, name, id) = (self.cx.clone(), self.name.clone(), self.id);
-        let new = NewRegistration {
-            name: name.clone(),
-            id,
-            hidden: self.is_hidden,
-            internal: true,
-            hold_ms: self.epoch.map_or(0, Epoch::get),
-            claim,
-        };
+        let (cx, name, id) = (self.cx.clone(), self.row.name().clone(), self.id);
+        let new = self.row.registration(id, claim);
         async move {
             match cx.registry.register(new).await {
                 // Under `accept_local` a name can be registered on this node only, and other nodes
@@ -113,7 +64,7 @@ impl OwnedRow {
 
 impl Drop for OwnedRow {
     fn drop(&mut self) {
-        self.cx.registry.unregister(&self.name, self.id);
+        self.cx.registry.unregister(self.row.name(), self.id);
     }
 }
 
@@ -124,19 +75,10 @@ pub(super) struct UplinkRows {
 }
 
 impl UplinkRows {
-    fn decode(
-        &self,
-        name: &Name,
-        hidden: UplinkRecord,
-        visible: fn(Option<Epoch>) -> UplinkRecord,
-    ) -> Option<ListedRecord> {
+    fn listed(&self, name: &Name) -> Option<ListedRecord> {
         let row = find(&self.cx, name)?;
         Some(ListedRecord {
-            record: if row.hidden {
-                hidden
-            } else {
-                visible(epoch_of(&row))
-            },
+            record: UplinkRecord::decode(&row)?,
             owner: (row.node, row.incarnation),
             is_own: is_own(&self.cx, &row),
             is_reachable: self.cx.cluster.is_connected(&row),
@@ -160,7 +102,7 @@ impl UplinkView for UplinkRows {
     fn is_open_at_other_address(&self) -> bool {
         let is_open = |other: &Arc<Uplink>| {
             let row = find(&self.cx, &other.name).filter(|_| !other.is_configured);
-            row.is_some_and(|row| !row.hidden && self.cx.cluster.is_connected(&row))
+            row.is_some_and(|row| UplinkRecord::is_open(&row) && self.cx.cluster.is_connected(&row))
         };
         let group = self.cx.table.group_of(&self.uplink.domain);
         group.is_some_and(|group| group.all.iter().any(is_open))
@@ -187,32 +129,25 @@ impl UplinkView for UplinkRows {
     }
 
     fn holder(&self) -> Option<ListedRecord> {
-        self.decode(&self.uplink.name, UplinkRecord::Turn, UplinkRecord::Open)
+        self.listed(&self.uplink.name)
     }
 
     fn offer(&self) -> Option<ListedRecord> {
-        self.decode(
-            &self.uplink.offer_name(),
-            UplinkRecord::Reconnecting,
-            UplinkRecord::Offer,
-        )
+        self.listed(&self.uplink.row_name(UplinkTopic::Offer))
     }
 
     fn successor(&self) -> Option<ListedRecord> {
-        self.decode(&self.uplink.successor_name(), UplinkRecord::Elected, |_| {
-            UplinkRecord::Ready
-        })
+        self.listed(&self.uplink.row_name(UplinkTopic::Successor))
     }
 
     fn unreachable(&self) -> Option<ListedRecord> {
-        let name = self.uplink.unreachable_name();
-        self.decode(&name, UplinkRecord::Unreachable, |_| {
-            UplinkRecord::Unreachable
-        })
+        self.listed(&self.uplink.row_name(UplinkTopic::Unreachable))
     }
 
     fn has_privileges(&self) -> bool {
-        let is_privileged = |it: &Arc<Uplink>| find(&self.cx, &it.privileged_name()).is_some();
+        let is_privileged = |uplink: &Arc<Uplink>| {
+            find(&self.cx, &uplink.row_name(UplinkTopic::Privileged)).is_some()
+        };
         self.at_server().iter().any(is_privileged)
     }
 

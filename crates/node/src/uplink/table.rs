@@ -10,7 +10,8 @@ use dashmap::DashSet;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Delivery, Domain, LogLimit, ProbeId, Probes};
-use switchyard_registry::{DomainKey, Name};
+use switchyard_registry::Name;
+use switchyard_registry::internal::{RecordKey, UplinkKey, UplinkTopic};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -19,12 +20,6 @@ use crate::config;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
 use crate::process::ShardedMap;
 use crate::stanzas::stanzas_in;
-
-/// The name to which a node sends the probes of another node's connection.
-pub(crate) const PROBES: &str = "probes/uplink";
-
-/// See [`Uplink::silent_name`].
-pub(super) const SILENT_PREFIX: &str = "silent/";
 
 /// The settings that are assumed for an uplink which is not in this node's file.
 pub(super) const DEFAULT_HOLD: Duration = Duration::from_secs(30);
@@ -83,8 +78,8 @@ pub(crate) struct Uplinks {
     /// See `lease.rs`.
     pub(super) is_lease_ending: AtomicBool,
     announced: ShardedMap<Domain, Vec<Arc<Announcements>>>,
-    /// The handovers in which this node waits for the previous holder, by
-    /// [`Uplink::successor_name`].
+    /// The handovers in which this node waits for the previous holder, by the name of the
+    /// [`UplinkTopic::Successor`] row.
     reports: ShardedMap<Name, oneshot::Sender<Bytes>>,
     /// The probes of this node's connections, by [`ProbeId::connection`].
     probes: ShardedMap<u64, Weak<Probes>>,
@@ -97,8 +92,11 @@ pub(crate) struct Uplinks {
 impl Uplink {
     pub(crate) fn new(domain: Domain, spelling: String, settings: &config::UplinkSection) -> Self {
         let server = settings.server.to_string().to_ascii_lowercase();
-        // No domain has a slash, so components can neither register nor address this name.
-        let name = Name::of_domain(DomainKey::prepared(format!("uplink/{server}/{domain}")));
+        let key = UplinkKey {
+            server: &server,
+            domain: domain.as_str(),
+        };
+        let name = key.name();
         Self {
             domain,
             spelling,
@@ -115,7 +113,9 @@ impl Uplink {
     /// The uplink of `domain` that another node has registered as `name`. It gets the settings of
     /// the `configured` one, if there is any.
     fn of_other_node(name: &Name, domain: Domain, configured: Option<&Arc<Self>>) -> Self {
-        let server = name.domain.as_str().split('/').nth(1).unwrap_or_default();
+        let server = UplinkTopic::Holder
+            .uplink_in(name)
+            .map_or("", |key| key.server);
         Self {
             spelling: configured.map_or_else(|| domain.to_string(), |own| own.spelling.clone()),
             domain,
@@ -129,49 +129,14 @@ impl Uplink {
         }
     }
 
-    /// The name that the holder registers while it keeps the connection to a silent server.
-    pub(crate) fn silent_name(&self) -> Name {
-        Name::of_domain(DomainKey::prepared(format!("{SILENT_PREFIX}{}", self.name)))
-    }
-
-    /// The name that the holder registers while its connection is being replaced.
-    pub(crate) fn offer_name(&self) -> Name {
-        Name::of_domain(DomainKey::prepared(format!("offer/{}", self.name)))
-    }
-
-    /// The name that elects the node which takes the uplink from its holder.
-    pub(crate) fn successor_name(&self) -> Name {
-        Name::of_domain(DomainKey::prepared(format!("successor/{}", self.name)))
-    }
-
-    /// The name that the holder registers when ejabberd grants privileges on its connection.
-    pub(crate) fn privileged_name(&self) -> Name {
-        Name::of_domain(DomainKey::prepared(format!("privileged/{}", self.name)))
-    }
-
-    /// The name that the holder registers while the server loses stanzas to a stale connection.
-    pub(crate) fn lossy_name(&self) -> Name {
-        Name::of_domain(DomainKey::prepared(format!("lossy/{}", self.name)))
-    }
-
-    /// The name that the holder registers while it cannot reach its silent server.
-    pub(crate) fn unreachable_name(&self) -> Name {
-        Name::of_domain(DomainKey::prepared(format!("unreachable/{}", self.name)))
-    }
-
-    /// The name that a former holder registers while the server's stanzas wait on it.
-    pub(crate) fn backlog_name(&self) -> Name {
-        let prefix = DomainKey::BACKLOG_PREFIX;
-        Name::of_domain(DomainKey::prepared(format!("{prefix}{}", self.name)))
+    /// The name of the uplink's row about `topic`.
+    pub(crate) fn row_name(&self, topic: UplinkTopic) -> Name {
+        topic.name_for(&self.name)
     }
 
     /// The domain in `name`, if that is the name of an uplink.
     pub(crate) fn domain_in(name: &Name) -> Option<&str> {
-        name.domain
-            .as_str()
-            .strip_prefix("uplink/")?
-            .rsplit('/')
-            .next()
+        UplinkTopic::Holder.uplink_in(name).map(|key| key.domain)
     }
 }
 
@@ -306,7 +271,7 @@ impl Uplinks {
     /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses
     /// it.
     pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> DeliveryOutcome {
-        if name.domain.as_str() == PROBES {
+        if RecordKey::decode(&name.domain) == Some(RecordKey::Probes) {
             self.accept_probes(&delivery.bytes);
         } else if let Some((_, sender)) = self.reports.remove(name) {
             // The successor may have timed out.

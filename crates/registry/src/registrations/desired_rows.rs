@@ -5,6 +5,7 @@ use std::iter;
 
 use tokio::sync::oneshot;
 
+use crate::record::UplinkTopic;
 use crate::table::{ComponentRow, Delta, FullRow, Loss, RegistryTable, RowChange, TableChange};
 use crate::{
     DomainKey, Hold, InstanceRequest, Name, NewRegistration, NodeId, Placement, Policy,
@@ -212,7 +213,7 @@ impl DesiredRows {
 
     /// The number of names with a pending or accepted registration, other than backlogs.
     pub(crate) fn len(&self) -> usize {
-        let is_backlog = |name: &Name| name.domain.as_str().starts_with(DomainKey::BACKLOG_PREFIX);
+        let is_backlog = |name: &Name| UplinkTopic::Backlog.uplink_in(name).is_some();
         let entries = self.names.iter().filter(|(name, _)| !is_backlog(name));
         entries
             .filter(|(_, entry)| !entry.locals.is_empty())

@@ -4,15 +4,10 @@
 use super::away::{Absence, AwayDomains};
 use super::command::TableCommand;
 use crate::DomainKey;
+use crate::record::RecordKey;
 
-/// `server/DOMAIN`: an uplink's server has sent from the domain. The value is the number of hours
-/// for which that still counts.
-const SERVER: &str = "server/";
-/// `released/DOMAIN`: the domain's own entry is void while it has [`RELEASED_HOLD_MS`].
-const RELEASED: &str = "released/";
-/// `declared/NODE/NAME`: what that node's configuration declares for the name (contract L6).
-const DECLARED: &str = "declared/";
-/// The next departure overwrites it. Older releases still treat the domain as away, and bounce its
+/// The entry of a domain with a [`RecordKey::Released`] mark is void while it has this hold. The
+/// next departure overwrites it. Older releases still treat the domain as away, and bounce its
 /// stanzas at once.
 const RELEASED_HOLD_MS: u32 = 1;
 
@@ -23,9 +18,7 @@ impl TableCommand {
     /// Whether it changes or ages [`AwayDomains::declarations`].
     pub(crate) fn affects_declarations(&self) -> bool {
         match self {
-            Self::Expected(entries) => entries
-                .iter()
-                .any(|(key, _)| key.as_str().starts_with(DECLARED)),
+            Self::Expected(entries) => entries.iter().any(|(key, _)| declared_name(key).is_some()),
             other => matches!(other, Self::HourPassed),
         }
     }
@@ -34,8 +27,9 @@ impl TableCommand {
 impl AwayDomains {
     /// The record of `domain`, unless it has been released.
     pub(crate) fn absence(&self, domain: &str) -> Option<Absence> {
-        self.get(domain).filter(|it| {
-            it.hold_ms != RELEASED_HOLD_MS || self.get(&format!("{RELEASED}{domain}")).is_none()
+        self.get(domain).filter(|absence| {
+            absence.hold_ms != RELEASED_HOLD_MS
+                || self.get(&RecordKey::Released(domain).encode()).is_none()
         })
     }
 
@@ -49,24 +43,24 @@ impl AwayDomains {
 
     /// For how many more hours `domain` counts as a server's. Zero if it does not.
     pub(crate) fn server_hours(&self, domain: &str) -> u32 {
-        let mark = self.get(&format!("{SERVER}{domain}"));
-        mark.map_or(0, |it| it.hold_ms)
+        let mark = self.get(&RecordKey::Server(domain).encode());
+        mark.map_or(0, |mark| mark.hold_ms)
     }
 
     /// The marks of servers' domains, by their keys.
     pub(crate) fn server_marks(&self) -> impl Iterator<Item = (&DomainKey, Absence)> {
-        self.starting_with(SERVER)
+        self.starting_with(RecordKey::all_servers())
     }
 
     /// The entry that sets [`Self::server_hours`]. `None` if the domain is too long for a key.
     pub(crate) fn server_entry(domain: &DomainKey, hours: u32) -> Option<AwayEntry> {
-        Some((DomainKey::read(&format!("{SERVER}{domain}"))?, hours))
+        Some((RecordKey::Server(domain.as_str()).mark()?, hours))
     }
 
     /// The names that `node` declares or has declared, with their marks.
     pub(crate) fn declarations(&self, node: &str) -> Vec<(DomainKey, Absence)> {
-        let prefix = format!("{DECLARED}{node}/");
-        let name = |key: &DomainKey| DomainKey::read(key.as_str().strip_prefix(&prefix)?);
+        let prefix = RecordKey::all_declared_by(node);
+        let name = |key: &DomainKey| DomainKey::read(declared_name(key)?);
         let marks = self.starting_with(&prefix);
         marks
             .filter_map(|(key, mark)| Some((name(key)?, mark)))
@@ -75,15 +69,23 @@ impl AwayDomains {
 
     /// The entry that sets one of [`Self::declarations`]. `None` if the name is too long for a key.
     pub(crate) fn declaration_entry(node: &str, name: &DomainKey, value: u32) -> Option<AwayEntry> {
-        Some((DomainKey::read(&format!("{DECLARED}{node}/{name}"))?, value))
+        let name = name.as_str();
+        Some((RecordKey::Declared { node, name }.mark()?, value))
     }
 
     /// The entries that release `domain`. Empty if it is not away.
     pub(crate) fn release_entries(&self, domain: &DomainKey) -> Vec<AwayEntry> {
         let mark = (self.absence(domain.as_str()))
-            .and_then(|_| DomainKey::read(&format!("{RELEASED}{domain}")));
+            .and_then(|_| RecordKey::Released(domain.as_str()).mark());
         mark.map_or_else(Vec::new, |mark| {
             vec![(mark, 0), (domain.clone(), RELEASED_HOLD_MS)]
         })
+    }
+}
+
+fn declared_name(key: &DomainKey) -> Option<&str> {
+    match RecordKey::decode(key)? {
+        RecordKey::Declared { name, .. } => Some(name),
+        _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! The replicated state machine: which node holds which name, and which instance is active.
 //!
 //! Owns [`RegistryTable`], its [`TableCommand`]s, the [`Delta`] that each log entry yields, and
-//! [`Routes`], the index that routing reads. It uses no Raft and no I/O, and calls no other folder.
+//! [`Routes`], the index that routing reads. It uses no Raft and no I/O, and calls only `record`.
 //! Start at [`RegistryTable`] in `component_table.rs`, then read [`RegistryTable::apply`] in
 //! `apply.rs`.
 //!

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::component_table::RegistryTable;
 use super::delta::{Delta, FullRow, NodeInfo, TableChange};
+use crate::record::is_routable;
 use crate::{DomainKey, Incarnation, NodeId, RegisteredInstance, Registration};
 
 /// The routing index over this node's copy of the component table, as of the last applied log
@@ -147,8 +148,8 @@ impl Routes {
         nodes.map(|(id, info)| (*id, info.clone())).collect()
     }
 
-    /// When this process saw the last holder of `domain` leave. For a key that is not a domain,
-    /// hidden rows do not count, because they were never routable.
+    /// When this process saw the last holder of `domain` leave. Rows that were never routable, such
+    /// as that of an uplink which is being dialled, do not count.
     #[must_use]
     pub fn left_at(&self, domain: &str) -> Instant {
         let left = self.departures.left.get(domain);
@@ -242,8 +243,6 @@ impl Routes {
                 .map(|(name, row)| table.registration(name, row))
                 .collect();
             routes.sort_unstable_by_key(|route| (route.node, route.id));
-            // A hidden uplink row was never routable, so its removal is not a departure.
-            let is_routable = |it: &Registration| domain.is_domain() || !it.hidden;
             if has_left && is_routable(&row.registration) && !routes.iter().any(is_routable) {
                 self.departures.record(domain.clone());
             }

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::component_table::RegistryTable;
 use super::rows::ComponentRow;
+use crate::record::RecordKey;
 use crate::{
     ClusterVersion, ConnectionKey, InstanceRecord, InstanceRole, Name, NodeId, Policy,
     Registration, RegistrationId, Timings, TokenDigest,
@@ -91,11 +92,15 @@ impl NodeView<'_> {
             .collect()
     }
 
-    /// The names that start with `prefix` and have a connected or awaited row. They can repeat.
-    pub fn names_with(&self, prefix: &str) -> impl Iterator<Item = &Name> {
+    /// The name of each lease row, connected or awaited, with the domain that it is for.
+    pub fn leases(&self) -> impl Iterator<Item = (&Name, &str)> {
         let connected = self.table.names().map(|(name, _)| name);
         let awaited = self.table.absent.all_awaited().map(|(name, _)| name);
-        (connected.chain(awaited)).filter(move |it| it.domain.as_str().starts_with(prefix))
+        let names = connected.chain(awaited);
+        names.filter_map(|name| match RecordKey::decode(&name.domain)? {
+            RecordKey::Lease(domain) => Some((name, domain)),
+            _ => None,
+        })
     }
 
     /// The row of a connection of this node, once it is committed.

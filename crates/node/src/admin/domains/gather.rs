@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::{self, HashMap, HashSet};
+use switchyard_registry::internal::UplinkRecord;
 use switchyard_registry::{DomainKey, InstanceRecord, NodeId, Policy, Registration};
 
 use super::exchange::Exchange;
@@ -191,7 +192,9 @@ impl<'a> FactSource<'a> {
             .registry()
             .routes()
             .lookup(uplink.name.domain.as_str())?;
-        rows.iter().find(|row| !row.hidden).map(|row| row.node)
+        rows.iter()
+            .find(|row| UplinkRecord::is_open(row))
+            .map(|row| row.node)
     }
 
     fn add_instances(&self, facts: &mut DomainFacts, address: &Domain) {

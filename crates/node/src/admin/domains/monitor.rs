@@ -12,6 +12,7 @@ use axum::routing::get;
 use parking_lot::Mutex;
 use strum::VariantArray;
 use switchyard_listener::Domain;
+use switchyard_registry::internal::UplinkRecord;
 use switchyard_registry::{MAX_REQUEST_BYTES, Registration};
 use tokio::time::{Instant, sleep};
 
@@ -124,7 +125,7 @@ impl DomainMonitor {
             let open = rows
                 .iter()
                 .flat_map(|it| it.iter())
-                .filter(|row| !row.hidden);
+                .filter(|row| UplinkRecord::is_open(row));
             counters.uplinks.observe(open.map(id).collect());
         }
     }

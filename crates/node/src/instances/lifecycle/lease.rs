@@ -8,16 +8,15 @@
 use std::time::Duration;
 
 use switchyard_listener::{Balance, ConflictBehaviour, ConnectionId};
-use switchyard_registry::internal::{InstanceRow, Presence};
+use switchyard_registry::internal::{InstanceRow, Presence, RecordKey, RecordRow};
 use switchyard_registry::{
-    Claim, DomainKey, Hold, InstanceRequest, Name, NewRegistration, Placement, RegistrationId,
-    Succession,
+    Claim, DomainKey, Hold, InstanceRequest, Name, Placement, RegistrationId, Succession,
 };
 use tokio::time::Instant;
 
 use super::action::{Action, Context, millis};
 use super::application::{Application, Intent, MIN_HOLD};
-use super::restart::{self, EXTENSION, LEASE_PREFIX};
+use super::restart::{self, EXTENSION};
 
 /// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
 /// connector that is cut off.
@@ -232,14 +231,8 @@ impl Lease {
             self.inherit(cx.now);
             record.succession = Succession::Resumes(previous.key());
         }
-        let new = NewRegistration {
-            name: self.name.clone(),
-            id: cx.locals.next_registration(),
-            hidden: true,
-            internal: false,
-            hold_ms: millis(self.row_hold),
-            claim: Claim::Exclusive,
-        };
+        let new = RecordRow::lease(self.name.clone(), millis(self.row_hold))
+            .registration(cx.locals.next_registration(), Claim::Exclusive);
         // Otherwise it would replace an older row of this node.
         let placement = Placement {
             shares_node: true,
@@ -263,5 +256,5 @@ pub(super) fn row_name(name: &Name, cx: Context<'_>) -> Name {
 
 /// The name of the lease row of the command for `domain`.
 pub(crate) fn lease_name(domain: &DomainKey) -> Name {
-    Name::of_domain(DomainKey::prepared(format!("{LEASE_PREFIX}{domain}")))
+    RecordKey::Lease(domain.as_str()).name()
 }

@@ -9,13 +9,11 @@
 
 use std::time::Duration;
 
-use switchyard_registry::internal::NodeView;
+use switchyard_registry::internal::{NodeView, RecordKey, RecordRow};
 use switchyard_registry::{Claim, DomainKey, Name, NewRegistration, NodeId};
 
 use super::action::{Context, millis};
 
-/// The start of the name of each lease row. No domain has a slash.
-pub(super) const LEASE_PREFIX: &str = "lease/";
 /// What a lease row gains. It covers the age of the node's last renewal, the new election, and the
 /// connector's time to stop its command.
 pub(super) const EXTENSION: Duration = Duration::from_secs(10);
@@ -24,45 +22,34 @@ pub(crate) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for those that began before it.
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(4);
 
-fn row_name() -> Name {
-    Name::of_domain(DomainKey::prepared("stopping/node"))
-}
-
 /// The row of a node that is about to stop. `None` if nobody would use it.
 pub(crate) fn announcement(cx: Context<'_>, has_peers: bool) -> Option<NewRegistration> {
-    let has_leases = cx.table.names_with(LEASE_PREFIX).next().is_some();
-    (has_peers || has_leases).then(|| NewRegistration {
-        name: row_name(),
-        id: cx.locals.next_registration(),
-        hidden: true,
-        internal: true,
-        hold_ms: 0,
-        claim: Claim::Shared,
-    })
+    let has_leases = cx.table.leases().next().is_some();
+    (has_peers || has_leases)
+        .then(|| RecordRow::stopping().registration(cx.locals.next_registration(), Claim::Shared))
 }
 
 /// Whether every node that announced its stop before `own` has left, or cannot.
 pub(crate) fn has_turn(table: NodeView<'_>, own: NodeId) -> bool {
-    let rows = table.rows(&row_name()).into_iter();
+    let rows = table.rows(&RecordKey::Stopping.name()).into_iter();
     let first = rows
-        .map(|it| it.registration)
-        .min_by_key(|it| it.rank.order);
-    !table.has_quorum || first.is_some_and(|it| it.node == own)
+        .map(|row| row.registration)
+        .min_by_key(|row| row.rank.order);
+    !table.has_quorum || first.is_some_and(|row| row.node == own)
 }
 
 /// How many nodes have announced their stop.
 pub(crate) fn announcements(table: NodeView<'_>) -> usize {
-    table.rows(&row_name()).len()
+    table.rows(&RecordKey::Stopping.name()).len()
 }
 
 /// Whether each lease row has its [`EXTENSION`] beyond the hold of its instance.
 pub(crate) fn is_prepared(table: NodeView<'_>) -> bool {
     let longest_hold = |name: &Name| {
         let rows = table.rows(name).into_iter();
-        rows.map(|it| it.registration.hold_ms).max().unwrap_or(0)
+        rows.map(|row| row.registration.hold_ms).max().unwrap_or(0)
     };
-    table.names_with(LEASE_PREFIX).all(|lease| {
-        let domain = lease.domain.as_str().trim_start_matches(LEASE_PREFIX);
+    table.leases().all(|(lease, domain)| {
         let instances = longest_hold(&Name::of_domain(DomainKey::prepared(domain)));
         longest_hold(lease) >= instances.saturating_add(millis(EXTENSION))
     })

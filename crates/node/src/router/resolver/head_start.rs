@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use switchyard_registry::internal::UplinkTopic;
 use tokio::time::Instant;
 
 use crate::instances::ClusterView;
@@ -24,7 +25,7 @@ pub(super) fn end(
     let backlog = group.all.iter().find_map(|uplink| {
         let rows = cluster
             .topology
-            .lookup(uplink.backlog_name().domain.as_str())?;
+            .lookup(uplink.row_name(UplinkTopic::Backlog).domain.as_str())?;
         let row = rows.first()?;
         (row.node != cluster.topology.own_node() && cluster.is_connected(row))
             .then_some((row.incarnation, row.id))

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use switchyard_listener::{Domain, Sender};
 use switchyard_registry::Registration;
+use switchyard_registry::internal::UplinkRecord;
 use tokio::time::Instant;
 
 use super::domains::Domains;
@@ -99,12 +100,11 @@ pub(super) fn through_uplinks(
 ) -> Route {
     let topology = &domains.cluster.topology;
     let connection = |row: &Registration| (row.incarnation, row.id);
-    // The row of a connection that is still being dialled is hidden.
     let listed = |uplink: &Arc<Uplink>| {
         let rows = topology.lookup(uplink.name.domain.as_str())?;
         Some((
             Arc::clone(uplink),
-            rows.iter().find(|row| !row.hidden)?.clone(),
+            rows.iter().find(|row| UplinkRecord::is_open(row))?.clone(),
         ))
     };
     let mut open: Vec<_> = group.all.iter().filter_map(listed).collect();

@@ -1,45 +1,14 @@
 //! The inputs and outputs of the state machine: its view of the cluster, events and commands.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use switchyard_listener::internal::Silence;
 use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType};
+pub(crate) use switchyard_registry::internal::{Epoch, UplinkRecord};
 use switchyard_registry::{Claim, Incarnation, NodeId};
-
-/// Identifies a series of connections without a gap between them.
-pub(crate) type Epoch = NonZeroU32;
 
 /// One incarnation of a node.
 pub(crate) type RecordOwner = (NodeId, Incarnation);
-
-/// What a node publishes about an uplink in the registry. One node at a time holds each kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UplinkRecord {
-    /// The node has the exclusive right to connect. Stanzas for the server queue.
-    Turn,
-    /// The connection is open. Nodes below cluster version 3 publish no epoch.
-    Open(Option<Epoch>),
-    /// The holder is replacing its own connection.
-    Reconnecting,
-    /// The holder wants a successor. Without an epoch, the successor must not dial before the
-    /// holder has closed.
-    Offer(Option<Epoch>),
-    /// The node may take the turn from its holder.
-    Elected,
-    /// The holder may close its connection.
-    Ready,
-    /// The server granted privileges on the holder's connection, and revokes them when any
-    /// connection closes.
-    Privileged,
-    /// The server sends part of the domain's stanzas to a connection that nobody reads.
-    Lossy,
-    /// The holder keeps the connection to a silent server. Stanzas and components wait for it.
-    Silent,
-    /// The holder cannot reach its silent server, or is refused. A node that has better prospects
-    /// may take the turn.
-    Unreachable,
-}
 
 /// A record in this node's copy of the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

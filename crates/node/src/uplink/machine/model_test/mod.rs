@@ -39,6 +39,7 @@ fn name(record: UplinkRecord) -> u8 {
         UplinkRecord::Privileged => 3,
         UplinkRecord::Lossy => 4,
         UplinkRecord::Unreachable => 5,
+        UplinkRecord::Backlog => unreachable!("only the driver publishes a backlog"),
         UplinkRecord::Silent => 6,
     }
 }
