@@ -223,6 +223,9 @@ fn or_infinity(value: ConfigValue<'_>, min: u64, what: &str) -> Parsed<Option<u6
     match (value.number()?, string(value)) {
         (Some(number), _) => in_range(value, number, &(min..=u64::MAX)).map(Some),
         (None, Ok("infinity")) => Ok(None),
+        (None, Ok(text)) if text.parse::<u64>().is_ok() => value.reject(format_args!(
+            "expected {what} without quotes, or \"infinity\""
+        )),
         (None, Ok(_)) => value.reject(format_args!("expected {what} or \"infinity\"")),
         (None, Err(_)) => value.expected(format_args!("{what} or \"infinity\"")),
     }
