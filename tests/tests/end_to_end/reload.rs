@@ -1,5 +1,7 @@
 //! SIGHUP: the configuration is replaced while components exchange stanzas (contract A4, L4).
 
+mod keys;
+
 use std::fs;
 use std::net::SocketAddr;
 

@@ -1,9 +1,9 @@
-//! Joins outlive a reload that resets the instances of their domain (contract J2, L5).
+//! Joins outlive a reload that changes the settings of their domain (contract J2, L5).
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{Host, SECRET, TIMEOUT, eventually};
 
-use super::{ROOMS, absent, connect, expect_replay, join, start_nodes};
+use super::{ROOMS, absent, connect, expect_replay, join, start_nodes, wait_for_record};
 
 #[test]
 fn contract_j2_joins_are_replayed_when_rejoin_moves_between_listener_and_declaration() -> Result<()>
@@ -38,5 +38,21 @@ fn contract_j2_joins_are_replayed_when_rejoin_moves_between_listener_and_declara
             host.receive()?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn contract_j2_a4_open_connections_keep_their_joins_when_rejoin_is_turned_off() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let (mut active, mut standby) = (connect(cluster, 0)?, connect(cluster, 0)?);
+        join(&host, &mut active, "amy", "room/amy")?;
+        cluster[0].reload(|text| text.replace("rejoin = true", "rejoin = false"))?;
+        cluster[0].wait_for_log("Configuration reloaded")?;
+        join(&host, &mut active, "bob", "room/bob")?;
+        wait_for_record(cluster, 2)?;
+        active.close()?;
+        expect_replay(&host, &mut standby, &["amy room/amy", "bob room/bob"])
     })
 }
