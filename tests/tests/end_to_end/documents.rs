@@ -1,5 +1,7 @@
 //! What the documents say about the program, held against its sources.
 
+mod contributing;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
