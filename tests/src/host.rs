@@ -59,6 +59,7 @@ pub enum HostFailure {
 #[derive(Debug)]
 struct State {
     failure: Mutex<HostFailure>,
+    max_stanza_size: Mutex<usize>,
     /// Messages from a component to itself that it has returned.
     returned: Mutex<usize>,
     /// The last such message that it has not.
@@ -79,7 +80,7 @@ struct State {
     received: Mutex<Sender<Element>>,
 }
 
-/// The maximum stanza size.
+/// The default of [`Host::set_max_stanza_size`].
 const MAX_STANZA_SIZE: usize = 262_144;
 /// Long enough for a node that does not wait for the server to get ahead of it.
 const DELAY: Duration = Duration::from_millis(800);
@@ -107,6 +108,7 @@ impl Host {
         let state = Arc::new(State {
             second,
             failure: Mutex::default(),
+            max_stanza_size: Mutex::new(MAX_STANZA_SIZE),
             returned: Mutex::default(),
             ignored: Mutex::default(),
             session_checks: Mutex::default(),
@@ -219,6 +221,11 @@ impl Host {
             socket.shutdown(Shutdown::Both)?;
         }
         Ok(())
+    }
+
+    /// Sets the size above which a stanza ends its component's stream.
+    pub fn set_max_stanza_size(&self, bytes: usize) {
+        *self.state.max_stanza_size.lock() = bytes;
     }
 
     /// Changes how it fails.
@@ -356,7 +363,7 @@ impl State {
             if from.rsplit('@').next() != Some(domain) {
                 return Err("invalid-from");
             }
-            if element.raw.len() > MAX_STANZA_SIZE {
+            if element.raw.len() > *self.max_stanza_size.lock() {
                 return Err("policy-violation");
             }
             if self.second == SecondConnection::KickOld {

@@ -1,5 +1,6 @@
 //! `[[component]]` (contract L5), and the status of domains.
 
+mod own_keys;
 mod stale;
 mod status;
 
@@ -8,6 +9,8 @@ use std::net::SocketAddr;
 use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Component, Host, Listener, Node, SECRET, SERVED_HOST};
 use switchyard_tests::{TIMEOUT, eventually};
+
+pub(crate) use own_keys::sized;
 
 const IRC: &str = "irc.host.test";
 const SMS: &str = "sms.host.test";

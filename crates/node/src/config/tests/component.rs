@@ -11,6 +11,7 @@ use crate::config::{ConfigChanges, ConfigError};
 
 const LISTENER: &str = "[[listen.component]]\nport = 8888\n";
 const IRC: &str = "[[component]]\ndomain = \"IRC.test\"\npassword = \"x\"\n";
+const UPLINK: &str = "[[uplink]]\nserver = \"a:1\"\ndomains = [\"irc.test\"]\npassword = \"y\"\n";
 
 fn read(text: &str) -> Result<Loaded, ConfigError> {
     parse(
@@ -64,14 +65,13 @@ fn contract_l5_a_reload_names_the_component_and_its_changed_keys() {
 
 #[test]
 fn contract_l5_errors_name_the_fix() {
-    let uplink = "[[uplink]]\nserver = \"a:1\"\ndomains = [\"irc.test\"]\npassword = \"y\"\n";
     for (text, expected) in [
         (
             format!("{IRC}{IRC}"),
             "7: \"component.domain\": another [[component]] has irc.test",
         ),
         (
-            format!("{IRC}server = \"a:1\"\n{uplink}"),
+            format!("{IRC}server = \"a:1\"\n{UPLINK}"),
             "another [[uplink]] has irc.test at a:1",
         ),
         (
@@ -84,6 +84,17 @@ fn contract_l5_errors_name_the_fix() {
         ),
         (format!("{IRC}hold = \"15s\""), "write milliseconds"),
         (format!("{IRC}copies = 0"), "must be from 1"),
+        (
+            format!("{IRC}copies = 2\nconflict_behaviour = 'kick_old'"),
+            "allows only one copy",
+        ),
+        (
+            format!("{IRC}conflict_scope = 'node'"),
+            "applies to the whole cluster",
+        ),
+        (format!("{IRC}hidden = true"), "write hidden_components"),
+        (format!("{IRC}max_stanza_size = 0"), "must be at least 1"),
+        (format!("{IRC}max_stanza_size = '500000'"), "without quotes"),
         (format!("{IRC}copys = 2"), "did you mean \"copies\"?"),
         (format!("{IRC}tls = {{}}"), "write an [[uplink]]"),
         (IRC.replace("IRC", "*"), "expected one domain"),
@@ -152,6 +163,35 @@ fn contract_l5_contradictions_are_warnings() {
             "write it in the [[component]] table",
         ),
         (format!("ping_timeout = 5000\npassword = \"z\"\n{IRC}"), ""),
+        (
+            format!("conflict_behaviour = 'kick_old'\n{IRC}conflict_behaviour = 'kick_old'"),
+            "",
+        ),
+        (
+            format!("hidden_components = true\nmax_stanza_size = 20000\n{IRC}"),
+            "",
+        ),
+        (
+            format!("{IRC}conflict_behaviour = 'disconnect'\nbalance = 'sender'"),
+            "allows only one copy",
+        ),
+        (format!("{IRC}max_stanza_size = 512"), "is in bytes"),
+        (
+            format!("{IRC}max_stanza_size = 200000000"),
+            "half of node.max_outbox_bytes",
+        ),
+        (
+            format!("{IRC}max_stanza_size = 'infinity'\nserver = 'a:1'"),
+            "",
+        ),
+        (
+            format!("{IRC}max_stanza_size = 500000\n{UPLINK}"),
+            "still bounces stanzas above 262144",
+        ),
+        (
+            format!("{IRC}max_stanza_size = 500000\n{UPLINK}max_stanza_size = 400000"),
+            "",
+        ),
         (format!("{IRC}hold = 15"), "write 15000"),
         (format!("{IRC}ping_timeout = 10"), "write 10000"),
         (
@@ -166,4 +206,17 @@ fn contract_l5_contradictions_are_warnings() {
             "{text}\n{warnings:?}"
         );
     }
+}
+
+#[test]
+fn contract_l5_check_config_shows_a_listeners_key_only_if_the_table_changes_it() {
+    let summary =
+        |keys: &str| read(&format!("{IRC}{keys}")).unwrap().config.components[0].summary();
+    let mut added = summary(
+        "conflict_behaviour = 'kick_old'\nhidden_components = false\nmax_stanza_size = 500000",
+    );
+    let usual = summary("");
+    added.retain(|line| usual.iter().all(|(key, _)| *key != line.0));
+    let values: Vec<_> = added.into_iter().map(|(_, value)| value).collect();
+    assert_eq!(values, ["kick_old", "false", "500000 bytes"]);
 }

@@ -2,6 +2,7 @@
 //!
 //! The command is a shell script that only holds a lock. The tests connect in its name.
 
+mod declared;
 mod endings;
 mod events;
 mod fencing;
