@@ -17,6 +17,11 @@ pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};
 pub use crate::uplink::Silence;
 
+/// The rules of flow control.
+pub mod flow {
+    pub use crate::flow::*;
+}
+
 /// Sockets, clocks and randomness, real or simulated.
 pub mod system {
     pub use crate::system::*;

@@ -14,6 +14,7 @@
 //! | [`tls`] | certificates, keys and handshakes |
 //! | `settings` | [`ListenerConfig`], secrets by domain and access rules |
 //! | `meter` | the statistics of a connection |
+//! | `flow` | the rules of flow control, without I/O |
 //! | `outbox` | stanzas from routing until acknowledgement, and their memory budget |
 //! | `port` | accepting connections, for any protocol |
 //! | `wire` | reading and writing an open stream |
@@ -28,6 +29,7 @@ mod client;
 mod component;
 mod connector;
 mod deprecated;
+mod flow;
 #[doc(hidden)]
 pub mod fuzzing;
 mod guard;

@@ -1,28 +1,21 @@
-//! The node's memory budget for stanzas, and the shares and loans that are charged to it.
+//! Counts the shares and loans of the node's memory budget, and wakes those who wait for memory.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::turns::Turns;
+use crate::flow::Budget;
 
-/// A part starts at an eighth of the budget.
-const PART_DIVISOR: usize = 8;
-/// It halves this many times while the budget fills.
-const HALVINGS: usize = 16;
-const MIN_PART: usize = 1024;
-/// Minimum unacknowledged bytes per connection, so that a long round trip stays usable.
-const MIN_WINDOW: usize = 16 * 1024;
-/// A larger stanza or delivery needs free space or a [`Loan`].
-pub(crate) const LARGE_BYTES: usize = 64 * 1024;
-/// Loans for input and for output are each limited to an eighth of the budget.
-const LOAN_DIVISOR: usize = 8;
 /// A share reports smaller changes late, so that single stanzas do not touch the shared counter.
 const REPORT_STEP: usize = 1024;
-/// An open connection counts as using this much. Otherwise the first of thousands to stall would
-/// take large parts, and healthy stanzas would queue behind those.
-const CONNECTION_BYTES: usize = 4 * 1024;
+/// A waiter that was woken in vain pauses this long. Otherwise each large stanza could wake
+/// thousands.
+const LOST_RACE_PAUSE: Duration = Duration::from_millis(20);
 
 /// The memory budget for stanzas, shared by all connections of a node (contract G3).
 ///
@@ -37,6 +30,9 @@ pub struct OutboxAccount {
     /// Bytes on loan, by [`LoanKind`].
     lent: [AtomicUsize; 2],
     connections: AtomicUsize,
+    /// A waiter can continue once less than this is held. 0 if nobody has waited since `freed`.
+    wake_below: AtomicUsize,
+    freed: Notify,
     pub(crate) turns: LazyLock<Arc<Turns>>,
 }
 
@@ -88,6 +84,8 @@ impl OutboxAccount {
             held: AtomicUsize::new(0),
             lent: [AtomicUsize::new(0), AtomicUsize::new(0)],
             connections: AtomicUsize::new(0),
+            wake_below: AtomicUsize::new(0),
+            freed: Notify::const_new(),
             turns: LazyLock::new(Arc::default),
         }
     }
@@ -112,64 +110,37 @@ impl OutboxAccount {
         self.connections.load(Ordering::Relaxed)
     }
 
+    /// The current counts, to which the rules of flow control apply.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn budget(&self) -> Budget {
+        Budget {
+            limit: self.max_bytes,
+            held: self.held.load(Ordering::Relaxed),
+            connections: self.connections.load(Ordering::Relaxed),
+            lent_for_input: self.lent[LoanKind::Input as usize].load(Ordering::Relaxed),
+            lent_for_output: self.lent[LoanKind::Output as usize].load(Ordering::Relaxed),
+        }
+    }
+
     /// How far [`Self::held`] exceeds the budget.
     #[must_use]
     pub fn excess(&self) -> usize {
-        self.held().saturating_sub(self.max_bytes)
-    }
-
-    /// The held bytes, and up to three eighths of the budget for the open connections.
-    fn used(&self) -> usize {
-        self.held() + (self.connections() * CONNECTION_BYTES).min(self.max_bytes / 8 * 3)
-    }
-
-    /// Whether memory is short: more than half of the budget is used.
-    pub(crate) fn is_under_pressure(&self) -> bool {
-        self.used() > self.max_bytes / 2
+        self.budget().excess()
     }
 
     /// The current byte limit for one queue, and for one read.
     #[must_use]
     pub fn part(&self) -> usize {
-        let halvings = self.used() / (self.max_bytes / HALVINGS).max(1);
-        ((self.max_bytes / PART_DIVISOR) >> halvings.min(HALVINGS)).max(MIN_PART)
-    }
-
-    /// The current limit on one connection's unacknowledged bytes.
-    pub(crate) fn window(&self) -> usize {
-        self.part().max(MIN_WINDOW)
-    }
-
-    /// The bytes that one outbox accepts from other nodes without a loan.
-    pub(super) fn part_for_peers(&self) -> usize {
-        let free = self.max_bytes.saturating_mul(2).saturating_sub(self.held());
-        (free / PART_DIVISOR).max(MIN_WINDOW)
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.held() >= self.max_bytes
-    }
-
-    /// Whether a writer may exceed its [window](Self::window) because the node is not reading its
-    /// acknowledgements.
-    pub(crate) fn may_overdraw(&self) -> bool {
-        self.excess() < self.max_bytes / 2
+        self.budget().part()
     }
 
     /// Whether a delivery of this size is large and exceeds the free space.
+    #[inline]
     #[must_use]
     pub fn needs_loan(&self, bytes: usize) -> bool {
-        bytes > LARGE_BYTES && bytes > self.max_bytes.saturating_sub(self.held())
-    }
-
-    /// Whether an outbox may take a delivery of this size, if need be on a loan.
-    pub(super) fn fits(&self, bytes: usize) -> bool {
-        !self.needs_loan(bytes) || self.may_lend()
-    }
-
-    /// Whether the loans for output are below their limit.
-    pub(super) fn may_lend(&self) -> bool {
-        self.is_below_limit(LoanKind::Output)
+        self.budget().needs_loan(bytes)
     }
 
     /// Counts `bytes` as a loan until they are freed. Above the limit, a full node reads no further
@@ -180,19 +151,43 @@ impl OutboxAccount {
         Bytes::from_owner(LoanedBytes { bytes, _loan })
     }
 
-    /// A loan for reading a stanza of up to `bytes`, unless a limit is reached.
-    pub(crate) fn lend_for_input(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
-        self.may_lend().then(|| self.lend_for_acks(bytes))?
+    /// A loan for reading a stanza of up to `bytes`.
+    pub(crate) fn lend_for_input(self: &Arc<Self>, bytes: usize) -> Loan {
+        self.loan(LoanKind::Input, bytes)
     }
 
-    /// Like [`Self::lend_for_input`], for a stanza in front of acknowledgements that free memory.
-    pub(super) fn lend_for_acks(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
-        self.is_below_limit(LoanKind::Input)
-            .then(|| self.loan(LoanKind::Input, bytes))
+    /// Waits until `is_ready`. That is checked again when `bytes` of the budget are free, and when
+    /// loans become available. Cancel safe.
+    pub(crate) async fn wait_for_memory(&self, bytes: usize, is_ready: impl Fn() -> bool) {
+        let wake_below = self.max_bytes.saturating_sub(bytes).saturating_add(1);
+        loop {
+            let freed = self.freed.notified();
+            self.wake_below.fetch_max(wake_below, Ordering::SeqCst);
+            // Either `release` sees that level, or `is_ready` sees the release.
+            fence(Ordering::SeqCst);
+            if is_ready() {
+                return;
+            }
+            freed.await;
+            if is_ready() {
+                return;
+            }
+            sleep(LOST_RACE_PAUSE).await;
+        }
     }
 
-    fn is_below_limit(&self, kind: LoanKind) -> bool {
-        self.lent[kind as usize].load(Ordering::Relaxed) <= self.max_bytes / LOAN_DIVISOR
+    #[inline]
+    fn release(&self, bytes: usize) {
+        let held = self.held.fetch_sub(bytes, Ordering::SeqCst) - bytes;
+        if held < self.wake_below.load(Ordering::SeqCst) {
+            self.wake_waiters();
+        }
+    }
+
+    #[cold]
+    fn wake_waiters(&self) {
+        self.wake_below.store(0, Ordering::SeqCst);
+        self.freed.notify_waiters();
     }
 
     fn loan(self: &Arc<Self>, kind: LoanKind, bytes: usize) -> Loan {
@@ -239,14 +234,15 @@ impl Share {
     /// Sets the size of the share.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
-        let held = &self.account.held;
         match bytes.checked_sub(self.counted) {
-            Some(more) if more >= REPORT_STEP => held.fetch_add(more, Ordering::Relaxed),
+            Some(more) if more >= REPORT_STEP => {
+                self.account.held.fetch_add(more, Ordering::Relaxed);
+            }
             None if bytes == 0 || self.counted - bytes >= REPORT_STEP => {
-                held.fetch_sub(self.counted - bytes, Ordering::Relaxed)
+                self.account.release(self.counted - bytes);
             }
             _ => return,
-        };
+        }
         self.counted = bytes;
     }
 }
@@ -261,7 +257,11 @@ impl Drop for Share {
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        self.account.lent[self.kind as usize].fetch_sub(self.bytes, Ordering::Relaxed);
+        let lent = self.account.lent[self.kind as usize].fetch_sub(self.bytes, Ordering::SeqCst);
+        let budget = self.account.budget();
+        if !budget.may_lend_beyond(lent) && budget.may_lend_beyond(lent - self.bytes) {
+            self.account.wake_waiters();
+        }
     }
 }
 
@@ -273,10 +273,12 @@ impl AsRef<[u8]> for LoanedBytes {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::flow::LARGE_BYTES;
 
     const BUDGET: usize = 4 * 1024 * 1024;
 
@@ -290,7 +292,10 @@ mod tests {
         };
         let _shares: Vec<_> = std::iter::repeat_with(take).take(8000).collect();
         assert_eq!(account.excess(), 0);
-        assert_eq!((account.part(), account.window()), (MIN_PART, MIN_WINDOW));
+        assert_eq!(
+            (account.part(), account.budget().window()),
+            (1024, 16 * 1024)
+        );
     }
 
     #[test]
@@ -310,10 +315,31 @@ mod tests {
         let account = Arc::new(OutboxAccount::new(BUDGET));
         let part_with = |count| {
             let _open: Vec<_> = (0..count).map(|_| account.open()).collect();
-            assert!(!account.is_under_pressure());
+            assert!(!account.budget().is_short());
             account.part() / 1024
         };
         assert_eq!([0, 256, 10_000, 0].map(part_with), [512, 32, 8, 512]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiter_continues_as_soon_as_memory_is_freed_or_a_loan_ends() {
+        const BYTES: usize = 2 * LARGE_BYTES;
+        for ends_loan in [false, true] {
+            let account = Arc::new(OutboxAccount::new(BUDGET));
+            let mut others = Share::new(Arc::clone(&account));
+            others.set(BUDGET);
+            let loan = account.lend(vec![0; BUDGET / 4].into());
+            let fits = || account.budget().fits(BYTES);
+            let mut waiting = Box::pin(account.wait_for_memory(BYTES, fits));
+            assert!(waiting.as_mut().now_or_never().is_none());
+            others.set(BUDGET - BYTES / 2);
+            assert!(waiting.as_mut().now_or_never().is_none());
+            match ends_loan {
+                true => drop(loan),
+                false => others.set(BUDGET - BYTES),
+            }
+            assert!(waiting.now_or_never().is_some());
+        }
     }
 
     proptest! {
@@ -328,13 +354,13 @@ mod tests {
             for (step, bytes) in steps {
                 let read: usize = input.iter().map(|(_, bytes)| bytes).sum();
                 let queued: usize = output.iter().map(|(_, bytes)| bytes).sum();
-                prop_assert_eq!(account.fits(bytes), queued <= BUDGET / LOAN_DIVISOR);
-                prop_assert!(account.fits(LARGE_BYTES));
+                prop_assert_eq!(account.budget().fits(bytes), queued <= BUDGET / 8);
+                prop_assert!(account.budget().fits(LARGE_BYTES));
                 match step {
                     0 => {
-                        let loan = account.lend_for_input(bytes);
-                        prop_assert_eq!(loan.is_some(), read.max(queued) <= BUDGET / LOAN_DIVISOR);
-                        input.extend(loan.map(|it| (it, bytes)));
+                        let may_lend = account.budget().may_lend_for_input(0, 0);
+                        prop_assert_eq!(may_lend, read.max(queued) <= BUDGET / 8);
+                        input.extend(may_lend.then(|| (account.lend_for_input(bytes), bytes)));
                     }
                     1 => output.push((account.lend(vec![0; bytes].into()).slice(..1), bytes)),
                     2 => drop(input.pop()),

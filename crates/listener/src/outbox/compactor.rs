@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::account::LARGE_BYTES;
+use crate::flow::LARGE_BYTES;
 
 /// Slices of this size or more are not compacted.
 pub(super) const COPIED_BELOW: usize = 4 * 1024;

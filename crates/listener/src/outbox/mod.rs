@@ -11,7 +11,7 @@
 //! | the memory budget | [`OutboxAccount`], one per node | `account.rs` |
 //! | the order in which senders continue while that is short | [`Burst`], one per reader | `turns.rs` |
 //!
-//! Does no I/O: `wire` writes the stanzas and supplies the acknowledgements. Calls `meter`,
+//! Does no I/O: `wire` writes the stanzas and supplies the acknowledgements. Calls `flow`, `meter`,
 //! `settings` and `xmpp`. Start at [`Outbox`] below.
 //!
 //! [`Outbox`], [`Delivery`], [`Origin`] and [`Sender`] are defined together here because they are
@@ -42,7 +42,7 @@ use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, ConnectionSettings, InstanceOptions, LiveConfig, OutboxLimits};
 use crate::xmpp::{StreamCondition, StreamError};
 
-pub(crate) use account::{LARGE_BYTES, Loan};
+pub(crate) use account::Loan;
 pub use account::{OpenConnection, OutboxAccount, Share};
 pub use compactor::Compactor;
 pub use framed::{FramedDelivery, StanzaBuffer, stanzas_in};

@@ -1,29 +1,16 @@
-//! Decides which senders continue their bursts while memory is short (contract D4).
+//! Hands out the turns of flow rule 5, in which senders continue their bursts while memory is short.
 //!
-//! A burst then moves in many small steps. If thousands of senders took their steps in rotation,
-//! each step of a healthy one would wait for all that are about to stall. So only a few continue at
-//! a time. The newest burst goes first, and a sender that has just completed one has a head start.
+//! The newest burst goes first, and a sender that has just completed one has a head start.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-/// How many senders have a turn at once.
-const TURNS: usize = 16;
-/// A turn ends after this time, even if its sender is blocked.
-const TURN_LENGTH: Duration = Duration::from_millis(5);
-/// A burst of less than this needs no turn.
-const FREE_BYTES: usize = 1024;
-/// After a completed burst, a sender goes before the bursts that begin within this time. Its
-/// receiver has just read, and theirs may not.
-const HEAD_START: Duration = Duration::from_secs(1);
-/// A sender that never pauses completes a burst with this many bytes.
-const BURST_BYTES: usize = 64 * 1024;
+use crate::flow::{BURST_BYTES, Budget, FREE_BYTES, HEAD_START, TURN_LENGTH, TURNS};
 
 /// The senders of a node that wait for a turn. It is part of an exported type that is unwind safe.
 #[derive(Debug)]
@@ -80,9 +67,10 @@ impl Burst {
         }
     }
 
-    /// Whether the input must wait for [`Self::take_turn`] if memory is short.
-    pub(crate) fn needs_turn(&self) -> bool {
-        self.bytes >= FREE_BYTES && self.turn.as_ref().is_none_or(Turn::is_closed)
+    /// Whether the input must wait for [`Self::take_turn`].
+    #[inline]
+    pub(crate) fn needs_turn(&self, budget: Budget) -> bool {
+        budget.needs_turn(self.bytes) && self.turn.as_ref().is_none_or(Turn::is_closed)
     }
 
     /// Waits for a turn. Cancel safe.
@@ -147,6 +135,8 @@ impl<T> TurnQueue<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio::time::sleep;
 
     use super::*;
@@ -176,11 +166,18 @@ mod tests {
         }
     }
 
+    fn full() -> Budget {
+        Budget {
+            held: 1,
+            ..Budget::default()
+        }
+    }
+
     fn begin(burst: &mut Burst) {
         burst.note_read(FREE_BYTES - 1);
-        assert!(!burst.needs_turn());
+        assert!(!burst.needs_turn(full()));
         burst.note_read(1);
-        assert!(burst.needs_turn());
+        assert!(burst.needs_turn(full()));
     }
 
     #[tokio::test(start_paused = true)]
@@ -210,9 +207,9 @@ mod tests {
             for _ in 0..20 {
                 let began = Instant::now();
                 healthy.take_turn(&turns).await;
-                assert!(began.elapsed() <= TURN_LENGTH && !healthy.needs_turn());
+                assert!(began.elapsed() <= TURN_LENGTH && !healthy.needs_turn(full()));
                 sleep(TURN_LENGTH + Duration::from_millis(1)).await;
-                assert!(healthy.needs_turn());
+                assert!(healthy.needs_turn(full()));
             }
         }
         for task in stalled {

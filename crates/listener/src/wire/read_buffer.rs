@@ -94,10 +94,9 @@ impl ReadBuffer {
         .await
     }
 
-    /// The limit for a read. While memory is short, input that may have to wait stays in the
-    /// kernel.
+    /// The budget's limit for the next read.
     pub(crate) fn read_limit(&self, account: &OutboxAccount) -> usize {
-        account.part().max(self.bytes.len() / 4)
+        account.budget().read_limit(self.bytes.len())
     }
 
     /// Like [`Self::read_from`], but returns `None` instead of waiting.

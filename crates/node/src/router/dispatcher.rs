@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use switchyard_listener::internal::flow::Ceiling;
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{
     Delivery, Domain, Origin, Outbox, Receipt, Sender, Stanza, Timestamp, jid,
@@ -18,7 +19,7 @@ use tokio_util::task::TaskTracker;
 use super::batch::{Envelope, RouteBatch};
 use super::bounce::{self, BounceErrors};
 use super::egress::{Blocked, Egress};
-use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
+use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{Resolver, RouteRequest};
 use super::route::{Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::federation::{BounceSink, S2sFailureKind};

@@ -26,9 +26,6 @@ use crate::stanzas::FramedDelivery;
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::{Uplink, UplinkRouter};
 
-/// An outbox with less than this has no backlog.
-const CLEAR_BYTES: usize = 64 * 1024;
-
 impl InstanceRouter for Switch {
     fn reservation(&self, domain: &str) -> Option<&'static str> {
         let domains = self.domains();
@@ -259,9 +256,7 @@ impl RoomRouter for Arc<Dispatcher> {
             | RouteTarget::Server(_) => true,
             RouteTarget::Component(ComponentTarget { sink, .. })
             | RouteTarget::Uplink { sink, .. } => match sink {
-                Some(RouteSink::Outbox(outbox)) => {
-                    !outbox.is_congested() && outbox.queued_bytes() < CLEAR_BYTES
-                }
+                Some(RouteSink::Outbox(outbox)) => outbox.is_clear(),
                 Some(RouteSink::Link(link, _)) => !link.has_replies_until(Timestamp::now()),
                 None => false,
             },

@@ -9,12 +9,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::flow::Budget;
 use crate::outbox::account::{OutboxAccount, Share};
 use crate::outbox::compactor::Compactor;
 use crate::outbox::{Delivery, Sender};
-
-/// Above this size, the oldest stanzas count as delivered. A short budget pauses the writer instead.
-const MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Stanzas that the peer's TCP has acknowledged, and its application has not.
 pub(crate) struct Unconfirmed(Mutex<State>);
@@ -29,7 +27,6 @@ struct State {
     is_lossy: bool,
     compactor: Compactor,
     share: Share,
-    account: Arc<OutboxAccount>,
 }
 
 impl Unconfirmed {
@@ -41,8 +38,7 @@ impl Unconfirmed {
             is_enabled: true,
             is_lossy: false,
             compactor: Compactor::default(),
-            share: Share::new(Arc::clone(&account)),
-            account,
+            share: Share::new(account),
         }))
     }
 
@@ -76,10 +72,7 @@ impl Unconfirmed {
         delivery.bytes = state.compactor.compact(delivery.bytes);
         state.size += size_of_entry(&delivery);
         state.entries.push_back((delivery, end));
-        let limit = match state.is_lossy {
-            true => state.window(),
-            false => MAX_BYTES,
-        };
+        let limit = state.budget().unconfirmed_limit(state.is_lossy);
         state.drop_while(|size, _| size > limit);
     }
 
@@ -109,12 +102,13 @@ impl Unconfirmed {
     /// Whether the stanzas that TCP has yet to acknowledge could exceed the limit or the budget.
     pub(crate) fn is_full(&self) -> bool {
         let state = self.0.lock();
-        state.size > state.window() / 4 * 3
+        !state.budget().may_await_probe(state.size)
     }
 
     /// Whether there is room for `stanzas` with a total of `bytes`, and for another batch.
     pub(crate) fn has_room(&self, stanzas: u64, bytes: u64) -> bool {
-        bytes + stanzas * size_of::<(Delivery, u64)>() as u64 <= self.0.lock().window() as u64 / 2
+        let size = bytes + stanzas * size_of::<(Delivery, u64)>() as u64;
+        self.0.lock().budget().may_await_ping(size)
     }
 
     pub(crate) fn take(&self) -> Vec<Delivery> {
@@ -126,8 +120,8 @@ impl Unconfirmed {
 }
 
 impl State {
-    fn window(&self) -> usize {
-        MAX_BYTES.min(self.account.window())
+    fn budget(&self) -> Budget {
+        self.share.account().budget()
     }
 
     /// Drops the oldest entry while `test` accepts the total size and the entry's end.
@@ -150,6 +144,7 @@ fn size_of_entry(delivery: &Delivery) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flow::MAX_UNCONFIRMED;
     use crate::outbox::{Origin, Outbox};
     use crate::settings::OutboxLimits;
 
@@ -163,7 +158,7 @@ mod tests {
                 sender: Arc::clone(&sender),
                 number,
             });
-            let bytes = vec![b' '; MAX_BYTES / 5].into();
+            let bytes = vec![b' '; MAX_UNCONFIRMED / 5].into();
             unconfirmed.keep(
                 Delivery {
                     origin,
@@ -188,7 +183,7 @@ mod tests {
         keep(4);
         assert_eq!(account.held(), 0);
         (5..=10).for_each(keep);
-        assert!(unconfirmed.is_full() && account.held() <= MAX_BYTES);
+        assert!(unconfirmed.is_full() && account.held() <= MAX_UNCONFIRMED);
         assert_eq!(numbers(), [7, 8, 9, 10]);
     }
 }

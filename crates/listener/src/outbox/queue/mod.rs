@@ -13,7 +13,8 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::compactor::{COPIED_BELOW, unshare};
-use super::{CloseReason, Delivery, FramedDelivery, LARGE_BYTES, Loan, Outbox, OutboxState};
+use super::{CloseReason, Delivery, FramedDelivery, Outbox, OutboxState};
+use crate::flow::{Budget, OutboxLoad, PushVerdict};
 use crate::meter::{Backlog, BlockReason};
 
 /// Small deliveries are copied once this much is queued, so that memory stays proportional to the
@@ -25,9 +26,6 @@ const COMPACT_MIN_DELIVERIES: usize = 4;
 const WHOLE_READ: usize = 56 * 1024;
 /// An empty queue keeps capacity for at most this many deliveries.
 const IDLE_CAPACITY: usize = 16;
-/// How often a large delivery checks whether it fits into the memory budget.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// A draining queue releases unused capacity above this many deliveries.
 const SHRINK_ABOVE: usize = 1024;
 /// Bytes charged per stanza beyond its length: about what a bounce adds. This also covers its queue
@@ -125,9 +123,16 @@ impl Outbox {
     /// reserves nothing, so the next push can still fail.
     pub async fn wait_for_room(&self, bytes: usize) {
         self.wait_while(Self::is_congested).await;
-        // Polled, because this is rare and there is no event when another outbox drains.
-        while !self.account.fits(bytes) && self.close_reason().is_none() {
-            sleep(POLL_INTERVAL).await;
+        if !self.budget().fits(bytes) {
+            Box::pin(self.wait_for_memory(bytes)).await;
+        }
+    }
+
+    async fn wait_for_memory(&self, bytes: usize) {
+        tokio::select! {
+            biased;
+            _ = self.closed() => {}
+            () = self.account.wait_for_memory(bytes, || self.budget().fits(bytes)) => {}
         }
     }
 
@@ -146,7 +151,14 @@ impl Outbox {
     #[doc(hidden)]
     #[must_use]
     pub fn is_at_hard_limit(&self) -> bool {
-        self.is_congested() && self.queued_bytes() >= self.limits.hard
+        self.is_congested() && self.load(&self.state.lock()).is_at_hard_limit()
+    }
+
+    /// True when there is no backlog that stanzas which can wait would add to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_clear(&self) -> bool {
+        self.load(&self.state.lock()).is_clear()
     }
 
     /// True when replies have reached the hard limit or this outbox's part of the budget. The
@@ -155,17 +167,27 @@ impl Outbox {
     pub fn is_overfull(&self) -> bool {
         self.is_congested() && {
             let state = self.state.lock();
-            let (replies, part) = match self.needs_input.load(Ordering::Relaxed) {
-                true => (state.replies, self.account.window()),
-                false => (state.replies + state.taken_replies, self.account.part()),
-            };
-            state.closed.is_none() && replies >= self.limits.hard.min(part)
+            let (load, needs_input) = (self.load(&state), self.needs_input.load(Ordering::Relaxed));
+            state.closed.is_none() && self.budget().has_too_many_replies(load, needs_input)
         }
     }
 
-    /// True when memory is short, so that readers must use small batches.
-    pub(crate) fn is_under_pressure(&self) -> bool {
-        self.account.is_under_pressure()
+    #[inline]
+    pub(crate) fn budget(&self) -> Budget {
+        self.account.budget()
+    }
+
+    #[inline]
+    fn load(&self, state: &OutboxState) -> OutboxLoad {
+        OutboxLoad {
+            limits: self.limits,
+            is_congested: self.is_congested(),
+            bytes: state.bytes,
+            cost: state.cost,
+            replies: state.replies,
+            taken: state.taken,
+            taken_replies: state.taken_replies,
+        }
     }
 
     /// Whether the reader is busy, and was last blocked by its own replies. A writer that waited
@@ -174,22 +196,20 @@ impl Outbox {
         self.is_reader_busy() && self.meter.block_reason() == Some(BlockReason::Replies)
     }
 
-    /// A loan with which the connection's reader completes a stanza of up to `bytes`.
-    pub(crate) fn lend_for_input(&self, bytes: usize) -> Option<Loan> {
+    /// Whether the connection's reader may complete a large stanza on a loan.
+    pub(crate) fn may_borrow_for_input(&self) -> bool {
         let awaited = self.awaited.load(Ordering::Relaxed);
-        // The loans for output may be this connection's, and only its input can end them.
-        match awaited > 0 && awaited + self.queued_bytes() > LARGE_BYTES {
-            true => self.account.lend_for_acks(bytes),
-            false => self.account.lend_for_input(bytes),
-        }
+        self.budget()
+            .may_lend_for_input(awaited, self.queued_bytes())
     }
 
     fn push_from(&self, source: PushSource, delivery: FramedDelivery) -> Result<(), PushError> {
         // Only a writer that expects replies puts pings between the stanzas of a delivery.
         let lengths = match delivery.known_stanzas() {
-            Some(stanzas @ [_, _, ..]) if self.needs_input.load(Ordering::Relaxed) => {
-                stanzas.iter().map(|it| it.span.len() as u32).collect()
-            }
+            Some(stanzas @ [_, _, ..]) if self.needs_input.load(Ordering::Relaxed) => stanzas
+                .iter()
+                .map(|stanza| stanza.span.len() as u32)
+                .collect(),
             _ => Box::default(),
         };
         let mut delivery = delivery.into_delivery();
@@ -198,25 +218,21 @@ impl Outbox {
             if state.closed.is_some() {
                 return Err(PushError::Closed(delivery));
             }
-            let (account, length) = (&self.account, delivery.bytes.len());
-            let is_excess =
-                matches!(source, PushSource::Peer) && state.cost >= account.part_for_peers();
-            let full = match source {
-                PushSource::Local => self.is_congested() || !account.fits(length),
-                PushSource::Peer => {
-                    state.bytes >= self.limits.hard || is_excess && !account.may_lend()
-                }
-                PushSource::Reply => false,
+            let (budget, length) = (self.budget(), delivery.bytes.len());
+            let verdict = match source {
+                PushSource::Local => budget.admit_local(self.load(&state), length),
+                PushSource::Peer => budget.admit_from_peer(self.load(&state), length),
+                PushSource::Reply => budget.admit_always(length),
             };
-            if full {
+            if verdict == PushVerdict::Refuse {
                 return Err(PushError::Full(delivery));
             }
-            state.compact(&mut delivery.bytes);
-            if is_excess || account.needs_loan(length) {
-                delivery.bytes = account.lend(delivery.bytes);
+            state.compact(&mut delivery.bytes, budget);
+            if verdict == PushVerdict::TakeOnLoan {
+                delivery.bytes = self.account.lend(delivery.bytes);
             }
             state.push(delivery, lengths);
-            if state.bytes >= self.limits.soft || state.cost + state.taken >= account.part() {
+            if self.budget().congests(self.load(&state)) {
                 self.set_congested(true);
             }
             state.writer.take()
@@ -269,9 +285,7 @@ impl Outbox {
                 state.take_into(batch);
                 Poll::Ready(true)
             };
-            let relieved = self.is_congested()
-                && state.bytes <= self.limits.soft / 2
-                && state.cost + state.taken <= self.account.part() / 2;
+            let relieved = self.is_congested() && self.budget().relieves(self.load(&state));
             if relieved {
                 self.set_congested(false);
             }
@@ -478,10 +492,10 @@ impl fmt::Debug for Outbox {
 
 impl OutboxState {
     /// Copies a slice that may have to wait.
-    fn compact(&mut self, bytes: &mut Bytes) {
+    fn compact(&mut self, bytes: &mut Bytes, budget: Budget) {
         let is_backlogged =
             self.bytes >= COMPACT_MIN_BYTES || self.queue.len() >= COMPACT_MIN_DELIVERIES;
-        if self.share.account().is_under_pressure() {
+        if budget.copies_slices() {
             // A chunk of the compactor may be larger than the whole queue.
             unshare(bytes);
         } else if is_backlogged && bytes.len() < COPIED_BELOW {

@@ -21,11 +21,6 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A reader that has not caught up with its input for this long is behind, so acknowledgements
 /// reach it late.
 const BEHIND_THRESHOLD: Duration = Duration::from_millis(100);
-/// The window is this many times larger then. Otherwise two clients that block each other would
-/// deadlock.
-const WINDOW_WHEN_BEHIND: usize = 4;
-/// Only a single stanza makes a delivery larger than this.
-const HUGE_DELIVERY: usize = 512 * 1024;
 
 pub(crate) fn request_element() -> Bytes {
     Bytes::from_static(b"<r xmlns='urn:xmpp:sm:3'/>")
@@ -290,19 +285,15 @@ impl StanzaAcks {
             }
             actions.wake_at(state.requests.due(&state.policy, written, now));
         }
-        let (retained, budget) = (ledger.retained_size(), outbox.account().window());
-        let mut window = state.policy.window.min(budget);
+        let (retained, budget) = (ledger.retained_size(), outbox.budget());
+        let mut window = budget.ack_window(state.policy.window);
         if state.is_reader_behind(now) {
-            window = state.policy.window * WINDOW_WHEN_BEHIND;
-            if !(outbox.is_reader_behind_replies() && outbox.account().may_overdraw()) {
-                window = window.min(budget);
-            }
-            // Acknowledgements wait behind whole stanzas, so the window must hold several, whatever
-            // their size.
-            let largest = (retained >= window).then(|| ledger.largest_retained());
-            if let Some(largest) = largest.filter(|it| *it > HUGE_DELIVERY) {
-                window = (state.policy.window + largest) * WINDOW_WHEN_BEHIND;
-            }
+            window = budget.ack_window_when_behind(
+                state.policy.window,
+                outbox.is_reader_behind_replies(),
+                retained,
+                || ledger.largest_retained(),
+            );
             // The timeout keeps running for a client that blocks the reader by ignoring its
             // bounces.
             if !outbox.meter().is_blocked_by_replies() {

@@ -175,10 +175,8 @@ impl AckTracker {
             self.activate(socket, ledger);
         }
         let mut limit = usize::MAX;
-        // Bytes beyond the peer's window would stay retained, and in the kernel, for as long as it
-        // does not read.
-        let is_under_pressure = ledger.account().is_under_pressure();
-        if (ledger.has_queued_receipts() || is_under_pressure)
+        let saves_memory = ledger.account().budget().stops_at_receive_window();
+        if (ledger.has_queued_receipts() || saves_memory)
             && self.counted.is_none()
             && self.window(socket, ledger) < ledger.unwritten_bytes()
             && self.sample(socket, ledger) != PeerStatus::Closed
@@ -186,7 +184,7 @@ impl AckTracker {
             if self.window(socket, ledger) == 0
                 && let Some(active) = self.active.as_mut().filter(|it| it.has_unsent)
             {
-                if !std::mem::replace(&mut active.is_paused, true) && is_under_pressure {
+                if !std::mem::replace(&mut active.is_paused, true) && saves_memory {
                     ledger.shrink();
                 }
                 let sent = with_tcp(socket, |tcp| poll_all_sent(cx, tcp));
@@ -249,11 +247,13 @@ impl AckTracker {
         let (Some(active), None) = (&self.active, &self.counted) else {
             return true;
         };
-        let account = outbox.account();
-        ledger.retained_size() < account.part().min(active.retained_size + SAMPLE_BYTES)
+        let retained = ledger.retained_size();
+        let needs_sample = retained >= active.retained_size + SAMPLE_BYTES
+            || outbox.budget().needs_sample(retained);
+        !needs_sample
             // The next write reports why it closed.
             || self.sample(socket, ledger) == PeerStatus::Closed
-            || ledger.retained_size() < account.window()
+            || outbox.budget().may_retain(ledger.retained_size())
     }
 
     /// The writer must poll this whenever it waits. It may queue stream-level output in `ledger`.

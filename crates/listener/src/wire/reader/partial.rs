@@ -1,19 +1,15 @@
-//! Bounds the memory and time that an incomplete large stanza may take.
-//!
-//! Thousands of connections could each send half of one and then stop (contract G3).
+//! Bounds the memory and time that an incomplete large stanza may take (flow rule 7).
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::outbox::{LARGE_BYTES, Loan, Outbox};
+use crate::flow::LARGE_BYTES;
+use crate::outbox::{Loan, Outbox};
 
-/// How long a sender may keep the reader waiting for a large stanza while memory is short.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// That time is counted in steps of at most this length, which leaves out a suspension of the node.
+/// A sender's silence is counted in steps of at most this length, which leaves out a suspension of
+/// the node.
 const STEP: Duration = Duration::from_millis(250);
-/// How often the budget is checked while waiting on it.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Tracks a large stanza that has not arrived completely. The state and the timers are boxed to
 /// keep idle connections small.
@@ -42,7 +38,7 @@ impl PartialStanza {
     fn is_too_slow(&self, outbox: &Outbox) -> bool {
         self.0
             .as_ref()
-            .is_some_and(|it| it.silence >= ARRIVAL_TIMEOUT && outbox.is_under_pressure())
+            .is_some_and(|large| outbox.budget().has_waited_too_long(large.silence))
     }
 
     /// Ready when more may be read: the budget has room, or lends enough for a stanza of `max_size`
@@ -54,16 +50,18 @@ impl PartialStanza {
         has_input: impl Fn() -> bool,
     ) -> bool {
         while !self.is_too_slow(outbox) {
-            let large = self.0.as_mut().filter(|it| it.loan.is_none());
-            let Some(large) = large.filter(|_| outbox.account().is_full()) else {
+            let large = self.0.as_mut().filter(|large| large.loan.is_none());
+            let Some(large) = large.filter(|_| outbox.budget().is_full()) else {
                 return true;
             };
-            large.loan = outbox.lend_for_input(max_size);
-            if large.loan.is_none() {
-                Box::pin(sleep(POLL_INTERVAL)).await;
-                if !has_input() {
-                    large.silence += POLL_INTERVAL;
-                }
+            if outbox.may_borrow_for_input() {
+                large.loan = Some(outbox.account().lend_for_input(max_size));
+                return true;
+            }
+            let began = Instant::now();
+            Box::pin(wait_one_step(outbox)).await;
+            if !has_input() {
+                large.silence += began.elapsed().min(STEP);
             }
         }
         false
@@ -81,14 +79,21 @@ impl PartialStanza {
     }
 }
 
+/// Waits until the reader of `outbox` can get memory, or for one step.
+async fn wait_one_step(outbox: &Outbox) {
+    let is_ready = || !outbox.budget().is_full() || outbox.may_borrow_for_input();
+    let _over = timeout(STEP, outbox.account().wait_for_memory(1, is_ready)).await;
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::pending;
     use std::sync::Arc;
 
-    use tokio::time::advance;
+    use tokio::time::{advance, sleep};
 
     use super::*;
+    use crate::flow::ARRIVAL_TIMEOUT;
     use crate::outbox::{OutboxAccount, Share};
     use crate::settings::OutboxLimits;
 

@@ -1,16 +1,14 @@
-//! The waits of a reader while the node's memory is short (contract D4, G3). All are cancel safe.
+//! The waits of a reader while the node's memory is short (flow rules 5, 6). All are cancel safe.
 
 use super::Reader;
+use crate::flow::LONG_STANZA;
 use crate::wire::handler::{RouteSession, StreamHandler};
 use crate::xmpp::xml::recipient_in_start_tag;
-
-/// A stanza is long if it is incomplete after this many bytes.
-const LONG_STANZA: usize = 4 * 1024;
 
 impl<H: StreamHandler> Reader<H> {
     /// A long stanza is completed without a further turn, so that few are in memory at once.
     pub(super) fn needs_turn(&self) -> bool {
-        !self.has_waited && self.burst.needs_turn() && self.outbox.is_under_pressure()
+        !self.has_waited && self.burst.needs_turn(self.outbox.budget())
     }
 
     pub(super) async fn wait_for_turn(&mut self) {
@@ -20,9 +18,8 @@ impl<H: StreamHandler> Reader<H> {
 
     /// Whether [`Self::wait_for_receiver`] must precede the next read.
     pub(super) fn is_at_long_stanza(&self) -> bool {
-        self.buffer.as_slice().len() >= LONG_STANZA
-            && !self.has_waited
-            && self.outbox.is_under_pressure()
+        let buffered = self.buffer.as_slice().len();
+        !self.has_waited && self.outbox.budget().checks_receiver_first(buffered)
     }
 
     /// Waits until the receiver of the incomplete stanza has room. A blocked sender then holds only
@@ -34,7 +31,7 @@ impl<H: StreamHandler> Reader<H> {
         if let Some(to) = recipient_in_start_tag(input.get(..LONG_STANZA).unwrap_or(input)) {
             self.handler.session().wait_for_receiver(to).await;
         }
-        if self.burst.needs_turn() {
+        if self.burst.needs_turn(self.outbox.budget()) {
             self.wait_for_turn().await;
         }
     }

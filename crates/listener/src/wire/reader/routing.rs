@@ -17,11 +17,6 @@ use crate::xmpp::{
     error_reply,
 };
 
-/// The most stanzas that are framed before they are routed.
-const BATCH: usize = 256;
-/// The batch size while memory is short. Each stanza may cause a reply of several hundred bytes
-/// before the outbox is checked again.
-const SMALL_BATCH: usize = 16;
 /// The approximate size of a blocked reader's boxed futures.
 const FUTURES_SIZE: usize = 4 * 1024;
 
@@ -29,10 +24,7 @@ impl<H: StreamHandler> Reader<H> {
     /// Processes one batch of complete stanzas from the buffer.
     pub(super) async fn route_buffered(&mut self) -> ControlFlow<ReadEnd, Outcome> {
         let mut stanzas = std::mem::take(&mut self.stanzas);
-        let max_stanzas = match self.outbox.is_under_pressure() {
-            true => SMALL_BATCH,
-            false => BATCH,
-        };
+        let max_stanzas = self.outbox.budget().batch_limit();
         let progress = self
             .framer
             .read_elements(self.buffer.as_slice(), max_stanzas, &mut stanzas);

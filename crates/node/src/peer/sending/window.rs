@@ -13,8 +13,6 @@ use crate::peer::{Destination, LinkBatch, WindowLimits, frame, proto};
 
 /// Bytes charged per batch beyond its length, for its entry and its flow.
 const BATCH_OVERHEAD: usize = 512;
-/// A flow with a lower limit would stall while the peer collects 32 KiB for one acknowledgement.
-const SMALL_FLOW: usize = 64 * 1024;
 
 /// The batches in flight on a link: unsent, sent but unacknowledged, and taken by the peer but
 /// unwritten.
@@ -96,8 +94,9 @@ impl SendWindow {
             self.full = true;
             return Err(batch);
         }
-        self.flows.set_limit(self.flow_limit());
         let (account, bytes) = (self.share.account(), batch.delivery.bytes.len());
+        let flow_limit = account.budget().flow_limit(self.limits.destination_bytes);
+        self.flows.set_limit(flow_limit);
         let Some(flow) = self.flows.admit(&batch.to, batch.instance_set, bytes) else {
             return Err(batch);
         };
@@ -167,16 +166,11 @@ impl SendWindow {
         }
         let batches = self.entries.range(start..self.sent).flatten();
         let first_seq = self.first + start as u64;
+        let budget = self.share.account().budget();
         Some(proto::Batch {
-            ack_now: self.flow_limit() < SMALL_FLOW,
+            ack_now: budget.needs_prompt_acks(self.limits.destination_bytes),
             ..frame::encode(first_seq, self.rejects_seen, batches)
         })
-    }
-
-    /// The bytes that may be in flight to one destination.
-    fn flow_limit(&self) -> usize {
-        let part = self.share.account().part();
-        self.limits.destination_bytes.min(part)
     }
 
     /// Moves taken batches to `held`, and drops written ones.

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use memchr::memmem;
+use switchyard_listener::internal::flow::GATE_BYTES;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
@@ -22,7 +23,6 @@ use crate::undeliverable::{Rejections, Undeliverable};
 const PING_WAIT: Duration = Duration::from_secs(5);
 const REQUEST_WAIT: Duration = Duration::from_secs(75);
 const MESSAGE_WAIT: Duration = Duration::from_secs(300);
-const MAX_BYTES: usize = 4 * 1024 * 1024;
 const DELIVERY_OVERHEAD: usize = 128;
 
 #[derive(Default)]
@@ -182,7 +182,7 @@ impl Gates {
 
     /// The gate to shorten next, while the gates are above their byte limit.
     pub(crate) fn excess(&self) -> Option<JoinId> {
-        self.held.newest_over(MAX_BYTES)
+        self.held.newest_over(GATE_BYTES)
     }
 
     /// Bounces the newest stanza of `join`.

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use switchyard_listener::internal::flow::{Ceiling, PendingBudget, PendingLoad};
 use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, OutboxAccount, Sender, Timestamp};
 use tokio::sync::Notify;
@@ -21,27 +22,6 @@ use super::batch::RouteBatch;
 use super::route::RouteSink;
 use crate::config::WaitingLimits;
 use crate::peer::{ConnectionRef, InstanceSetHash};
-
-/// Each sender may queue this much for a domain even when its share is used up. The last quarter of
-/// the node's budget is kept for that (contract D4, G3).
-const RESERVE: usize = 64 * 1024;
-/// The approximate memory of a queue's worker and tables.
-const QUEUE_OVERHEAD: usize = 6 * 1024;
-/// The approximate memory of a stalled connection beyond a full outbox budget, besides one stanza.
-/// By then the queues may be full, so [`Ceiling::Low`] keeps this free in advance.
-const STALL_COST: usize = 8 * 1024;
-
-/// How much of the node's budget may be in use when a sender queues more for a full receiver. The
-/// rest stays free for domains that are away or moving.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ceiling {
-    /// Three quarters, less what the open connections would take if all stalled with stanzas of
-    /// this size. One sixteenth always remains.
-    Low(usize),
-    /// Seven eighths.
-    High,
-    None,
-}
 
 /// Starts the worker of a new queue, which the `Notify` wakes. Called with the queues locked.
 type StartWorker = Box<dyn Fn(QueueKey, Arc<Notify>) + Send + Sync>;
@@ -189,32 +169,26 @@ impl PendingQueues {
 
     /// Whether stanzas for full receivers have used up their room.
     pub(crate) fn is_above(&self, ceiling: Ceiling) -> bool {
-        self.exceeds(&self.inner.lock(), ceiling)
+        self.budget(&self.inner.lock()).is_above(ceiling)
     }
 
-    fn exceeds(&self, inner: &Inner, ceiling: Ceiling) -> bool {
-        let sixteenth = self.limits.node / 16;
-        let (limit, reserved) = match ceiling {
-            Ceiling::Low(stanza) => {
-                let connections = self.outboxes.connections();
-                let stalls = connections.saturating_mul(STALL_COST + stanza);
-                (12 * sixteenth, stalls.min(11 * sixteenth))
-            }
-            Ceiling::High => (14 * sixteenth, 0),
-            Ceiling::None => return false,
-        };
-        let queued = inner.bytes + inner.blocked * QUEUE_OVERHEAD;
-        queued + self.outboxes.excess().max(reserved) >= limit
+    fn budget(&self, inner: &Inner) -> PendingBudget {
+        PendingBudget {
+            limit: self.limits.node,
+            domain_limit: self.limits.domain,
+            sender_limit: self.limits.sender,
+            queued: inner.bytes,
+            blocked_queues: inner.blocked,
+            outboxes: self.outboxes.budget(),
+        }
     }
 
-    /// Above its ceiling, a sender keeps one batch in the queue of a receiver that is or may be
-    /// full.
     fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &RouteBatch) -> bool {
-        let is_behind = |it: &Queue| {
-            (it.blocked_on.is_some() || !it.is_examined) && it.lane(sender_of(batch)).is_some()
-        };
-        inner.has_room(key, batch, self.limits)
-            && !(self.exceeds(inner, ceiling) && inner.queues.get(key).is_some_and(is_behind))
+        let (budget, load) = (self.budget(inner), inner.load(key, batch));
+        match batch.delivery.is_reply() {
+            true => budget.admits_reply(load, batch.len()),
+            false => budget.admits(load, batch.len(), ceiling),
+        }
     }
 
     /// Appends a new batch. Returns it if there is no room.
@@ -256,10 +230,11 @@ impl PendingQueues {
         ended: Option<ConnectionRef>,
     ) -> Option<RouteBatch> {
         let mut inner = self.inner.lock();
-        if batch.delivery.is_reply() && !inner.takes_reply(&batch, self.limits) {
+        let key = QueueKey::from(batch.envelope.to.clone());
+        let (budget, load) = (self.budget(&inner), inner.load(&key, &batch));
+        if batch.delivery.is_reply() && !budget.takes_reply_back(load, batch.len()) {
             return Some(batch);
         }
-        let key = QueueKey::from(batch.envelope.to.clone());
         let queue = self.put(&mut inner, &key, batch, SenderLane::insert);
         if let Some(ended) = ended.filter(|it| !queue.ended.contains(it)) {
             queue.ended.push(ended);
@@ -445,10 +420,9 @@ impl PendingQueues {
         ceiling: Ceiling,
     ) -> Option<Duration> {
         let (inner, sender) = (self.inner.lock(), sender_of(batch));
-        let lane = inner.queues.get(key).and_then(|it| it.lane(sender));
-        let sender_bytes = inner.senders.get(&sender).copied().unwrap_or_default();
-        let is_minor = lane.map_or(0, |it| it.bytes) < sender_bytes / 2;
-        (is_minor || self.exceeds(&inner, ceiling)).then(|| {
+        let lane = inner.queues.get(key).and_then(|queue| queue.lane(sender));
+        let load = inner.load(key, batch);
+        self.budget(&inner).is_displaced(load, ceiling).then(|| {
             lane.and_then(SenderLane::oldest)
                 .map_or(Duration::ZERO, Timestamp::elapsed)
         })
@@ -507,35 +481,17 @@ impl PendingQueues {
 }
 
 impl Inner {
-    fn has_room(&self, key: &QueueKey, batch: &RouteBatch, limits: WaitingLimits) -> bool {
+    /// What the queue `key` and the sender of `batch` hold.
+    fn load(&self, key: &QueueKey, batch: &RouteBatch) -> PendingLoad {
         let (queue, sender) = (self.queues.get(key), sender_of(batch));
-        let queue_bytes = queue.map_or(0, |it| it.bytes);
-        let sender_bytes = self.senders.get(&sender).copied().unwrap_or_default();
-        // One batch always fits, however long it is.
-        let fits = |used: usize, limit: usize| used == 0 || used + batch.len() <= limit;
-        // Shares shrink as the budget fills, so senders to dead receivers leave room for others.
-        let left = (limits.node / 4 * 3).saturating_sub(self.bytes);
-        let share = |limit: usize| limit.min(left / 2).max(RESERVE);
-        let has_share = if batch.delivery.is_reply() {
-            self.takes_reply(batch, limits)
-                && fits(queue_bytes, share((limits.node / 2 - sender_bytes) / 2))
-        } else {
-            let lane_bytes = queue
-                .and_then(|it| it.lane(sender))
-                .map_or(0, |it| it.bytes);
-            let eighth = limits.node / 8;
-            fits(sender_bytes, share(limits.sender))
-                || fits(lane_bytes, RESERVE)
-                    && sender_bytes < limits.sender + eighth
-                    && self.bytes < 7 * eighth
-        };
-        has_share && fits(queue_bytes, limits.domain) && fits(self.bytes, limits.node)
-    }
-
-    /// Replies may use half of the budget, so that components which send requests and disconnect
-    /// cannot fill it (contract G3).
-    fn takes_reply(&self, reply: &RouteBatch, limits: WaitingLimits) -> bool {
-        self.senders.get(&None).copied().unwrap_or_default() + reply.len() <= limits.node / 2
+        let lane = queue.and_then(|queue| queue.lane(sender));
+        PendingLoad {
+            queue: queue.map_or(0, |queue| queue.bytes),
+            sender: self.senders.get(&sender).copied().unwrap_or_default(),
+            lane: lane.map_or(0, |lane| lane.bytes),
+            may_be_full: queue
+                .is_some_and(|queue| queue.blocked_on.is_some() || !queue.is_examined),
+        }
     }
 
     fn discount(&mut self, batch: &RouteBatch) {

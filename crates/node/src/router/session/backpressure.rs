@@ -1,31 +1,25 @@
-//! Decides whether a sender waits, queues or gets a bounce when its receiver is full (contract D4).
+//! Makes a sender wait, queue or get a bounce when its receiver is full (flow rules 16 and 17).
 
 use std::time::Duration;
 
+use switchyard_listener::internal::flow::{
+    Ceiling, GRACE, Grace, OnFull, STALL_TIMEOUT, TrafficPattern,
+};
 use switchyard_listener::{BlockReason, Domain, Sender, Timestamp};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cache::CacheEntry;
 use super::context::SessionContext;
 use crate::router::batch::RouteBatch;
-use crate::router::pending::{Ceiling, QueueKey, QueueKind};
+use crate::router::pending::{QueueKey, QueueKind};
 use crate::router::route::RouteSink;
 use crate::undeliverable::Undeliverable;
-
-/// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow
-/// reading show in steps of a megabyte or more.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A sender whose share is used up by other receivers waits this long for a fresh queue to drain.
-const GRACE: Duration = Duration::from_secs(1);
-/// Each long grace period adds `GRACE_COST` of debt. Above `MAX_DEBT` the sender no longer waits.
-const GRACE_COST: Duration = Duration::from_secs(10);
-const MAX_DEBT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Backpressure {
     /// The sender timed out on this domain's queue, which has had no room since.
     timed_out: Option<Domain>,
-    debt_until: Option<Instant>,
+    grace: Grace,
 }
 
 /// What to do with a batch that a full sink has refused.
@@ -78,11 +72,7 @@ pub(super) async fn wait_before_reading(
     stanza: usize,
 ) -> bool {
     let (dispatcher, to) = (&context.dispatcher, &entry.envelope.to);
-    let would_block = match traffic {
-        TrafficPattern::Mixed => false,
-        TrafficPattern::Single => dispatcher.pending.is_above(Ceiling::Low(stanza)),
-        TrafficPattern::Exclusive => true,
-    };
+    let would_block = traffic.blocks(dispatcher.pending.is_above(Ceiling::Low(stanza)));
     let is_current = entry.generation.routes == dispatcher.generation().routes
         && !dispatcher.pending.has_backlog(to);
     let Some(sink) = entry
@@ -110,23 +100,19 @@ impl Backpressure {
             let ceiling = self.ceiling(context, traffic, refused.batch);
             context.dispatcher.pending.is_above(ceiling)
         };
-        match (is_above_ceiling(), traffic) {
-            (false, TrafficPattern::Mixed | TrafficPattern::Single) => {
-                return BackpressureAction::Queue;
-            }
-            (false, _) if refused.is_stalled => return BackpressureAction::Queue,
-            (true, _) if refused.is_stalled => return BackpressureAction::Bounce,
-            _ => {}
+        let action = traffic.on_full(is_above_ceiling(), refused.is_stalled);
+        match action {
+            OnFull::Queue => return BackpressureAction::Queue,
+            OnFull::Bounce => return BackpressureAction::Bounce,
+            OnFull::Block | OnFull::Pause => {}
         }
         let to = refused.batch.envelope.to.clone();
         let _blocked = sender.meter.mark_blocked(BlockReason::Receiver(to));
-        if traffic == TrafficPattern::Mixed {
+        if action == OnFull::Pause {
             let room = refused.sink.wait_for_room(refused.batch.len());
             let has_room = timeout_at(refused.since + GRACE, room).await.is_ok();
             let waited = refused.since.elapsed();
-            if waited >= GRACE / 4 {
-                self.add_debt();
-            }
+            self.grace.note_pause(waited, Instant::now());
             return match has_room && waited < GRACE {
                 true => BackpressureAction::Retry,
                 false => BackpressureAction::Bounce,
@@ -157,13 +143,12 @@ impl Backpressure {
         let ceiling = self.ceiling(context, traffic, &batch);
         while let Some(refused) = dispatcher.enqueue(&key, batch, ceiling) {
             batch = refused;
-            let is_above_ceiling = pending.is_above(ceiling);
-            let is_exclusive = traffic == TrafficPattern::Exclusive
-                || traffic == TrafficPattern::Single && is_above_ceiling;
+            let is_exclusive = traffic.blocks(pending.is_above(ceiling));
             let limit = if is_exclusive {
                 Some(context.timeout())
             } else {
-                self.grace(pending.age_if_displaced(&key, &batch, ceiling))
+                let age = pending.age_if_displaced(&key, &batch, ceiling);
+                age.and_then(|age| self.grace.pause_for_queue(age, Instant::now()))
             };
             let Some(limit) = limit.filter(|_| self.timed_out.as_ref() != Some(&key.domain)) else {
                 return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
@@ -179,18 +164,13 @@ impl Backpressure {
                 // Another instance may have this conversation by now.
                 key.kind = QueueKind::Domain;
             } else if !is_exclusive {
-                self.add_debt();
+                self.grace.note_pause(GRACE, Instant::now());
                 self.timed_out = Some(key.domain.clone());
             } else if progress == pending.progress(&key) {
                 self.timed_out = Some(key.domain.clone());
             }
         }
-        self.timed_out.take_if(|it| *it == key.domain);
-    }
-
-    /// The rest of the grace period for a queue of this `age`.
-    fn grace(&self, age: Option<Duration>) -> Option<Duration> {
-        GRACE.checked_sub(age?).filter(|_| self.may_wait())
+        self.timed_out.take_if(|domain| *domain == key.domain);
     }
 
     /// A sender that cannot be blocked may use the whole budget of the pending queues.
@@ -201,42 +181,11 @@ impl Backpressure {
         batch: &RouteBatch,
     ) -> Ceiling {
         let stanza = batch.len() / batch.delivery.count.max(1) as usize;
-        match traffic {
-            _ if context.is_stopping() => Ceiling::None,
-            TrafficPattern::Single | TrafficPattern::Exclusive => Ceiling::Low(stanza),
-            TrafficPattern::Mixed if self.may_wait() => Ceiling::High,
-            TrafficPattern::Mixed => Ceiling::None,
+        match context.is_stopping() {
+            true => Ceiling::None,
+            false => traffic.ceiling(stanza, self.grace.may_pause(Instant::now())),
         }
     }
-
-    fn may_wait(&self) -> bool {
-        self.debt_until
-            .is_none_or(|it| it < Instant::now() + MAX_DEBT)
-    }
-
-    fn add_debt(&mut self) {
-        self.debt_until = self
-            .debt_until
-            .max(Some(Instant::now()))
-            .map(|it| it + GRACE_COST);
-    }
-}
-
-/// A connection has one receiver if it has sent this much to it, and nothing to others for this
-/// long.
-const EXCLUSIVE_BYTES: usize = 256 * 1024;
-const EXCLUSIVE_TIME: Duration = Duration::from_secs(10);
-/// The same when there is no room to queue that much. Under a full budget, this much already fills
-/// an outbox.
-const SINGLE_BYTES: usize = 1024;
-
-/// Whether a connection has been sending to one receiver or to several.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TrafficPattern {
-    Mixed,
-    /// To one receiver, but not much yet.
-    Single,
-    Exclusive,
 }
 
 /// Tracks whether blocking a connection would delay stanzas for other receivers (contract D4).
@@ -262,19 +211,12 @@ impl TrafficTracker {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    /// Whether the connection writes only to `receiver`. After a recent switch that takes a `burst`
-    /// of bytes.
-    pub(super) fn traffic(&self, receiver: usize, burst: usize) -> TrafficPattern {
-        let has_switched = || {
-            self.switched_at
-                .is_some_and(|at| at.elapsed() < EXCLUSIVE_TIME)
-        };
-        match self.bytes {
-            _ if self.receiver != Some(receiver) => TrafficPattern::Mixed,
-            bytes if bytes >= burst.max(EXCLUSIVE_BYTES) => TrafficPattern::Exclusive,
-            bytes if bytes < SINGLE_BYTES || has_switched() => TrafficPattern::Mixed,
-            ..EXCLUSIVE_BYTES => TrafficPattern::Single,
-            _ => TrafficPattern::Exclusive,
+    /// Whether the connection writes only to `receiver`.
+    pub(super) fn traffic(&self, receiver: usize, sender_limit: usize) -> TrafficPattern {
+        if self.receiver != Some(receiver) {
+            return TrafficPattern::Mixed;
         }
+        let since_switch = self.switched_at.map(Timestamp::elapsed);
+        TrafficPattern::of(self.bytes, since_switch, sender_limit)
     }
 }

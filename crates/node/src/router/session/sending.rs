@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use switchyard_listener::internal::flow::TrafficPattern;
 use switchyard_listener::{Delivery, OutboxShare, RouteSession, Timestamp};
 use tokio::time::Instant;
 
 use super::RouterSession;
-use super::backpressure::{BackpressureAction, RefusedBatch, TrafficPattern};
+use super::backpressure::{BackpressureAction, RefusedBatch};
 use super::coalescing::SHORT_RUN;
 use super::read::RoutedRun;
 use crate::router::batch::RouteBatch;
@@ -80,8 +81,8 @@ impl RouterSession {
 
     pub(super) fn traffic_pattern(&self, slot: usize) -> TrafficPattern {
         let is_uplink = self.cache.entries[slot].route.uplink().is_some();
-        let burst = self.context.dispatcher.pending.limits.sender / 2;
-        (self.traffic).traffic(if is_uplink { UPLINK } else { slot }, burst)
+        let sender_limit = self.context.dispatcher.pending.limits.sender;
+        (self.traffic).traffic(if is_uplink { UPLINK } else { slot }, sender_limit)
     }
 
     /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked

@@ -223,7 +223,7 @@ impl PingSource for Pings {
         let (policy, needs_writer) = (&mut state.policy, outbox.meter().is_blocked_by_replies());
         let may_continue = policy.has_replied()
             && (!state.blocked_for.is_zero() || needs_writer)
-            && outbox.account().may_overdraw();
+            && outbox.budget().may_overdraw();
         let can_wait = !needs_writer && policy.expects_reply(now);
         self.unconfirmed.set_lossy(!may_continue && !can_wait);
         let open = state.position.since(policy.scheduler.confirmed);
