@@ -6,7 +6,7 @@ pub use crate::component::{
 };
 pub use crate::connector::{
     COMMAND_NOT_RUNNING, CheckResults, CommandStage, CommandStatus, ConnectorState,
-    ConnectorStatus, ConnectorStep, SUSPEND_CHECK_INTERVAL, SteppedConnector, boot_time,
+    ConnectorStatus, ConnectorStep, SteppedConnector, boot_time,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};
@@ -25,4 +25,9 @@ pub mod flow {
 /// Sockets, clocks and randomness, real or simulated.
 pub mod system {
     pub use crate::system::*;
+}
+
+/// The durations on which failover depends.
+pub mod timers {
+    pub use crate::timers::*;
 }

@@ -8,6 +8,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `timers` | the durations on which failover depends, and their order |
 //! | `system` | sockets, clocks and randomness, real or simulated |
 //! | `xmpp` | XML, JIDs, stanzas and errors, without I/O |
 //! | `guard` | connection limits, fair CPU scheduling, log rate limits and secrets |
@@ -42,6 +43,7 @@ mod port;
 mod server;
 mod settings;
 mod system;
+mod timers;
 pub mod tls;
 mod uplink;
 mod wire;

@@ -30,6 +30,7 @@ mod signal;
 mod stanzas;
 mod task;
 mod telemetry;
+mod timers;
 mod tls;
 mod topology;
 mod undeliverable;

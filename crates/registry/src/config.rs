@@ -105,19 +105,3 @@ pub struct Timings {
     /// for followers that lag slightly.
     pub snapshot_entries: u64,
 }
-
-impl Default for Timings {
-    fn default() -> Self {
-        Self {
-            lease: Duration::from_secs(10),
-            heartbeat: Duration::from_millis(250),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(1000),
-            snapshot: Duration::from_secs(20),
-            propose: Duration::from_secs(4),
-            confirm: Duration::from_secs(2),
-            leave: Duration::from_secs(3),
-            snapshot_entries: 5000,
-        }
-    }
-}

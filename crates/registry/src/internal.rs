@@ -10,3 +10,8 @@ pub use crate::registry::ClusterMember;
 pub use crate::stepped::{LogEntry, SteppedLeader, SteppedReplica};
 pub use crate::table::{Delta, FullRow, IncarnationEnd, TableChange};
 pub use crate::table::{InstanceRow, NodeView, Precedence, Presence, RegistryTable};
+
+/// The durations on which failover depends.
+pub mod timers {
+    pub use crate::timers::*;
+}

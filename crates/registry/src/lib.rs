@@ -8,6 +8,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `timers` | the durations on which failover depends, and their order |
 //! | `record` | the encoding of entries that are not components, such as uplinks and leases |
 //! | `table` | the replicated state machine, without I/O, and [`Routes`], the index for routing |
 //! | `raft` | this node's replica, its storage (`disk`) and its connections to peers (`wire`) |
@@ -57,6 +58,7 @@ mod simulation;
 mod stepped;
 mod table;
 mod tasks;
+mod timers;
 
 pub use crate::instance::{
     ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,

@@ -32,4 +32,4 @@ pub use server::{Connector, ConnectorConfig};
 pub use session::COMMAND_NOT_RUNNING;
 pub use status::{CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus};
 pub use supervisor::{ConnectorStep, SteppedConnector};
-pub use suspend::{SUSPEND_CHECK_INTERVAL, boot_time};
+pub use suspend::boot_time;

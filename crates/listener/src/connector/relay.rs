@@ -22,12 +22,11 @@ use super::session::ConnectorSession;
 use super::status::SessionGauge;
 use super::suspend::SuspendMeter;
 use crate::component::HANDSHAKE;
+use crate::timers::WRITE_TIMEOUT;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
 use crate::xmpp::{CloseFrame, Domain};
 
 const READ_SIZE: usize = 64 * 1024;
-/// At the end of a session, a component must accept some bytes within this time.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct NodeConnection {
     transport: Transport,
@@ -289,7 +288,7 @@ impl SessionRelay {
         let flush = async {
             while !session.for_component().is_empty() {
                 let write = component.writing.write(session.for_component());
-                let written = timeout(FLUSH_TIMEOUT, write).await??;
+                let written = timeout(WRITE_TIMEOUT, write).await??;
                 session.wrote_to_component(written, Instant::now());
             }
             io::Result::Ok(())

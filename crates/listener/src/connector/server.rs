@@ -24,11 +24,10 @@ use crate::guard::{ConnectionLimiter, LogLimit, Printable};
 use crate::port::{AcceptedSocket, ConnectionSlot, Listener, ListenerState};
 use crate::settings::{ListenerConfig, Secrets};
 use crate::system::Program;
+use crate::timers::CONNECTOR_STOP_TIMEOUT;
 use crate::wire::{Transport, closing};
 use crate::xmpp::{CloseFrame, Domain, StreamCondition, StreamError, XmppStreamId};
 
-/// How long a stopping connector waits for its sessions.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the nodes may take to say whether a secret is the command's.
 const SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 /// Unauthenticated connections reach this number only with descriptors that no component needs.
@@ -186,7 +185,7 @@ impl Connector {
             acceptor.run(|accepted| Arc::clone(&self.shared).serve(Arc::clone(&port), accepted));
         tokio::select! {
             () = serving => {}
-            () = stop.cancelled().then(|()| sleep(STOP_TIMEOUT)) => {}
+            () = stop.cancelled().then(|()| sleep(CONNECTOR_STOP_TIMEOUT)) => {}
         }
     }
 }

@@ -6,8 +6,6 @@ use tokio::time::Instant;
 
 use crate::system;
 
-/// How often to read the clock while a command runs under a lease.
-pub const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The two clocks are not read at the same instant, so a smaller difference is left to add up.
 const MIN_SUSPEND: Duration = Duration::from_millis(20);
 

@@ -10,6 +10,7 @@ use super::listener_config::{
 };
 use super::secrets::{SecretSet, Secrets};
 use crate::guard::Secret;
+use crate::timers::{DECLARED_HOLD, DEFAULT_PING_TIMEOUT};
 use crate::xmpp::{Component, Domain, jid};
 
 /// The settings of one declared component (contract L5).
@@ -34,23 +35,19 @@ pub struct Declaration {
 }
 
 impl Declaration {
-    /// The default of [`Self::hold`]: long enough for a connector's lease to run out (contract C7).
-    pub const HOLD: Duration = Duration::from_secs(15);
-    const PING_TIMEOUT: Duration = Duration::from_secs(10);
-
     /// A declaration with the default for every other key.
     #[must_use]
     pub const fn new(secrets: SecretSet) -> Self {
         Self {
             secrets,
             balance: Balance::Standby,
-            hold: Self::HOLD,
+            hold: DECLARED_HOLD,
             access: None,
             conflict: None,
             hidden: None,
             max_stanza_size: None,
             instances: InstanceOptions {
-                ping_timeout: Some(Self::PING_TIMEOUT),
+                ping_timeout: Some(DEFAULT_PING_TIMEOUT),
                 needs_replacement: true,
                 rejoin: true,
             },

@@ -10,6 +10,7 @@ use strum::{Display, EnumString, VariantNames};
 use super::access::AccessRule;
 use super::domain_patterns::DomainPatterns;
 use super::secrets::Secrets;
+use crate::timers::{FLUSH_TIMEOUT, KEEPALIVE, NEGOTIATION_TIMEOUT, WRITE_TIMEOUT};
 use crate::tls::{Certificates, ListenerTls, ServerProof};
 use crate::xmpp::Domain;
 
@@ -121,12 +122,12 @@ impl ListenerConfig {
             share: false,
             balance: Balance::Local,
             max_stanza_size: 1024 * 1024,
-            state_timeout: Duration::from_secs(5),
-            keepalive: Duration::from_secs(30),
-            write_timeout: Duration::from_secs(30),
+            state_timeout: NEGOTIATION_TIMEOUT,
+            keepalive: KEEPALIVE,
+            write_timeout: WRITE_TIMEOUT,
             hold: Self::HOLD,
             flood_rate: Some(1000),
-            flush_timeout: Duration::from_secs(5),
+            flush_timeout: FLUSH_TIMEOUT,
             backlog: 1024,
             tls: None,
             s2s: true,

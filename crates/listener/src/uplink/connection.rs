@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
@@ -24,24 +23,16 @@ use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
 use crate::system::{SocketOption, TcpStream};
+use crate::timers::{FINAL_ACK_TIMEOUT, FLUSH_TIMEOUT, KEEPALIVE, OUTAGE_TIMEOUT, WRITE_TIMEOUT};
 use crate::wire::{
-    AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
-    Flush, Initiator, LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper, Transport,
-    WriteHalf, Writer, WriterTask, close_stream, with_tcp,
+    AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_COUNT_TIMEOUT, Flush, Initiator,
+    LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper, Transport, WriteHalf,
+    Writer, WriterTask, close_stream, with_tcp,
 };
 use crate::xmpp::xml::Limits;
 use crate::xmpp::{CloseFrame, SenderRule};
 
-/// Whitespace is written after this long without output.
-const KEEPALIVE: Duration = Duration::from_secs(30);
-/// A server that reads nothing for this long is disconnected.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaces [`WRITE_TIMEOUT`] after [`HostStream::report_silence`]. Linux gives up a direct
-/// connection after about this time.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(930);
 const CLOSING_TAG: &[u8] = b"</stream:stream>";
-/// How long the server gets to read the remaining output when the stream ends.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parameters for connecting to a server as its component.
 #[derive(Clone)]

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::host_router::{HostRouter, UplinkHandler};
 use crate::outbox::Delivery;
+use crate::timers::FLUSH_TIMEOUT;
 use crate::wire::{Reader, WriteHalf, read_during};
 
 /// How long the stanzas that are on their way get to arrive.
@@ -20,7 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A server that keeps sending delays the close by at most so many round trips, and so long.
 const MAX_ROUNDS: usize = 8;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the bounces that the server has not confirmed. Drops `socket` if a write fails.
 pub(super) async fn write_last_bounces(
@@ -78,7 +78,7 @@ pub(super) async fn write_last_bounces(
 
 /// False if the socket can no longer be used.
 async fn write(socket: &mut WriteHalf, bytes: &[u8]) -> bool {
-    let written = timeout(WRITE_TIMEOUT, async {
+    let written = timeout(FLUSH_TIMEOUT, async {
         socket.write_all(bytes).await?;
         socket.flush().await
     });

@@ -7,21 +7,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::ping::{Ping, PingScheduler};
+use crate::timers::{
+    IDLE_PROBE_INTERVAL, MAX_PROBE_TIMEOUT, PROBE_GRACE, PROBE_INTERVAL, PROBE_TIMEOUT,
+};
 
-/// The shortest time between two probes.
-pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// The time between probes while nothing is written and none is missing.
-const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// A server that has ignored so many probes, and returned none, gets them only rarely.
 const TRIES: usize = 10;
-/// With `IDLE_INTERVAL`, this detects a dead server within 30 seconds.
-pub(super) const SILENCE: Duration = Duration::from_secs(24);
-const MAX_SILENCE: Duration = Duration::from_secs(600);
 /// Bytes per second that a server is assumed to handle at least. Strict traffic shapers allow about
 /// this much.
 const MIN_RATE: f64 = 1000.0;
-/// A probe is overdue after this time.
-const GRACE: Duration = Duration::from_secs(2);
 /// The number of recent probes that a [`ProbeReport`] covers.
 const WINDOW: u64 = 64;
 const MAX_PENDING: usize = 1024;
@@ -58,7 +52,7 @@ pub(super) struct ProbePolicy {
     rate: f64,
     /// The last padded probe and when it was sent, unless it returned promptly.
     padded: Option<(u64, Instant)>,
-    /// Probe at `INTERVAL` even while idle.
+    /// Probe at `PROBE_INTERVAL` even while idle.
     pub(super) is_verifying: bool,
     /// Most probes may be lost, so silence proves less.
     pub(super) is_lenient: bool,
@@ -71,7 +65,12 @@ impl ProbePolicy {
             self.scheduler.pending.is_empty() && self.skipped.is_empty() && !self.is_verifying;
         self.scheduler.due_at(now, |last| {
             let is_idle = is_settled && stanzas == last.position.stanzas;
-            Some(last.at + if is_idle { IDLE_INTERVAL } else { INTERVAL })
+            let interval = if is_idle {
+                IDLE_PROBE_INTERVAL
+            } else {
+                PROBE_INTERVAL
+            };
+            Some(last.at + interval)
         })
     }
 
@@ -80,7 +79,9 @@ impl ProbePolicy {
     pub(super) fn take_padding(&mut self, now: Instant) -> usize {
         let stalled = self.backlog().min(PADDING.1);
         // If padding did not help, the server is slow, and more would make it slower.
-        let is_futile = self.padded.is_some_and(|(_, at)| now - at < MAX_SILENCE);
+        let is_futile = self
+            .padded
+            .is_some_and(|(_, at)| now - at < MAX_PROBE_TIMEOUT);
         if is_futile || stalled < PADDING.0 || !self.is_overdue(now) {
             return 0;
         }
@@ -98,16 +99,16 @@ impl ProbePolicy {
         let skip = |probe| self.skipped.push_back(probe);
         let handled = self.scheduler.receive(Some(number), now, skip)?;
         if let Some((_, at)) = self.newest.replace((number, now)) {
-            self.rate = handled.bytes as f64 / INTERVAL.max(now - at).as_secs_f64();
+            self.rate = handled.bytes as f64 / PROBE_INTERVAL.max(now - at).as_secs_f64();
         }
         self.skipped.retain(|it| it.number + WINDOW > number);
         self.padded
-            .take_if(|(padded, at)| *padded <= number && now - *at < GRACE);
+            .take_if(|(padded, at)| *padded <= number && now - *at < PROBE_GRACE);
         Some(self.scheduler.confirmed.stanzas)
     }
 
     pub(super) fn report(&self, now: Instant) -> ProbeReport {
-        let missing = self.skipped.iter().filter(|it| now - it.at >= GRACE);
+        let missing = self.skipped.iter().filter(|it| now - it.at >= PROBE_GRACE);
         let returned = self.newest.map_or(0, |(number, _)| number + 1);
         let streak = returned - self.skipped.back().map_or(0, |it| it.number + 1);
         ProbeReport::new(missing.count() as u32, streak.min(WINDOW) as u32)
@@ -121,12 +122,12 @@ impl ProbePolicy {
     pub(super) fn is_ignored(&self, now: Instant) -> bool {
         let scheduler = &self.scheduler;
         scheduler.is_ignored()
-            || (scheduler.is_overdue(MAX_SILENCE, now) && scheduler.silence < SILENCE)
+            || (scheduler.is_overdue(MAX_PROBE_TIMEOUT, now) && scheduler.silence < PROBE_TIMEOUT)
     }
 
     /// Whether a server that returns probes is behind with them.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        self.scheduler.is_overdue(GRACE, now)
+        self.scheduler.is_overdue(PROBE_GRACE, now)
     }
 
     /// Adds `elapsed` to the silence. True if it has lasted too long. `has_sent`: the server sent a
@@ -140,8 +141,8 @@ impl ProbePolicy {
         // A slow server must first handle the stanzas in front of the oldest probe.
         let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(MIN_RATE));
         let limit = match self.is_lenient {
-            true => MAX_SILENCE,
-            false => (SILENCE / 2 + work).clamp(SILENCE, MAX_SILENCE),
+            true => MAX_PROBE_TIMEOUT,
+            false => (PROBE_TIMEOUT / 2 + work).clamp(PROBE_TIMEOUT, MAX_PROBE_TIMEOUT),
         };
         self.scheduler.silence > limit
     }
@@ -170,7 +171,11 @@ mod tests {
                 .due_at(written.stanzas, now)
                 .is_some_and(|at| at <= now)
             {
-                assert!(last_sent.replace(now).is_none_or(|at| now - at >= INTERVAL));
+                assert!(
+                    last_sent
+                        .replace(now)
+                        .is_none_or(|at| now - at >= PROBE_INTERVAL)
+                );
                 in_flight.push_back((policy.scheduler.send(written, now), written));
             }
             if tenth > 0 && random.u8(..50) == 0 {
@@ -184,7 +189,7 @@ mod tests {
                     assert_eq!(policy.receive(number, now), Some(position.stanzas));
                 }
             }
-            if tenth % 10 == 0 && policy.tick(false, INTERVAL) {
+            if tenth % 10 == 0 && policy.tick(false, PROBE_INTERVAL) {
                 return Some(tenth / 10);
             }
         }
@@ -220,8 +225,11 @@ mod tests {
         }
         assert!(policy.is_ignored(start));
         policy.receive(0, start);
-        assert!(!policy.is_ignored(start + SILENCE), "it may have a backlog");
-        assert!(policy.is_ignored(start + MAX_SILENCE));
+        assert!(
+            !policy.is_ignored(start + PROBE_TIMEOUT),
+            "it may have a backlog"
+        );
+        assert!(policy.is_ignored(start + MAX_PROBE_TIMEOUT));
     }
 
     #[test]
@@ -235,9 +243,9 @@ mod tests {
             policy.receive(number, start);
         }
         assert_eq!(policy.report(start), ProbeReport::new(0, 2));
-        assert_eq!(policy.report(start + GRACE), ProbeReport::new(2, 2));
+        assert_eq!(policy.report(start + PROBE_GRACE), ProbeReport::new(2, 2));
         assert_eq!(policy.receive(2, start), None);
-        assert_eq!(policy.report(start + GRACE), ProbeReport::new(1, 3));
+        assert_eq!(policy.report(start + PROBE_GRACE), ProbeReport::new(1, 3));
     }
 
     #[test]
@@ -252,8 +260,8 @@ mod tests {
             },
             start,
         );
-        assert_eq!(policy.take_padding(start + INTERVAL), 0);
-        assert_eq!(policy.take_padding(start + GRACE), 9000);
-        assert_eq!(policy.take_padding(start + GRACE), 0);
+        assert_eq!(policy.take_padding(start + PROBE_INTERVAL), 0);
+        assert_eq!(policy.take_padding(start + PROBE_GRACE), 9000);
+        assert_eq!(policy.take_padding(start + PROBE_GRACE), 0);
     }
 }

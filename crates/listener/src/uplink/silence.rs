@@ -6,16 +6,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::probe_policy::INTERVAL;
 use super::probes::Probes;
 use crate::outbox::Outbox;
 use crate::port::sockets;
 use crate::system::{DuplicateSocket, SocketOption, TcpInfo};
+use crate::timers::{MAX_SERVER_STALL, PROBE_INTERVAL, REPORTED_SILENCE};
 
-/// A shorter silence is not reported.
-const THRESHOLD: Duration = Duration::from_secs(5);
-/// A server that neither reads nor sends for this long is overdue, whatever its backlog.
-const MAX_STALL: Duration = Duration::from_secs(27);
 /// The time between reports about an overdue server.
 const OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -36,7 +32,7 @@ pub(super) async fn monitor(
     socket: Option<DuplicateSocket>,
     reports: &watch::Sender<Option<Silence>>,
 ) -> Infallible {
-    let (mut stall, mut seen, mut pause) = (Stall::default(), 0, INTERVAL);
+    let (mut stall, mut seen, mut pause) = (Stall::default(), 0, PROBE_INTERVAL);
     loop {
         // Adding up the pauses ignores the time for which this process was suspended.
         sleep(pause).await;
@@ -59,9 +55,9 @@ pub(super) async fn monitor(
                 let _already_closed = socket.set(SocketOption::NoDelay);
             }
         }
-        let is_overdue = is_overdue || stall.duration >= MAX_STALL;
+        let is_overdue = is_overdue || stall.duration >= MAX_SERVER_STALL;
         outbox.meter().set_stall(waited.max(stall.duration));
-        let report = (waited.max(stall.duration) >= THRESHOLD).then(|| Silence {
+        let report = (waited.max(stall.duration) >= REPORTED_SILENCE).then(|| Silence {
             is_overdue,
             unacknowledged: info
                 .filter(|_| is_lost)
@@ -71,7 +67,7 @@ pub(super) async fn monitor(
         pause = if is_overdue {
             OVERDUE_INTERVAL
         } else {
-            INTERVAL
+            PROBE_INTERVAL
         };
     }
 }
@@ -100,7 +96,7 @@ impl Stall {
 
     /// Whether packets are being lost. A closed window only shows that the server does not read.
     fn is_lost(&self) -> bool {
-        self.duration >= INTERVAL && !self.is_window_closed
+        self.duration >= PROBE_INTERVAL && !self.is_window_closed
     }
 }
 
@@ -125,7 +121,7 @@ mod tests {
                 has_in_flight,
                 ..TcpInfo::default()
             };
-            stall.observe(Some(&info), false, INTERVAL);
+            stall.observe(Some(&info), false, PROBE_INTERVAL);
             let seconds = stall.duration.as_secs();
             assert_eq!(
                 (seconds, stall.is_lost(), stall.is_retransmitting),

@@ -82,8 +82,6 @@ pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<
     Ok(false)
 }
 
-/// The default time for a peer's TCP to acknowledge the rest of a closing stream.
-pub(crate) const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default time for a peer to respond to the last request for a stanza count.
 pub(crate) const FINAL_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -23,8 +23,7 @@ pub(crate) use acks::{
     AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, request_element,
 };
 pub(crate) use closing::{
-    ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT, LateInput, close_stream,
-    read_during,
+    ClosePolicy, ClosingReader, FINAL_COUNT_TIMEOUT, LateInput, close_stream, read_during,
 };
 pub use handler::RouteSession;
 pub(crate) use handler::{ReadEnd, StreamHandler, note_stream_error};

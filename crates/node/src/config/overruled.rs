@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use switchyard_listener::internal::{Declaration, Declarations};
+use switchyard_listener::internal::Declarations;
+use switchyard_listener::internal::timers::DECLARED_HOLD;
 use switchyard_listener::{Balance, Domain, Secret, SecretSet};
 use switchyard_registry::internal::{NameVote, Rulings};
 use switchyard_registry::{DomainKey, Name, Policy};
@@ -55,7 +56,7 @@ impl NodeConfig {
     /// [`Self::expected_components`] with the names that most nodes declare, and without those that
     /// they have removed.
     pub(crate) fn expected_under(&self, rulings: &Rulings) -> Vec<(Name, u32)> {
-        let hold_ms = u32::try_from(Declaration::HOLD.as_millis()).unwrap_or(u32::MAX);
+        let hold_ms = u32::try_from(DECLARED_HOLD.as_millis()).unwrap_or(u32::MAX);
         let ruled = rulings.keys().flat_map(|name| {
             [Name::of_domain, Name::of_prefix].map(|form| (form(name.clone()), hold_ms))
         });

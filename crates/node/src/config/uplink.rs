@@ -21,6 +21,7 @@ use super::parser::{
     host_port, key, list, one_of, some, string,
 };
 use super::s2s::{LegacyTls, read_tls};
+use crate::timers::{MAX_HOLD_MS, UPLINK_HOLD};
 
 /// One `[[uplink]]` entry (contract U1). Its [`FromFiles`] digest excludes `domains`, so that a
 /// reload keeps the connections of the domains that remain.
@@ -56,10 +57,6 @@ pub(super) const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
 /// What every server must accept (RFC 6120 §13.12).
 pub(super) const MIN_STANZA_SIZE: u32 = 10_000;
 const STANZA_SIZES: RangeInclusive<u64> = MIN_STANZA_SIZE as u64..=u32::MAX as u64;
-/// An uplink moves to another node within a lease (contract U1).
-const DEFAULT_HOLD: Duration = Duration::from_secs(30);
-/// In milliseconds.
-const MAX_HOLD: u64 = 600_000;
 
 type KeyTarget = UplinkSection;
 
@@ -78,7 +75,7 @@ const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
     key!("max_stanza_size", max_stanza_size, bytes(STANZA_SIZES)).cluster_wide(),
     key!("check_from", check_from, boolean).cluster_wide(),
     key!("reset_components", reset_components, boolean).cluster_wide(),
-    key!("hold", hold, millis(0..=MAX_HOLD), millis_text).cluster_wide(),
+    key!("hold", hold, millis(0..=MAX_HOLD_MS), millis_text).cluster_wide(),
     key!("required", required, boolean).cluster_wide(),
     key!("server_type", server_type, some(one_of), list).cluster_wide(),
 ]]);
@@ -138,7 +135,7 @@ impl UplinkSection {
             max_stanza_size: DEFAULT_MAX_STANZA_SIZE,
             check_from: true,
             reset_components: false,
-            hold: DEFAULT_HOLD,
+            hold: UPLINK_HOLD,
             required: false,
             server_type: None,
         }
@@ -168,12 +165,14 @@ impl UplinkSection {
         declaration: &Declaration,
     ) -> FromFiles<Self> {
         // The uplink also carries the node's bounces, which must fit under any limit.
-        let own_limit = declaration.max_stanza_size.map(|size| size.max(MIN_STANZA_SIZE) as usize);
+        let own_limit = declaration
+            .max_stanza_size
+            .map(|size| size.max(MIN_STANZA_SIZE) as usize);
         let uplink = Self {
             is_declared: true,
             required: true,
             max_stanza_size: own_limit.unwrap_or(DEFAULT_MAX_STANZA_SIZE),
-..Self::new(server, vec![domain], declaration.secrets.clone())
+            ..Self::new(server, vec![domain], declaration.secrets.clone())
         };
         FromFiles::new(uplink, |uplink, digest| KEYS.hash(uplink, digest))
     }

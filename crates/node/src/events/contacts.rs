@@ -10,11 +10,10 @@ use switchyard_registry::internal::{Delta, IncarnationEnd, TableChange};
 use super::event::EventKind;
 use super::proto::Event;
 use super::timeline::UNOBSERVED;
+use crate::timers::SHORT_LEASE;
 use crate::units::unix_millis;
 
 const MAX_CONTACTS: usize = 1024;
-/// A lease up to this long can expire before the link to its node times out.
-const SHORT_LEASE: Duration = Duration::from_secs(6);
 
 /// The incarnations that this process has had a link to. One without a link now has the time at
 /// which it last responded.

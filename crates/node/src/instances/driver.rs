@@ -30,14 +30,12 @@ use super::view::ClusterView;
 use crate::events::{EventKind, EventSource};
 use crate::task::spawn;
 use crate::telemetry::meters::Meters;
+use crate::timers::{ANNOUNCEMENT_TIMEOUT, TURN_TIMEOUT, UPLINK_PATIENCE};
 use crate::undeliverable::Undeliverable;
 
 /// How long a closing connection can still produce a response or a bounce for a request that its
 /// drain has already bounced.
 const CLOSING_PERIOD: Duration = Duration::from_secs(60);
-
-/// How long the handshake of a resumable client waits for a required uplink. It then tries again.
-const UPLINK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// What instances need from the router.
 pub(crate) trait InstanceRouter: Send + Sync {
@@ -157,10 +155,10 @@ impl Instances {
                 .await;
             Some(())
         };
-        let _best_effort = timeout(restart::ANNOUNCEMENT_TIMEOUT, prepared).await;
+        let _best_effort = timeout(ANNOUNCEMENT_TIMEOUT, prepared).await;
         let own = registry.node_id();
         let has_turn = || topology.is_last_node() || registry.view(|it| restart::has_turn(it, own));
-        let _best_effort = timeout(restart::TURN_TIMEOUT, self.wait_until(has_turn)).await;
+        let _best_effort = timeout(TURN_TIMEOUT, self.wait_until(has_turn)).await;
     }
 
     /// Returns when components have no node to come back to, because all are stopping.

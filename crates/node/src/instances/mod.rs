@@ -30,4 +30,4 @@ pub(crate) use local_components::{LocalComponent, LocalComponents};
 pub(crate) use local_instance::{InstanceStreamId, LocalInstance, StreamKey};
 pub(crate) use overlap::OpenIds;
 pub(crate) use tag::{Tag, hash, mix};
-pub(crate) use view::{ClusterView, DEPARTURE_TIMEOUT, RouteGeneration};
+pub(crate) use view::{ClusterView, RouteGeneration};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -16,10 +15,7 @@ use super::lifecycle::NodeHealth;
 use super::view::ClusterView;
 use crate::telemetry::proto::ConnectionsRequest;
 use crate::telemetry::proto::traffic_client::TrafficClient;
-
-/// A timeout makes a new connection a pending successor, which costs little if the node is merely
-/// slow.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+use crate::timers::NODE_PROBE_TIMEOUT;
 
 pub(super) async fn probe(
     registry: &Registry,
@@ -29,11 +25,12 @@ pub(super) async fn probe(
     // Read once, because the link can open during the probes.
     let was_connected = cluster.is_connected(row);
     // A restarted node responds, but has no link to its old incarnation.
-    if was_connected && registry.responds(row.node, PROBE_TIMEOUT).await {
+    if was_connected && registry.responds(row.node, NODE_PROBE_TIMEOUT).await {
         return NodeHealth::Alive;
     }
     if let Some(node) = registry.routes().node(row.node)
-        && let Ok(Err(error)) = timeout(PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await
+        && let Ok(Err(error)) =
+            timeout(NODE_PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await
         && error.kind() == ErrorKind::ConnectionRefused
     {
         return NodeHealth::Dead;
@@ -44,7 +41,7 @@ pub(super) async fn probe(
         return NodeHealth::Silent;
     };
     let phases = &topology.link_events().phases;
-    let opened = timeout(PROBE_TIMEOUT, async {
+    let opened = timeout(NODE_PROBE_TIMEOUT, async {
         while let seen = phases.count()
             && !link.is_open()
         {

@@ -1,16 +1,12 @@
 //! The instances of the cluster, as this node sees them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_registry::{Name, Registration, RegistrationId};
 
 use super::local_components::LocalComponents;
 use crate::topology::Topology;
-
-/// The longest wait for the table to say whether the instance of an ended connection is awaited.
-pub(crate) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the router, rooms and uplinks read about instances: those connected here, and the table.
 pub(crate) struct ClusterView {

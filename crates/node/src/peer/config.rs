@@ -9,6 +9,7 @@ use tonic::transport::{Endpoint, Server};
 
 use crate::process::PlainDialer;
 use crate::telemetry::meters::Meters;
+use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, LINK_PING_TIMEOUT};
 
 /// HTTP/2 stream window in bytes, sized for a path with a high bandwidth-delay product.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -116,8 +117,8 @@ impl Default for LinkTimings {
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),
             refused: Duration::from_secs(5),
-            grace: Duration::from_secs(3),
-            keepalive: (Duration::from_secs(1), Duration::from_secs(3)),
+            grace: LINK_GRACE,
+            keepalive: (LINK_PING_INTERVAL, LINK_PING_TIMEOUT),
         }
     }
 }

@@ -17,21 +17,18 @@ use super::batch::{Envelope, RouteBatch, group};
 use super::dispatcher::{DispatchGeneration, Dispatcher, SendRefusal};
 use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
-use super::resolver::{REPLY_HOLD, Resolver, RouteRequest};
+use super::resolver::{Resolver, RouteRequest};
 use super::route::{HoldReason, Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::config::WaitingLimits;
-use crate::instances::{DEPARTURE_TIMEOUT, RouteGeneration};
+use crate::instances::RouteGeneration;
 use crate::task::spawn;
 use crate::telemetry::meters::Meters;
+use crate::timers::{DEPARTURE_TIMEOUT, REPLY_HOLD, UPLINK_REPLY_HOLD};
 use crate::undeliverable::Undeliverable;
 
 /// The debounce doubles with each wakeup that brings no progress.
 const MIN_DEBOUNCE: Duration = Duration::from_millis(1);
 const MAX_DEBOUNCE: Duration = Duration::from_millis(32);
-
-/// How long replies wait for an uplink that the table lists but this node cannot use, as without a
-/// quorum. They include the bounces that came too late for its last connection (contract U13).
-const UPLINK_REPLY_HOLD: Duration = Duration::from_secs(900);
 
 /// A dispatcher that starts a worker task for each queue.
 pub(super) fn start(

@@ -13,10 +13,9 @@ use tokio::time::{sleep, timeout};
 use super::ports::ComponentPorts;
 use crate::events::EventKind;
 use crate::router::Switch;
+use crate::timers::UPLINK_HEAD_START;
 use crate::uplink::UplinkManager;
 
-/// How long a node keeps its components while its uplinks move.
-const UPLINK_HEAD_START: Duration = Duration::from_secs(3);
 /// The pause after a recovered node has failed to open its ports.
 const REOPEN_DELAY: Duration = Duration::from_secs(5);
 

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use futures::FutureExt;
@@ -43,21 +42,10 @@ use crate::process::run_on_own_thread;
 use crate::rooms::{RecordKeeper, Replication};
 use crate::router::Switch;
 use crate::telemetry::metrics::MetricsRegistry;
+use crate::timers::{
+    COMPONENT_DRAIN, FINAL_WAITING_DRAIN, LINK_DRAIN, SAVE_TIMEOUT, WAITING_DRAIN,
+};
 use crate::uplink::UplinkManager;
-
-/// How long the components of a stopping node may take to be flushed and closed (contract S12). It
-/// covers the wait for a last ping reply, and then that of a sender which a slow destination
-/// blocks.
-const COMPONENT_DRAIN: Duration = Duration::from_secs(25);
-/// How long a stopping node keeps queued stanzas for components that are away: slightly longer than
-/// the default `hold`.
-const WAITING_DRAIN: Duration = Duration::from_secs(6);
-/// The same while all nodes are stopping. Bounces must leave before the last uplink closes.
-const FINAL_WAITING_DRAIN: Duration = Duration::from_millis(500);
-/// How long the links of a stopping node may take to flush.
-const LINK_DRAIN: Duration = Duration::from_secs(3);
-/// How long a stopping node waits for a disk that may have stalled.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The subsystems and tasks of a started node.
 pub(super) struct RunningNode {

@@ -39,18 +39,11 @@ use crate::instances::LocalInstance;
 use crate::peer::Destination;
 use crate::task::spawn;
 use crate::telemetry::meters::ConnectionKind;
+use crate::timers::{DIAL_TIMEOUT, NODE_PROBE_INTERVAL, QUICK_DIAL_TIMEOUT};
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);
-/// The time limit from dialling until the server has accepted the handshake.
-const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for the server's header while another node may have a better route. It leaves
-/// time for a second successor within a handover.
-const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before another TCP connection is tried in parallel with a pending one.
 const STAGGER: Duration = Duration::from_secs(1);
-/// The delay before each check of a peer port. It lets a link reconnect through a relay if a
-/// firewall rejects the direct route.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds one uplink, or waits until no other node does.
@@ -239,9 +232,9 @@ impl UplinkDriver {
                 self.tracker.connecting();
                 let cx = cx.clone();
                 let limit = if is_quick {
-                    QUICK_TIMEOUT
+                    QUICK_DIAL_TIMEOUT
                 } else {
-                    NEGOTIATION_TIMEOUT
+                    DIAL_TIMEOUT
                 };
                 let dialling = self.dial(limit, move |socket, dial, header_by| {
                     let cx = cx.clone();
@@ -253,7 +246,7 @@ impl UplinkDriver {
                 })));
             }
             UplinkCommand::Check(pause) => {
-                let checking = self.dial(NEGOTIATION_TIMEOUT, |socket, dial, _| {
+                let checking = self.dial(DIAL_TIMEOUT, |socket, dial, _| {
                     HostStream::check(socket, dial)
                 });
                 resources.check = Some(Box::pin(
@@ -382,7 +375,7 @@ impl UplinkDriver {
             let address = settings.server.to_string();
             let mut refusal = HostError::from(DialError::TimedOut);
             for secret in secrets {
-                let deadline = Instant::now() + NEGOTIATION_TIMEOUT;
+                let deadline = Instant::now() + DIAL_TIMEOUT;
                 let header_by = Instant::now() + header_timeout;
                 let socket = timeout_at(header_by, connect(&address)).await;
                 let socket = socket.map_err(|_| DialError::TimedOut)?;
@@ -470,7 +463,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 /// decides then.
 async fn until_refused(registry: Registry, node: NodeId) {
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep(NODE_PROBE_INTERVAL).await;
         if let Some(node) = registry.routes().node(node)
             && let Ok(Err(error)) = timeout(CHECK_TIMEOUT, TcpStream::connect(&*node.address)).await
             && error.kind() == ErrorKind::ConnectionRefused

@@ -1,16 +1,14 @@
 //! Records why this node's uplink went down. Every node sees in the table that it did, and when it
 //! opens again.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use switchyard_listener::internal::system;
+use switchyard_listener::internal::timers::MAX_REPORT_DELAY;
 
 use super::machine::{StatusChange, UplinkCommand, UplinkEvent, UplinkRecord, UplinkView};
 use super::rows::{self, UplinkRows};
 use crate::events::{EventKind, EventSource};
-
-/// A silence is reported within this time of its start.
-const MAX_REPORT_DELAY: Duration = Duration::from_secs(9);
 
 /// Follows the commands of one uplink's machine.
 #[derive(Default)]

@@ -8,9 +8,7 @@ use switchyard_registry::Incarnation;
 use tokio::time::{Instant, sleep_until};
 
 use super::context::UplinkContext;
-
-/// Uplinks give up this fraction of the lease.
-const MARGIN_DIVISOR: u32 = 24;
+use crate::timers::uplink_lease_margin;
 
 impl UplinkContext {
     /// This node's incarnation, unless its lease has ended or is about to.
@@ -28,7 +26,7 @@ pub(super) async fn watch_lease(cx: UplinkContext) {
         let (end, lease) = cx
             .registry
             .view(|view| (view.lease_end, view.timings.lease));
-        let (margin, now) = (lease / MARGIN_DIVISOR, Instant::now());
+        let (margin, now) = (uplink_lease_margin(lease), Instant::now());
         let is_ending = end.is_some_and(|end| end <= now + margin);
         if cx.table.is_lease_ending.swap(is_ending, Ordering::AcqRel) != is_ending {
             cx.cluster.invalidate();

@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::context::UplinkContext;
 use super::rows;
-use super::table::{DEFAULT_HOLD, Uplink};
+use super::table::Uplink;
+use crate::timers::UPLINK_HOLD;
 
 /// How long another node gets to open an uplink that a reload has removed from its holder.
 const RELOAD_GRACE: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ pub(super) async fn watch_table(cx: UplinkContext) {
                 None => return,
                 Some(TableUpdate::Entry(delta)) => apply(&cx, &delta, &mut expiries),
                 Some(TableUpdate::Whole(table)) => {
-                    let at = Instant::now() + DEFAULT_HOLD;
+                    let at = Instant::now() + UPLINK_HOLD;
                     expiries.extend(cx.table.listed().into_iter().map(|name| (name, at)));
                     apply(&cx, &table, &mut expiries)
                 }
@@ -61,7 +62,7 @@ fn apply(cx: &UplinkContext, delta: &Delta, expiries: &mut HashMap<Name, Instant
             }
             TableChange::Removed(row) if Uplink::domain_in(&row.registration.name).is_some() => {
                 let is_own = row.registration.node == cx.registry.node_id();
-                let delay = if is_own { RELOAD_GRACE } else { DEFAULT_HOLD };
+                let delay = if is_own { RELOAD_GRACE } else { UPLINK_HOLD };
                 expiries.insert(row.registration.name.clone(), Instant::now() + delay);
             }
             _ => {}

@@ -20,9 +20,8 @@ use crate::config;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
 use crate::process::ShardedMap;
 use crate::stanzas::stanzas_in;
+use crate::timers::UPLINK_HOLD;
 
-/// The settings that are assumed for an uplink which is not in this node's file.
-pub(super) const DEFAULT_HOLD: Duration = Duration::from_secs(30);
 const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
 /// The shortest time between two looks of a queue at a silent connection.
 const MIN_RECHECK: Duration = Duration::from_millis(250);
@@ -122,7 +121,7 @@ impl Uplink {
             server: server.to_owned(),
             max_stanza_size: configured.map_or(DEFAULT_MAX_STANZA_SIZE, |own| own.max_stanza_size),
             check_from: configured.is_none_or(|own| own.check_from),
-            hold: configured.map_or(DEFAULT_HOLD, |own| own.hold),
+            hold: configured.map_or(UPLINK_HOLD, |own| own.hold),
             required: false,
             is_configured: false,
             name: name.clone(),

@@ -2,7 +2,6 @@
 
 use std::mem::replace;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
@@ -11,6 +10,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use crate::pb::peer as pb;
+use crate::timers::UNDRAIN_TIMEOUT;
 
 /// Whether an operator has taken this node out of service. The registry receives the request, and
 /// the application closes and opens the ports.
@@ -27,9 +27,6 @@ enum Phase {
     /// An undrain failed for this reason, so the node stays drained.
     Failed(String),
 }
-
-/// Maximum wait for the ports to open. The previous connections have to close first.
-const UNDRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Drain {
     /// True while the node refuses components.

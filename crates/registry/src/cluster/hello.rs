@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::time::timeout;
@@ -14,11 +13,10 @@ use crate::config::InitialMember;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
+use crate::timers::HELLO_TIMEOUT;
 
 /// A peer's response to `Hello`, or why there was none.
 pub(crate) type HelloResult = Result<pb::HelloResponse, String>;
-
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Core {
     /// This node's `Hello` request.

@@ -12,6 +12,7 @@ use super::core::{AppendError, Core, Leader, not_the_leader};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 use crate::table::CommandBatch;
+use crate::timers::QUORUM_ROUND_TIMEOUT;
 
 /// Why a request to the leader failed. A submitted batch may still be committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,8 +45,6 @@ impl From<Status> for RequestFailure {
     }
 }
 
-/// Limit for one attempt, because a partitioned leader never responds.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Core {
@@ -100,7 +99,7 @@ impl Core {
             let hinted = self.hint.lock().as_ref().map(|hint| hint.id);
             let outcome = tokio::select! {
                 biased;
-                outcome = attempt(remaining.min(ATTEMPT_TIMEOUT)) => outcome,
+                outcome = attempt(remaining.min(QUORUM_ROUND_TIMEOUT)) => outcome,
                 () = self.quorum.until_lost(), if hinted.is_none() => return Err(SubmitError::NoQuorum),
             };
             match outcome {

@@ -14,6 +14,7 @@ use crate::raft::disk::DiskStall;
 use crate::raft::wire::Reachability;
 use crate::raft::{Raft, RaftMember};
 use crate::tasks::BackgroundTasks;
+use crate::timers::QUORUM_CHECK_INTERVAL;
 
 /// Tracks whether the cluster has a quorum. It is lost after 1.5 election timeouts without a
 /// leader, or sooner if a majority of the voters is known to be unreachable.
@@ -35,8 +36,6 @@ pub(crate) struct Quorum {
     is_silent: Arc<AtomicBool>,
     leader_contact: Arc<Mutex<Option<Instant>>>,
 }
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether the node of `metrics` is the only voter.
 pub(crate) fn is_sole_voter(metrics: &RaftMetrics<u64, RaftMember>) -> bool {
@@ -196,12 +195,12 @@ impl Quorum {
             without_leader = match self.is_fresh() {
                 true => Duration::ZERO,
                 false if self.waits_for_brief_stall() => without_leader,
-                false => without_leader + CHECK_INTERVAL,
+                false => without_leader + QUORUM_CHECK_INTERVAL,
             };
             let lost = without_leader > self.max_leaderless_time();
             self.lost
                 .send_if_modified(|present| std::mem::replace(present, lost) != lost);
-            tasks.next_tick(CHECK_INTERVAL).await;
+            tasks.next_tick(QUORUM_CHECK_INTERVAL).await;
         }
     }
 }

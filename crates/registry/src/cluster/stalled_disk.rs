@@ -13,7 +13,7 @@ use super::quorum::is_sole_voter;
 use crate::NodeId;
 use crate::pb::peer as pb;
 use crate::raft::LogEntry;
-use crate::raft::disk::STALL_LIMIT;
+use crate::timers::STALL_LIMIT;
 
 const MAX_FETCHED_ENTRIES: u64 = 64;
 

@@ -17,7 +17,7 @@ use crate::cluster::Core;
 use crate::leader::lease_ms;
 use crate::pb::peer as pb;
 use crate::raft::StoredMembership;
-use crate::raft::disk::STALL_LIMIT;
+use crate::timers::STALL_LIMIT;
 
 /// Never returns.
 pub(crate) async fn keep_lease_through_stalls(core: Core, own: OwnLease) {

@@ -16,6 +16,7 @@ use crate::joining::until_vote_unneeded;
 use crate::leader::{LeaseManager, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::progress::Progress;
+use crate::timers::{failsafe_margin, renewal_interval, renewal_retry, renewal_timeout};
 
 /// The time until which the cluster will not declare this node dead. A single atomic, because every
 /// delivery from a peer reads it. Clones share the lease.
@@ -47,7 +48,7 @@ impl OwnLease {
     /// on its way into the log.
     pub(super) fn prolong(&self, sent_at: Instant, lease: Duration) -> bool {
         let (soon, next) = (
-            self.nanos(Instant::now() + lease / 10),
+            self.nanos(Instant::now() + failsafe_margin(lease)),
             self.nanos(sent_at + lease),
         );
         let prolong = |until: u64| (soon < until).then_some(until.max(next));
@@ -147,7 +148,7 @@ impl LeaseKeeper {
             }
             if is_lost || self.core.leader().is_none() {
                 // No peer contacts a node that was removed during a partition.
-                let _ = timeout(lease / 6, find_leader(&self.core)).await;
+                let _ = timeout(renewal_timeout(lease), find_leader(&self.core)).await;
             }
             let sent_at = Instant::now();
             let mut renewed = false;
@@ -160,7 +161,7 @@ impl LeaseKeeper {
             } else {
                 NO_INCARNATION
             };
-            let outcome = timeout(lease / 6, self.renew_with_leader(named)).await;
+            let outcome = timeout(renewal_timeout(lease), self.renew_with_leader(named)).await;
             let has_response = matches!(outcome, Ok(Ok(_)));
             let is_behind = !is_current && has_response;
             behind_since = is_behind.then(|| behind_since.unwrap_or(sent_at));
@@ -188,7 +189,11 @@ impl LeaseKeeper {
             // A node that has withdrawn lets its lease expire, although the leader responds.
             let knows_leader = has_response && self.core.fitness.is_withdrawn();
             is_lost = !self.own.is_valid() && !knows_leader;
-            let pause = if renewed { lease / 3 } else { lease / 20 };
+            let pause = if renewed {
+                renewal_interval(lease)
+            } else {
+                renewal_retry(lease)
+            };
             tokio::select! {
                 biased;
                 _ = state.changed() => {}

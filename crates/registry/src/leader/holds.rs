@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::cluster::Core;
 use crate::table::{HoldExpiry, RegistryTable, TableCommand};
+use crate::timers::HOLD_TICK;
 use crate::{ConnectionKey, Incarnation, NodeId};
 
-const TICK: Duration = Duration::from_millis(50);
 const MAX_EXPIRIES_PER_ENTRY: usize = 512;
 
 /// Expires holds while this node leads. Never returns.
@@ -17,7 +17,7 @@ pub(crate) async fn expire_holds(core: Core) {
     let timings = core.config.timings;
     let mut leading: Option<(u64, HoldClock)> = None;
     loop {
-        core.tasks.next_tick(TICK).await;
+        core.tasks.next_tick(HOLD_TICK).await;
         let period = core.leading_period();
         leading.take_if(|(its, _)| Some(*its) != period);
         let Some(period) = period else { continue };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::timers::{MAX_TICK_DELAY, max_proof_gap, overdue_margin};
 use crate::{Incarnation, NodeId};
 
 /// The leases of the joined nodes, kept only in the leader's memory.
@@ -34,9 +35,6 @@ struct NodeLease {
     /// The expiry is being committed, so renewals are refused.
     is_expiring: bool,
 }
-
-/// A tick that is later than this means that the leader itself was stalled.
-const MAX_TICK_DELAY: Duration = Duration::from_millis(500);
 
 impl LeaseTable {
     /// An empty table, for leases of the length `lease`.
@@ -70,7 +68,7 @@ impl LeaseTable {
     /// including its own, so three times per lease. A longer gap means that the quorum was lost.
     pub(crate) fn prove(&mut self, now: Instant) {
         let last = self.proved_at.replace(now).unwrap_or(now);
-        if now.duration_since(last) <= self.lease / 2 {
+        if now.duration_since(last) <= max_proof_gap(self.lease) {
             return;
         }
         let leases = self.leases.values_mut();
@@ -150,7 +148,7 @@ impl LeaseTable {
     pub(crate) fn renews_on_time(&self, node: NodeId, now: Instant) -> bool {
         self.leases
             .get(&node)
-            .is_some_and(|lease| lease.until > now + self.lease * 3 / 5)
+            .is_some_and(|lease| lease.until > now + overdue_margin(self.lease))
     }
 
     fn compensate_stall(&mut self, period: Duration, now: Instant) {

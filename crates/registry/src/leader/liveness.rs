@@ -12,6 +12,7 @@ use super::lease::LeaseTable;
 use crate::cluster::{Core, not_the_leader};
 use crate::pb::peer as pb;
 use crate::table::{CommandBatch, TableCommand};
+use crate::timers::{QUORUM_ROUND_TIMEOUT, expiry_interval};
 use crate::{Incarnation, NodeId};
 
 /// The leader's side of node leases: serves renewals, and ends the incarnation of a node whose
@@ -34,9 +35,6 @@ pub(crate) enum RenewalOutcome {
     /// The node was removed, and must stop.
     Removed,
 }
-
-/// Limit for each quorum round: confirming leadership, applying the log and committing an expiry.
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LeaseManager {
     pub(crate) fn new(core: Core) -> Self {
@@ -81,9 +79,9 @@ impl LeaseManager {
         // Confirm leadership after the renewal was sent. Any successor is then elected later, so
         // the full lease that it grants covers this one. A suspended or partitioned leader may
         // wrongly consider itself leader for a moment.
-        let index = self.core.read_index_local(READ_INDEX_TIMEOUT).await?;
+        let index = self.core.read_index_local(QUORUM_ROUND_TIMEOUT).await?;
         // A leader that has just been elected may not have applied all of the log yet.
-        let deadline = Instant::now() + READ_INDEX_TIMEOUT;
+        let deadline = Instant::now() + QUORUM_ROUND_TIMEOUT;
         if self.core.wait_applied(index, deadline).await.is_err() {
             return Err(Status::unavailable("the log is not applied yet"));
         }
@@ -178,7 +176,7 @@ impl LeaseManager {
     }
 
     fn period(&self) -> Duration {
-        (self.core.config.timings.lease / 100).max(Duration::from_millis(20))
+        expiry_interval(self.core.config.timings.lease)
     }
 
     fn tick(&self) -> Vec<(NodeId, Incarnation)> {
@@ -201,7 +199,7 @@ impl LeaseManager {
     /// Commits the expiries, after confirming leadership: a partitioned leader misses the renewals
     /// of healthy nodes.
     async fn expire(&self, expired: Vec<(NodeId, Incarnation)>) {
-        if let Err(status) = self.core.read_index_local(READ_INDEX_TIMEOUT).await {
+        if let Err(status) = self.core.read_index_local(QUORUM_ROUND_TIMEOUT).await {
             tracing::debug!(%status, "Cannot confirm leadership, postponing lease expiry");
             return;
         }
@@ -224,7 +222,7 @@ impl LeaseManager {
         let batch = CommandBatch(commands.collect());
         if let Err(error) = self
             .core
-            .submit(&batch, Instant::now() + READ_INDEX_TIMEOUT)
+            .submit(&batch, Instant::now() + QUORUM_ROUND_TIMEOUT)
             .await
         {
             tracing::debug!(%error, "Expiry not committed, trying again");

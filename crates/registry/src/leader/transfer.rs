@@ -1,7 +1,6 @@
 //! Leadership transfer: before the leader stops, or to a better connected voter.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -14,13 +13,7 @@ use crate::NodeId;
 use crate::cluster::not_the_leader;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
-
-/// Limit for a whole transfer, because the node may be shutting down.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Maximum time for which a transfer blocks writes to the log.
-const MAX_WRITE_PAUSE: Duration = Duration::from_secs(2);
-/// Maximum wait for a `Reach` response. The member has to probe its peers first.
-const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::timers::{MAX_WRITE_PAUSE, REACH_TIMEOUT, TRANSFER_TIMEOUT};
 
 /// While this node leads, transfers the leadership to a voter that reaches more members, if there
 /// is one. A member without contact to the leader is declared dead and receives no changes, even if

@@ -35,7 +35,7 @@ use crate::leader::{
 };
 use crate::pb::cluster::StatusResponse;
 use crate::raft::RaftMember;
-use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment, STALL_LIMIT};
+use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
 use crate::raft::wire::{ChannelKind, ClusterId};
 use crate::registrations::{DomainClaims, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
@@ -44,6 +44,7 @@ use crate::service::{
     StatusCollector,
 };
 use crate::table::{Loss, Routes};
+use crate::timers::STALL_LIMIT;
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRequest, Name, NewRegistration, NodeId,
     NodeInfo, NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, RegistrationId,

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -13,6 +12,7 @@ use tokio::time::Instant;
 use super::component_table::RegistryTable;
 use super::delta::{Delta, FullRow, NodeInfo, TableChange};
 use crate::record::is_routable;
+use crate::timers::MAX_HOLD;
 use crate::{DomainKey, Incarnation, NodeId, RegisteredInstance, Registration};
 
 /// The routing index over this node's copy of the component table, as of the last applied log
@@ -67,8 +67,6 @@ struct DomainDepartures {
 
 /// Number of departures from which old ones are pruned.
 const PRUNE_THRESHOLD: usize = 64 * 1024;
-/// The maximum time for which senders wait for a component.
-const MAX_HOLD: Duration = Duration::from_secs(600);
 
 /// The start or end of a node's incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::component_table::RegistryTable;
 use super::rows::ComponentRow;
 use crate::record::RecordKey;
+use crate::timers::{hold_after_lease, isolation_margin};
 use crate::{
     ClusterVersion, ConnectionKey, InstanceRecord, InstanceRole, Name, NodeId, Policy,
     Registration, RegistrationId, Timings, TokenDigest,
@@ -66,18 +67,16 @@ impl NodeView<'_> {
     /// node is cut off from now on.
     #[must_use]
     pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
-        // The hold starts no earlier than the node's last response to the leader, but a new leader
-        // can only estimate that time.
         let lease = self.timings.lease;
         let lease_end = self.lease_end?.min(self.leader_contact? + lease);
-        Some(lease_end + hold.saturating_sub(lease + self.timings.election_max))
+        Some(lease_end + hold_after_lease(hold, &self.timings))
     }
 
     /// Whether its clients should try the other nodes: it has no quorum, or its lease is about to
     /// expire because its renewals do not reach the leader.
     #[must_use]
     pub fn is_isolated(&self, now: Instant) -> bool {
-        let margin = self.timings.lease / 5;
+        let margin = isolation_margin(self.timings.lease);
         !self.has_quorum || self.lease_end.is_none_or(|end| end < now + margin)
     }
 

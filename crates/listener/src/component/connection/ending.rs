@@ -19,17 +19,13 @@ use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::PeerEventKind;
 use crate::system;
+use crate::timers::{FINAL_ACK_TIMEOUT, LAST_RESPONSE_TIMEOUT};
 use crate::wire::{
-    ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT, Flush, LateInput, ReadEnd,
-    Reader, StanzaAcks, WriterOutcome, WriterTask, close_stream, closing, read_during,
+    ClosePolicy, ClosingReader, FINAL_COUNT_TIMEOUT, Flush, LateInput, ReadEnd, Reader, StanzaAcks,
+    WriterOutcome, WriterTask, close_stream, closing, read_during,
 };
 use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError};
 
-/// How long a stopping node waits for a component's last input.
-pub(super) const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it then waits for the responses. A receiver that does not read has 5 seconds to flush
-/// and 5 to acknowledge, and its bounces come only after both.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 /// A component that reads nothing for this long will not read its responses either, and may be
 /// blocking others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -418,7 +414,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             tokio::select! {
                 () = responses => {}
                 () = outbox.until_stalled(STALL_TIMEOUT) => {}
-                () = sleep(RESPONSE_TIMEOUT) => {}
+                () = sleep(LAST_RESPONSE_TIMEOUT) => {}
             }
         }
         (reader, end)

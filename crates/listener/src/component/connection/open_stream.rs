@@ -2,13 +2,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::causes::CloseCause;
-use super::ending::{ClosingStream, LAST_INPUT_TIMEOUT};
+use super::ending::ClosingStream;
 use super::handler::ComponentHandler;
 use super::pings::Pings;
 use super::resumable::{MOVE, RECEIVE_BUFFER, ResumableInput, stanza_acks};
@@ -21,13 +20,11 @@ use crate::component::stream::Authenticated;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;
 use crate::port::{Gauge, PeerEventKind};
+use crate::timers::{LAST_INPUT_TIMEOUT, MOVE_TIMEOUT};
 use crate::wire::{
     AckTracker, ReadHalf, Reader, StanzaAcks, Transport, WriteHalf, Writer, WriterTask,
 };
 use crate::xmpp::SenderRule;
-
-/// A client must respond to `<move/>` within this time after its last input.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Runs the reader and the writer until the stream or the connection ends, and then closes
@@ -209,8 +206,8 @@ async fn request_pause(acks: &StanzaAcks, outbox: &Outbox) {
     acks.notify(MOVE);
     let began = Instant::now();
     let (mut last_input, mut bytes) = (began, outbox.meter().counts().bytes_in);
-    while last_input.elapsed() < PAUSE_TIMEOUT && began.elapsed() < LAST_INPUT_TIMEOUT {
-        sleep(PAUSE_TIMEOUT / 20).await;
+    while last_input.elapsed() < MOVE_TIMEOUT && began.elapsed() < LAST_INPUT_TIMEOUT {
+        sleep(MOVE_TIMEOUT / 20).await;
         let before = std::mem::replace(&mut bytes, outbox.meter().counts().bytes_in);
         if bytes > before || acks.is_reader_behind() {
             last_input = Instant::now();

@@ -20,17 +20,10 @@ use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
 use crate::system::{SocketOption, TcpStream};
+use crate::timers::{COMMIT_TIMEOUT, OPEN_TIMEOUT, RENEWAL_TIMEOUT};
 use crate::wire::{DialError, Initiator, NegotiationTimeouts, TlsFailure, Transport, with_tcp};
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{Limits, STREAMS};
-
-/// For TCP, TLS and the headers together. The search does not wait this long before it tries the
-/// next node.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node waits up to four seconds for a leader.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Short enough to try several nodes within a lease.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(in crate::connector) const TIMED_OUT: &str = "timed out without a response";
 const NOT_A_LISTENER: &str =
@@ -218,7 +211,7 @@ pub(in crate::connector) async fn release(
 ) -> Result<(), AttemptError> {
     let unsupported = || AttemptError::Failed("this node cannot release an instance".to_owned());
     let conversation = &mut opened.conversation;
-    conversation.set_timeouts(until(Instant::now() + RELEASE_TIMEOUT));
+    conversation.set_timeouts(until(Instant::now() + COMMIT_TIMEOUT));
     if !opened.capabilities.has_resumption {
         return Err(unsupported());
     }

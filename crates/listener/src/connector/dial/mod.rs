@@ -22,6 +22,7 @@ use super::secrets::PasswordFiles;
 use super::session::{ConnectorSession, DialReason};
 use super::status::ConnectorStatus;
 use crate::guard::{Printable, Secret};
+use crate::timers::{COMMIT_TIMEOUT, MAX_HANDSHAKE_TIMEOUT};
 use crate::xmpp::Domain;
 
 pub(super) use attempt::{AttemptError, TIMED_OUT, check, keep_lease, open, release, reset};
@@ -29,10 +30,6 @@ pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
 pub(super) use search::{Avoid, NodeSearch};
 
-/// A node holds a handshake for up to four seconds during an election. The timeout doubles when it
-/// expires.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keeps a node that accepts and disconnects from causing a busy loop.
 const MIN_CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -100,7 +97,7 @@ impl NodeDialer {
             state: State::Idle,
             need: DialReason::Disconnected,
             last_node: None,
-            handshake_timeout: HANDSHAKE_TIMEOUT,
+            handshake_timeout: COMMIT_TIMEOUT,
         }
     }
 
@@ -326,7 +323,7 @@ impl NodeDialer {
             self.former_secret = Some(std::mem::replace(&mut self.secret, attempt.secret));
         }
         self.wrong_secrets.clear();
-        self.handshake_timeout = HANDSHAKE_TIMEOUT;
+        self.handshake_timeout = COMMIT_TIMEOUT;
         self.state = State::Idle;
     }
 }

@@ -8,13 +8,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::connector::failure::StreamFailure;
+use crate::timers::{CONFLICT_GRACE, REFUSAL_GRACE, REFUSAL_RETRY};
 
-/// How long a refusal waits for the nodes that are unavailable, which may be restarting.
-const GRACE: Duration = Duration::from_secs(5);
-/// The same for a conflict that follows from the cluster's state, and hardly from one node's file.
-const CONFLICT_GRACE: Duration = Duration::from_secs(1);
-/// A node that has refused is tried again after this time, because it may have been reloaded.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A sole address may be a load balancer's, so it must refuse this often.
 const SOLE_LOGIN_ATTEMPTS: usize = 3;
 const SOLE_RESUMPTION_ATTEMPTS: usize = 8;
@@ -37,7 +32,7 @@ impl Refusals {
         Self {
             names: vec![Vec::new(); names],
             previous,
-            grace: GRACE,
+            grace: REFUSAL_GRACE,
             latest: BTreeMap::new(),
             count: 0,
             since: None,
@@ -78,7 +73,7 @@ impl Refusals {
 
     pub(super) fn should_skip(&self, address: SocketAddr, now: Instant) -> bool {
         let refusal = self.latest.get(&address);
-        refusal.is_some_and(|(_, at)| now < *at + RETRY_INTERVAL) && !self.has_sole_node()
+        refusal.is_some_and(|(_, at)| now < *at + REFUSAL_RETRY) && !self.has_sole_node()
     }
 
     /// The refusal of a node other than `address` that has the name connected already.

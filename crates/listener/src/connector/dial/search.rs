@@ -14,13 +14,10 @@ use super::node::ConfiguredNode;
 use super::refusals::Refusals;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD};
+use crate::timers::{
+    FIRST_ATTEMPT_DELAY, MAX_SEARCH_PAUSE, MIN_SEARCH_PAUSE, RESUME_ATTEMPT_DELAY,
+};
 
-/// The delay before the next node is tried in parallel: for a new component, and for a resumption.
-const FIRST_ATTEMPT_DELAY: Duration = Duration::from_millis(500);
-const RESUME_ATTEMPT_DELAY: Duration = Duration::from_millis(150);
-/// The pause after a round doubles between these.
-const MIN_PAUSE: Duration = Duration::from_millis(25);
-const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// How long an address is skipped after [`NodeSearch::reject`].
 const REJECTION: Duration = Duration::from_secs(10);
 
@@ -78,7 +75,7 @@ impl NodeSearch {
             running: Vec::new(),
             tasks: JoinSet::new(),
             next_step_at: start_at,
-            pause: MIN_PAUSE,
+            pause: MIN_SEARCH_PAUSE,
         }
     }
 
@@ -216,7 +213,7 @@ impl NodeSearch {
         self.next_step_at = Instant::now();
         if self.queue.is_empty() {
             self.next_step_at += self.pause;
-            self.pause = (self.pause * 2).min(MAX_PAUSE);
+            self.pause = (self.pause * 2).min(MAX_SEARCH_PAUSE);
         }
     }
 

@@ -8,11 +8,12 @@ use tokio::time::Instant;
 use super::elements::FramedElement;
 use super::link::MAX_UNACKNOWLEDGED;
 use super::{
-    BACKLOG_PAUSE, CommandSocket, ComponentReadState, ConnectorSession, InputMode, KEEPALIVE,
-    LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase, STOP_TIMEOUT,
+    BACKLOG_PAUSE, CommandSocket, ComponentReadState, ConnectorSession, InputMode,
+    LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase,
 };
 use crate::component::PingReply;
 use crate::connector::failure::StreamFailure;
+use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::xml::{Outcome, XmlError};
 use crate::xmpp::{StanzaCondition, StanzaFault};
 
@@ -177,7 +178,7 @@ impl ConnectorSession {
     fn limit_start(&mut self, now: Instant) {
         match (self.phase, self.outbound.len()) {
             (Phase::Starting, 0) => self.end(),
-            (Phase::Starting, _) => drop(self.close_by.get_or_insert(now + STOP_TIMEOUT)),
+            (Phase::Starting, _) => drop(self.close_by.get_or_insert(now + SESSION_STOP_TIMEOUT)),
             _ => {}
         }
     }

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::timers::NODE_SILENCE;
+
 /// The two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 1000;
-/// A node writes twice a second. Input after a longer gap has been delayed, or has waited for a
-/// frozen connector.
-const MAX_INPUT_GAP: Duration = Duration::from_secs(2);
 
 /// The node's permission to run the command. The supervisor enforces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +42,7 @@ pub(super) enum NodeClock {
 impl NodeClock {
     pub(super) fn note_input(&mut self, now: Instant) {
         if let Self::Unset { last_input } = *self {
-            *self = match now < last_input + MAX_INPUT_GAP {
+            *self = match now < last_input + NODE_SILENCE {
                 true => Self::Unset { last_input: now },
                 false => Self::Unknown,
             };

@@ -15,6 +15,7 @@ use super::lease::{CommandLease, NodeClock};
 use crate::component::unfit_element;
 use crate::connector::failure::StreamFailure;
 use crate::guard::Printable;
+use crate::timers::{ISOLATION_EXPIRY, MIN_ISOLATION, NODE_SUSPECTED, SUSPICION_TIMEOUT};
 use crate::xmpp::Tree;
 use crate::xmpp::xml::escape;
 
@@ -27,13 +28,6 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// An acknowledgement is sent after this delay, or once the component has taken `ACK_BYTES`.
 const ACK_DELAY: Duration = Duration::from_millis(15);
 const ACK_BYTES: u64 = 32 * 1024;
-/// A node is silent after both periods. The second starts when the connector notices the end of the
-/// first, so time during which the connector was suspended is not enough.
-const SILENCE: [Duration; 2] = [Duration::from_millis(1400), Duration::from_millis(600)];
-/// A node repeats `<isolated/>` more often than this.
-const ISOLATION: Duration = Duration::from_millis(1200);
-/// Leaving a node bounces the stanzas in flight, so a shorter loss of quorum is ignored.
-const MIN_ISOLATION: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkStage {
@@ -236,7 +230,8 @@ impl NodeLink {
 
     /// Updates what depends on time alone.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.isolated.take_if(|(_, at)| now >= *at + ISOLATION);
+        self.isolated
+            .take_if(|(_, at)| now >= *at + ISOLATION_EXPIRY);
         self.liveness = match self.liveness {
             _ if self.liveness_deadline().is_none_or(|at| now < at) => return,
             NodeLiveness::Active(_) => NodeLiveness::Suspected(now),
@@ -246,8 +241,8 @@ impl NodeLink {
 
     fn liveness_deadline(&self) -> Option<Instant> {
         match self.liveness {
-            NodeLiveness::Active(at) if self.is_resumable => Some(at + SILENCE[0]),
-            NodeLiveness::Suspected(at) => Some(at + SILENCE[1]),
+            NodeLiveness::Active(at) if self.is_resumable => Some(at + NODE_SUSPECTED),
+            NodeLiveness::Suspected(at) => Some(at + SUSPICION_TIMEOUT),
             _ => None,
         }
     }
@@ -345,7 +340,7 @@ impl NodeLink {
         let request = self.is_request_needed.then_some(self.next_request);
         let controls = [request, self.ack_due].into_iter().flatten().min();
         let controls = controls.filter(|_| self.can_send_controls());
-        let isolation = self.isolated.map(|(_, at)| at + ISOLATION);
+        let isolation = self.isolated.map(|(_, at)| at + ISOLATION_EXPIRY);
         let deadlines = [controls, isolation, self.liveness_deadline()];
         deadlines.into_iter().flatten().min()
     }

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::failure::StreamFailure;
 use super::header::{ComponentHeader, NodeCapabilities};
 use crate::component::{BacklogTracker, PingKey};
+use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
 pub use command::COMMAND_NOT_RUNNING;
@@ -39,12 +40,8 @@ pub(super) use lease::CommandLease;
 /// The node limits unacknowledged bytes. This bounds what adds up over several connections and
 /// moves.
 const MAX_INBOUND: usize = 32 * 1024 * 1024;
-/// Some libraries end a stream after a minute without input.
-const KEEPALIVE: Duration = Duration::from_secs(30);
 /// How long a node may take to close a plain stream after the connector has.
 const PLAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a stopping connector tries to hand the waiting stanzas to a node.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Without `<end/>`, how long a closing session waits for the node's acknowledgement, which follows
 /// its last bounces.
 const LAST_ACK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -226,7 +223,7 @@ impl ConnectorSession {
     }
 
     fn begin_close(&mut self, now: Instant) {
-        self.close_by = Some(now + STOP_TIMEOUT);
+        self.close_by = Some(now + SESSION_STOP_TIMEOUT);
         self.await_ack_until = Some(now + LAST_ACK_TIMEOUT);
         if self.phase == Phase::Starting {
             self.end();

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::fitness::Fitness;
-use super::machine::{DRAIN_LIMIT, InstanceEnding, StopReason, Supervisor, SupervisorAction};
+use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
 use crate::connector::dial::{ConfiguredNode, DialContext};
 use crate::connector::failure::StreamFailure;
@@ -25,9 +25,10 @@ use crate::connector::relay::{SessionRelay, close_with};
 use crate::connector::secrets::PasswordFiles;
 use crate::connector::session::CONNECTOR_STOPPED;
 use crate::connector::status::CommandStage;
-use crate::connector::suspend::{SUSPEND_CHECK_INTERVAL, SuspendMeter};
+use crate::connector::suspend::SuspendMeter;
 use crate::guard::LogLimit;
 use crate::system::{Program, ProgramEvent};
+use crate::timers::{DRAIN_LIMIT, SUSPEND_CHECK_INTERVAL};
 use crate::wire::Transport;
 use crate::xmpp::Domain;
 

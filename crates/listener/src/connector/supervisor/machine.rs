@@ -10,24 +10,14 @@ use tokio::time::Instant;
 
 use crate::connector::failure::StreamFailure;
 use crate::connector::session::CommandLease;
+use crate::timers::{
+    DRAIN_LIMIT, DRAIN_SLACK, KILL_MARGIN, KILL_RETRY, MIN_COMMAND_LEASE, PLANNED_GRACE,
+    RELEASE_LIMIT, TERM_MARGIN, URGENT_GRACE,
+};
 
-/// The time between SIGTERM and SIGKILL for a planned stop, and otherwise.
-const PLANNED_GRACE: Duration = Duration::from_secs(5);
-const URGENT_GRACE: Duration = Duration::from_millis(1500);
-/// SIGKILL is sent at least this long before the lease ends.
-const KILL_MARGIN: Duration = Duration::from_millis(500);
-/// SIGKILL is repeated at this interval.
-const KILL_RETRY: Duration = Duration::from_secs(1);
-/// A command does not start on a shorter lease.
-const MIN_LEASE: Duration = Duration::from_secs(3);
-pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(10);
-/// How long the node may exceed that.
-const DRAIN_SLACK: Duration = Duration::from_secs(2);
 /// How long to read the last stanzas of a command that has exited, if a child keeps its socket
 /// open.
 const LAST_INPUT: Duration = Duration::from_millis(500);
-/// How long a connector that is shutting down tries to release its instance.
-const RELEASE_LIMIT: Duration = Duration::from_secs(3);
 /// The pause between rounds doubles between these.
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -388,7 +378,10 @@ impl Supervisor {
     }
 
     fn may_start(&self, now: Instant) -> bool {
-        self.round.lease.is_some() && self.before_lease_end(MIN_LEASE).is_none_or(|it| now < it)
+        self.round.lease.is_some()
+            && self
+                .before_lease_end(MIN_COMMAND_LEASE)
+                .is_none_or(|it| now < it)
     }
 
     /// When and why to end the instance, unless an event changes that.
@@ -400,7 +393,7 @@ impl Supervisor {
             let shutdown = self.shutdown_at.map(|at| (at, StopReason::Shutdown));
             return shutdown.or_else(|| Some((self.unusable_since?, StopReason::CannotStart)));
         }
-        let lease_ends = self.before_lease_end(KILL_MARGIN + URGENT_GRACE);
+        let lease_ends = self.before_lease_end(TERM_MARGIN);
         let all = [
             lease_ends.map(|at| (at, StopReason::LeaseEnds)),
             self.voluntary_end().filter(|_| !self.stays_open()),

@@ -4,17 +4,14 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::connector::dial::{self, AttemptError, Avoid, ConfiguredNode, NodeSearch};
 use crate::connector::header::ComponentHeader;
 use crate::guard::Secret;
+use crate::timers::EXTENSION_INTERVAL;
 use crate::xmpp::Domain;
-
-/// The pause after a node has refused a resumption, and so extended the lease.
-const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::connector) struct RoleClient {
     search: NodeSearch,

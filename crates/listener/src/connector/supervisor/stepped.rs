@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::machine::{DRAIN_LIMIT, InstanceEnding, Supervisor, SupervisorAction};
+use super::machine::{InstanceEnding, Supervisor, SupervisorAction};
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::{ComponentHeader, NodeCapabilities};
 use crate::connector::session::{AcceptedStream, ConnectorSession, DialReason};
+use crate::timers::DRAIN_LIMIT;
 use crate::xmpp::{Domain, StreamCondition};
 
 /// A connector with a command, or the session of one component that runs by itself.

@@ -17,10 +17,11 @@ use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::port::ListenerMetrics;
 use crate::server::dialback::Proof;
 use crate::server::protocol::{ACKS, END};
+use crate::timers::FINAL_ACK_TIMEOUT;
 use crate::wire::{
-    AckPolicy, AckTracker, ClosePolicy, ClosingReader, FINAL_ACK_TIMEOUT, FINAL_COUNT_TIMEOUT,
-    Flush, LateInput, ReadBuffer, ReadHalf, StanzaAcks, StanzaSizeLimit, Transport, Writer,
-    WriterOutcome, WriterTask, close_stream, request_element,
+    AckPolicy, AckTracker, ClosePolicy, ClosingReader, FINAL_COUNT_TIMEOUT, Flush, LateInput,
+    ReadBuffer, ReadHalf, StanzaAcks, StanzaSizeLimit, Transport, Writer, WriterOutcome,
+    WriterTask, close_stream, request_element,
 };
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{CloseFrame, SenderRule, Stanza, Tree};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::system::TcpInfo;
+use crate::timers::TCP_ACK_TIMEOUT;
 
 pub(super) struct TcpSampler {
     /// `None` without TLS.
@@ -134,9 +135,6 @@ impl TlsRecords {
     }
 }
 
-/// Counted from the first sample that awaits an acknowledgement.
-const TIMEOUT: Duration = Duration::from_secs(3);
-
 #[derive(Debug, Default)]
 struct SilenceDetector {
     since: Option<Instant>,
@@ -147,7 +145,8 @@ impl SilenceDetector {
     fn observe(&mut self, info: &TcpInfo, now: Instant) -> bool {
         let unacked_since = self.since.filter(|since| info.since_ack >= now - *since);
         self.since = info.awaits_ack.then(|| unacked_since.unwrap_or(now));
-        self.since.is_some_and(|since| now - since >= TIMEOUT)
+        self.since
+            .is_some_and(|since| now - since >= TCP_ACK_TIMEOUT)
     }
 
     /// How long the peer has owed an acknowledgement.

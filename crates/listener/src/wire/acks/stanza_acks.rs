@@ -11,13 +11,10 @@ use tokio::time::Instant;
 
 use super::schedule::{AckPolicy, AckRequests, AckResponses, EpochEnd};
 use crate::outbox::{Ledger, Outbox, Sender};
+use crate::timers::{HEARTBEAT_INTERVAL, OWN_STALL};
 
 /// The namespace of XEP-0198.
 pub(crate) const SM: &str = "urn:xmpp:sm:3";
-/// Clients are promised a heartbeat every 500 ms.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(450);
-/// A longer gap between heartbeats, or checks of the timeout, means that this process was not running.
-const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A reader that has not caught up with its input for this long is behind, so acknowledgements
 /// reach it late.
 const BEHIND_THRESHOLD: Duration = Duration::from_millis(100);
@@ -177,7 +174,7 @@ impl StanzaAcks {
         let (state, now) = (&mut *self.0.lock(), Instant::now());
         state.busy_since.get_or_insert(now);
         state.client.as_mut().is_some_and(|client| {
-            std::mem::take(&mut client.has_stalled) || now - client.last_heartbeat > STALL_THRESHOLD
+            std::mem::take(&mut client.has_stalled) || now - client.last_heartbeat > OWN_STALL
         })
     }
 
@@ -259,7 +256,7 @@ impl StanzaAcks {
     ) -> AckActions {
         let state = &mut *self.0.lock();
         let mut actions = AckActions::default();
-        if now - std::mem::replace(&mut state.checked_at, now) > STALL_THRESHOLD {
+        if now - std::mem::replace(&mut state.checked_at, now) > OWN_STALL {
             state.requests.restart_timeout(now);
         }
         // A reader that waits for its turn cannot report that itself.
@@ -325,7 +322,7 @@ impl MutualAcks {
         if gap >= HEARTBEAT_INTERVAL {
             (self.last_heartbeat, self.is_heartbeat_due) = (now, true);
         }
-        self.has_stalled |= gap > STALL_THRESHOLD;
+        self.has_stalled |= gap > OWN_STALL;
     }
 
     fn write(&mut self, ledger: &Ledger, outbox: &Outbox, now: Instant, actions: &mut AckActions) {

@@ -16,14 +16,12 @@ use crate::meter::BlockReason;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Share};
 use crate::port::sockets::limit_unsent;
 use crate::system::{SocketRef, TcpInfo};
+use crate::timers::{TCP_SAMPLE_INTERVAL, TCP_SILENCE};
 use crate::wire::transport::{WriteHalf, socket_bytes_written, with_tcp};
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while another node waits for receipts. It grows if the peer makes no progress.
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
 const SAMPLE_BYTES: usize = 256 * 1024;
-/// See [`Outbox::is_silent`].
-const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Combines the sources of acknowledgements for one writer. With the default, stanzas count as
 /// acknowledged when the kernel has them.
@@ -327,11 +325,11 @@ impl AckTracker {
             let (peer, now) = (self.sample(socket, ledger), Instant::now());
             ledger.report_progress();
             let silent_for = self.active.as_ref().map(|it| it.sampler.silent_for(now));
-            outbox.set_silent(silent_for >= Some(SILENCE_THRESHOLD));
+            outbox.set_silent(silent_for >= Some(TCP_SILENCE));
             let Some(active) = &mut self.active else {
                 break;
             };
-            let mut pause = SAMPLE_INTERVAL;
+            let mut pause = TCP_SAMPLE_INTERVAL;
             if self.counted.is_none() && ledger.awaits_receipts() {
                 pause = ((now - active.last_progress) / 4).clamp(RECEIPT_INTERVAL, pause);
             }
@@ -340,7 +338,7 @@ impl AckTracker {
             if peer == PeerStatus::Silent && self.is_replaceable.as_ref().is_some_and(|ask| ask()) {
                 return Poll::Ready(Unresponsive::Host);
             }
-            if now - active.last_shrink >= SAMPLE_INTERVAL {
+            if now - active.last_shrink >= TCP_SAMPLE_INTERVAL {
                 active.last_shrink = now;
                 ledger.shrink();
                 ledger.unshare();
@@ -402,7 +400,7 @@ impl AckTracker {
                 ledger.written_bytes(),
                 socket_bytes_written(socket).is_some(),
             ),
-            timer: Box::pin(sleep_until(now + SAMPLE_INTERVAL)),
+            timer: Box::pin(sleep_until(now + TCP_SAMPLE_INTERVAL)),
             is_fast: false,
             acknowledged: 0,
             retained_size: 0,

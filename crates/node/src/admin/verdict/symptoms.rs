@@ -12,11 +12,10 @@ use super::proto::{CommandState, InstanceSymptoms, Responsiveness, UplinkHealth,
 use crate::admin::traffic::proto::{Connection, Remote};
 use crate::admin::traffic::{Direction, RowState};
 use crate::telemetry::meters::{OpenFault, StreamPhase};
+use crate::timers::SERVER_SILENT;
 
 /// The grace period for an uplink's first connection attempt.
 const CONNECTING: Duration = Duration::from_secs(2);
-/// With the time until the next probe, all nodes know of a silent server within 20 seconds.
-const SERVER_SILENT: Duration = Duration::from_secs(12);
 
 impl From<UplinkHealth> for UplinkSymptom {
     fn from(health: UplinkHealth) -> Self {

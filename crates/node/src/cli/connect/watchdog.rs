@@ -10,7 +10,8 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use switchyard_listener::internal::{SUSPEND_CHECK_INTERVAL, boot_time};
+use switchyard_listener::internal::boot_time;
+use switchyard_listener::internal::timers::{COMMIT_TIMEOUT, KILL_RETRY, SUSPEND_CHECK_INTERVAL};
 use switchyard_listener::{ConnectorConfig, Domain};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
@@ -22,9 +23,6 @@ use super::signals::ForwardedSignals;
 use crate::serve::Signals;
 
 const EXIT_POLL: Duration = Duration::from_millis(20);
-/// How long a process may take to exit after SIGKILL, and the pause before the next attempt.
-const KILL_RETRY: Duration = Duration::from_secs(1);
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct KillOrder {
@@ -165,7 +163,7 @@ async fn execute(
 
 /// Tells a node that the command of the instance with `token` is gone.
 pub(super) async fn release(config: ConnectorConfig, domain: &Domain, token: String) {
-    let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;
+    let _lease_runs_out = timeout(COMMIT_TIMEOUT, config.release(domain, token)).await;
 }
 
 /// Succeeds once all processes of the group have exited.

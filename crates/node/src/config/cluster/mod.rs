@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use switchyard_registry::internal::timers::{election_timeout, min_lease};
 use switchyard_registry::{DEFAULT_VOTERS, OnNoQuorum, Timings};
 
 use super::node::is_name;
@@ -273,7 +274,7 @@ fn read_timings(section: &mut Section<'_>) -> Timings {
         "election_timeout_min",
         default.election_max + default.election_min,
     );
-    let max_timeout = get("election_timeout_max", 2 * default.election_max);
+    let max_timeout = get("election_timeout_max", election_timeout(&default));
     check_election(section, heartbeat, min_timeout, max_timeout);
     check_lease(section, lease, max_timeout);
     // Raft waits for `election_max`, and then for a random time between `election_min` and
@@ -314,9 +315,7 @@ fn check_election(
 }
 
 fn check_lease(section: &Section<'_>, lease: Duration, max_timeout: Duration) {
-    // A node renews after a third of the lease. Each attempt takes up to a sixth, with a twentieth
-    // between attempts. The remaining time must outlast an election.
-    let min = max_timeout * 5 / 2;
+    let min = min_lease(max_timeout);
     if lease < min {
         let message = format!(
             "must be at least {} ms, two and a half times cluster.election_timeout_max, or \

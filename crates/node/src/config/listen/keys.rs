@@ -13,6 +13,7 @@ use crate::config::parser::{
     ConfigKey, ConfigValue, KeyTable, Parsed, Section, boolean, integer, key, list, one_of,
     positive_or_infinity, set, string, unsigned_or_infinity,
 };
+use crate::timers::MAX_HOLD_MS;
 
 type KeyTarget = ListenerConfig;
 
@@ -89,9 +90,6 @@ const COMMON: &[ConfigKey<KeyTarget>] = &[
 /// reading do not bounce before this timeout.
 const MAX_WRITE_TIMEOUT: u64 = 24 * 3600 * 1000;
 
-/// The maximum `hold` in milliseconds: ten minutes. Users do not wait longer than that.
-const MAX_HOLD: u64 = 600 * 1000;
-
 /// The values of `conflict_behaviour`. The released [`ConflictBehaviour`] cannot gain a variant.
 #[derive(strum::EnumString, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
@@ -165,7 +163,7 @@ fn in_millis<T>(value: ConfigValue<'_>, parsed: Parsed<T>) -> Parsed<T> {
 
 /// Reads a `hold`, and warns if it looks like seconds.
 pub(crate) fn hold(section: &mut Section<'_>, key: &'static str, hold: &mut Duration) {
-    section.assign(key, hold, millis(0..=MAX_HOLD));
+    section.assign(key, hold, millis(0..=MAX_HOLD_MS));
     warn_if_seconds(section, key, *hold);
 }
 

@@ -13,10 +13,7 @@ use switchyard_registry::{Claim, DomainKey, Name, Placement, Registration, Token
 use super::action::{Context, Outcome};
 use crate::config::policy_of;
 use crate::instances::local_instance::LocalInstance;
-
-/// When this node fails, only the hold keeps its rows, so that must cover a lease and the time
-/// since the last renewal.
-pub(super) const MIN_HOLD: Duration = Duration::from_secs(15);
+use crate::timers::MIN_COMMAND_HOLD;
 
 /// What an authenticated connection asks for.
 pub(crate) struct Application {
@@ -45,7 +42,7 @@ impl Application {
 
     pub(super) fn hold(&self) -> Duration {
         match self.runs_command && self.request.balance == Balance::Standby {
-            true => self.request.hold.max(MIN_HOLD),
+            true => self.request.hold.max(MIN_COMMAND_HOLD),
             false => self.request.hold,
         }
     }

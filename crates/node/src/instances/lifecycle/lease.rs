@@ -15,17 +15,12 @@ use switchyard_registry::{
 use tokio::time::Instant;
 
 use super::action::{Action, Context, millis};
-use super::application::{Application, Intent, MIN_HOLD};
-use super::restart::{self, EXTENSION};
+use super::application::{Application, Intent};
+use super::restart;
+use crate::timers::{
+    COMMAND_LEASE, EXTENSION_PERIOD, KICK_DELAY, LEASE_EXTENSION, MIN_COMMAND_HOLD,
+};
 
-/// Long enough to resume elsewhere when the leader freezes. A standby waits this long for a
-/// connector that is cut off.
-const DURATION: Duration = Duration::from_secs(10);
-/// The time for a kicked copy to stop, if it has no lease row: it has no connector, or its node
-/// runs 0.2.0.
-const KICK_DELAY: Duration = Duration::from_secs(3);
-/// How long a row keeps its extension after a node has stopped, so that the loss of the quorum shows.
-const EXTENSION_PERIOD: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The lease of one connection.
@@ -64,7 +59,7 @@ impl Lease {
             Intent::Resume(token) => (token, false),
             Intent::Release(_) => return None,
         };
-        let hold = request.hold.max(MIN_HOLD);
+        let hold = request.hold.max(MIN_COMMAND_HOLD);
         Some(Box::new(Self {
             connection: request.connection,
             name: row_name(&name, cx),
@@ -127,7 +122,7 @@ impl Lease {
         // One change at a time, so that no lease relies on a hold that is about to be replaced.
         let id = self.row.filter(|_| self.is_listed(cx))?;
         let wanted = match self.shorten_at {
-            None => self.row_hold.max(self.hold + EXTENSION),
+            None => self.row_hold.max(self.hold + LEASE_EXTENSION),
             Some(at) if cx.now < at => self.row_hold,
             Some(_) => self.hold,
         };
@@ -154,7 +149,7 @@ impl Lease {
             self.rely_until(until);
             until
         } else {
-            let wanted = if is_moving { hold } else { DURATION };
+            let wanted = if is_moving { hold } else { COMMAND_LEASE };
             cx.table.keeps_rows_until(hold)?.min(cx.now + wanted)
         };
         (cx.now < until).then(|| {
@@ -222,7 +217,7 @@ impl Lease {
     fn request_row(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) {
         let mut record = self.record;
         if restart::announcements(cx.table) > 0 {
-            self.row_hold = self.row_hold.max(self.hold + EXTENSION);
+            self.row_hold = self.row_hold.max(self.hold + LEASE_EXTENSION);
         }
         if let Some(previous) = self.own_row(cx) {
             // An earlier connection may have had a longer hold.

@@ -35,7 +35,7 @@ use switchyard_registry::{
 };
 use tokio::time::Instant;
 
-use super::view::DEPARTURE_TIMEOUT;
+use crate::timers::{BROKEN_HOLD, DEPARTURE_TIMEOUT};
 pub(crate) use action::millis;
 pub(super) use action::{Action, Context, NodeHealth};
 use action::{Wait, earliest};
@@ -46,10 +46,6 @@ use lease::Lease;
 pub(crate) use lease::lease_name;
 use phases::{Connected, Ended};
 pub(super) use silence::{QUERY_TIMEOUT, best_standing};
-
-/// How long the instance of a broken connection is awaited. A client that is alive resumes much
-/// sooner.
-const BROKEN_HOLD: Duration = Duration::from_secs(1);
 
 /// Owns every instance of this node, and decides all changes to their rows.
 #[derive(Default)]

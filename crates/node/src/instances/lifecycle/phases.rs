@@ -1,7 +1,6 @@
 //! What an instance does while it is connected, and after its connection has ended.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use switchyard_listener::{CloseReason, Permit};
 use switchyard_registry::Policy;
@@ -11,9 +10,7 @@ use super::action::{Action, Context, Wait, earliest};
 use super::lease::Lease;
 use crate::instances::instance::DrainStep;
 use crate::instances::local_instance::LocalInstance;
-
-/// How often a pending successor probes the node of its predecessor.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+use crate::timers::NODE_PROBE_INTERVAL;
 
 pub(super) struct Connected {
     pub(super) instance: Arc<LocalInstance>,
@@ -49,7 +46,7 @@ impl Connected {
             let (name, id) = (self.instance.name.clone(), self.instance.registration);
             actions.push(Action::CancelSuccession(name, id));
         } else {
-            self.probe_at = Some(now + PROBE_INTERVAL);
+            self.probe_at = Some(now + NODE_PROBE_INTERVAL);
         }
     }
 

@@ -7,20 +7,11 @@
 //! Nodes that stop together also take turns, in the order of these rows (contract S12). Each then
 //! finds a successor for its uplinks, and the last one bounces what waits before it closes them.
 
-use std::time::Duration;
-
 use switchyard_registry::internal::{NodeView, RecordKey, RecordRow};
 use switchyard_registry::{Claim, DomainKey, Name, NewRegistration, NodeId};
 
 use super::action::{Context, millis};
-
-/// What a lease row gains. It covers the age of the node's last renewal, the new election, and the
-/// connector's time to stop its command.
-pub(super) const EXTENSION: Duration = Duration::from_secs(10);
-/// How long a stopping node waits for the other nodes, which may be dead.
-pub(crate) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a stopping node waits for those that began before it.
-pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(4);
+use crate::timers::LEASE_EXTENSION;
 
 /// The row of a node that is about to stop. `None` if nobody would use it.
 pub(crate) fn announcement(cx: Context<'_>, has_peers: bool) -> Option<NewRegistration> {
@@ -43,7 +34,7 @@ pub(crate) fn announcements(table: NodeView<'_>) -> usize {
     table.rows(&RecordKey::Stopping.name()).len()
 }
 
-/// Whether each lease row has its [`EXTENSION`] beyond the hold of its instance.
+/// Whether each lease row has its [`LEASE_EXTENSION`] beyond the hold of its instance.
 pub(crate) fn is_prepared(table: NodeView<'_>) -> bool {
     let longest_hold = |name: &Name| {
         let rows = table.rows(name).into_iter();
@@ -51,6 +42,6 @@ pub(crate) fn is_prepared(table: NodeView<'_>) -> bool {
     };
     table.leases().all(|(lease, domain)| {
         let instances = longest_hold(&Name::of_domain(DomainKey::prepared(domain)));
-        longest_hold(lease) >= instances.saturating_add(millis(EXTENSION))
+        longest_hold(lease) >= instances.saturating_add(millis(LEASE_EXTENSION))
     })
 }

@@ -22,11 +22,10 @@ use super::writer::{ChangeSource, RecordWriter};
 use crate::process::spawn_disk_job;
 use crate::rooms::proto::{Change, SavedRecord};
 use crate::rooms::replication::{REQUEST_BYTES, Replication};
+use crate::timers::SAVE_TIMEOUT;
 
 /// The pause after a write.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node that starts or stops waits for the file.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct RecordSaver {
     replication: Replication,
@@ -72,7 +71,7 @@ impl RecordSaver {
     /// The changes in the [outdated](file::outdated) file, if there is one.
     pub(super) async fn load_outdated(&self) -> Vec<Change> {
         let path = file::outdated(&self.path);
-        match timeout(WRITE_TIMEOUT, self.write(move |_| file::read(&path))).await {
+        match timeout(SAVE_TIMEOUT, self.write(move |_| file::read(&path))).await {
             Ok(Ok(Some(saved))) if saved.cluster == self.cluster() => latest_changes(saved.changes),
             _ => Vec::new(),
         }
@@ -81,7 +80,7 @@ impl RecordSaver {
     async fn renew(&self, body: Vec<u8>) -> io::Result<()> {
         let path = self.path.clone();
         let writing = self.write(move |_| file::write_running(&path, body));
-        timeout(WRITE_TIMEOUT, writing).await?
+        timeout(SAVE_TIMEOUT, writing).await?
     }
 
     pub(super) fn start_at(&self, revision: u64) {
@@ -168,7 +167,7 @@ impl RecordSaver {
             })
             .await
         };
-        let closed = timeout(WRITE_TIMEOUT, closed).await;
+        let closed = timeout(SAVE_TIMEOUT, closed).await;
         self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
     }
 

@@ -1,16 +1,12 @@
 //! Lets the stanzas that wait on an uplink's former holder go first (contract B4).
 
-use std::time::Duration;
-
 use switchyard_registry::internal::UplinkTopic;
 use tokio::time::Instant;
 
 use crate::instances::ClusterView;
 use crate::router::route::Targets;
+use crate::timers::BACKLOG_HEAD_START;
 use crate::uplink::UplinkGroup;
-
-/// The former holder may be frozen, or unable to withdraw its row.
-const MAX_HEAD_START: Duration = Duration::from_secs(2);
 
 /// Until when stanzas for the domain of `group` must wait, if they must.
 ///
@@ -36,7 +32,8 @@ pub(super) fn end(
         && active.all(|instance| instance.held.is_none() && instance.sink.is_some());
     let mut head_start = group.head_start.lock();
     head_start.take_if(|(row, _)| *row != backlog || !can_deliver);
+    let latest = now + BACKLOG_HEAD_START;
     can_deliver
-        .then(|| head_start.get_or_insert((backlog, now + MAX_HEAD_START)).1)
+        .then(|| head_start.get_or_insert((backlog, latest)).1)
         .filter(|until| now < *until)
 }

@@ -24,13 +24,9 @@ use self::outbound::Exit;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{HoldReason, Route, Targets, Wait};
-use crate::instances::DEPARTURE_TIMEOUT;
+use crate::timers::{DEPARTURE_TIMEOUT, REPLY_HOLD};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplinks;
-
-/// How long the router's own replies wait for their recipient. They cannot be bounced, so this
-/// exceeds a usual `hold`.
-pub(super) const REPLY_HOLD: Duration = Duration::from_secs(60);
 
 pub(crate) struct Resolver {
     pub(crate) domains: Domains,

@@ -12,14 +12,12 @@ use super::domains::Domains;
 use crate::peer::{ConnectionRef, PeerLink};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, RouteTarget, Targets, Wait};
+use crate::timers::FALLBACK_DELAY;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
 /// How long stanzas wait for an s2s stream.
 const S2S_HOLD: Duration = Duration::from_secs(30);
-/// How long a configured uplink gets to move or reconnect before its stanzas take one that only
-/// another node has configured. That node may be the one with the wrong `server`.
-const FALLBACK_DELAY: Duration = Duration::from_secs(3);
 
 /// How a batch leaves the cluster.
 pub(super) enum Exit {

@@ -7,22 +7,17 @@ use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    Acquiring, Availability, CHECK_PAUSE, DialledConnection, Epoch, Listing, RecordOwner, RowError,
-    STEP_TIMEOUT, StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent,
-    UplinkFailure, UplinkMachine, UplinkRecord, UplinkView,
+    Acquiring, Availability, DialledConnection, Epoch, Listing, RecordOwner, RowError,
+    StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
+    UplinkMachine, UplinkRecord, UplinkView,
+};
+use crate::timers::{
+    CUT_OFF_AFTER, DISPLACE_DELAY, HANDOVER_STEP_TIMEOUT, MAX_CLAIM_DELAY, REFUSED_TURN,
+    SERVER_CHECK_PAUSE,
 };
 
-/// The longest random delay before a node asks for a free uplink. It spreads the uplinks over the
-/// nodes.
-const MAX_CLAIM_DELAY: Duration = Duration::from_millis(200);
 /// How long after an overlap the grants for the new connection can still arrive.
 const REGRANT_WINDOW: Duration = Duration::from_secs(3);
-/// How long a node must reach a server before it takes the turn from a holder that cannot. The
-/// holder notices a healed network sooner.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
-const DISPLACE_DELAY: Duration = Duration::from_millis(300);
-/// How long a refused node keeps the turn. Then the others try again, also those of release 0.2.0.
-const REFUSED_TURN: Duration = Duration::from_secs(300);
 
 impl UplinkMachine {
     pub(super) fn poll_acquiring(
@@ -152,7 +147,7 @@ impl UplinkMachine {
                 if since.is_some_and(|it| now - it >= CUT_OFF_AFTER) {
                     return self.delay_claim(Availability::CutOff(holder), now);
                 }
-                self.command(UplinkCommand::Check(CHECK_PAUSE));
+                self.command(UplinkCommand::Check(SERVER_CHECK_PAUSE));
                 self.step(Acquiring::Comparing(holder, since));
             }
             (Acquiring::Electing(predecessor, availability), UplinkEvent::Registered(Ok(()))) => {
@@ -182,7 +177,7 @@ impl UplinkMachine {
                 self.request_close(predecessor, None);
             }
             (Acquiring::AwaitingClose(..), UplinkEvent::Registered(Ok(()))) => {
-                self.deadline = Some(now + STEP_TIMEOUT);
+                self.deadline = Some(now + HANDOVER_STEP_TIMEOUT);
             }
             (Acquiring::AwaitingClose(predecessor, _), UplinkEvent::Registered(Err(_))) => {
                 self.after_close(predecessor, None, view);

@@ -1,18 +1,15 @@
 //! An open connection, and its replacement by this node or another (contract U1, U5, B4).
 
-use std::time::Duration;
-
 use switchyard_listener::{HostFault, ProbeReport};
 use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    Listing, ReplaceReason, Replacing, RowError, STEP_TIMEOUT, State, StatusChange, UplinkCommand,
-    UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord, UplinkView,
+    Listing, ReplaceReason, Replacing, RowError, State, StatusChange, UplinkCommand, UplinkEvent,
+    UplinkFailure, UplinkMachine, UplinkRecord, UplinkView,
 };
+use crate::timers::{HANDOVER_STEP_TIMEOUT, OFFER_TIMEOUT};
 
-/// How long an offer waits for a successor. All other nodes may be drained or stopping.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Missing probes that indicate a stale connection. Fewer can be lost while another domain's
 /// connection closes.
 const LOSS_THRESHOLD: u32 = 3;
@@ -138,7 +135,7 @@ impl UplinkMachine {
                 self.command(UplinkCommand::StopWriting);
                 self.enter(
                     State::Replacing(reason, Replacing::Flushing),
-                    Some(now + STEP_TIMEOUT),
+                    Some(now + HANDOVER_STEP_TIMEOUT),
                 );
                 // Such a server continues to read the old connection.
                 if server.shares_connections() {
@@ -322,7 +319,7 @@ impl UplinkMachine {
                 }
             }
             (_, Replacing::Lingering(earliest, reported_to)) if now >= earliest => {
-                let last = earliest + STEP_TIMEOUT;
+                let last = earliest + HANDOVER_STEP_TIMEOUT;
                 self.deadline = Some(last);
                 if successor().is_none_or(|next| Some(next.owner) != reported_to) || now >= last {
                     self.enter(State::Closing(UplinkFailure::Stopped), None);

@@ -24,19 +24,16 @@ use switchyard_listener::{HostEnd, HostError, HostFault, ServerType};
 use switchyard_registry::Incarnation;
 use tokio::time::Instant;
 
-use self::silent_server::{CHECK_PAUSE, SilentServer};
+use self::silent_server::SilentServer;
+use crate::timers::{REDIAL_PAUSE, SERVER_CHECK_PAUSE};
 
 pub(super) use interface::{
     Epoch, ListedRecord, RecordOwner, RowError, StatusChange, UplinkCommand, UplinkEvent,
     UplinkFailure, UplinkRecord, UplinkView,
 };
 
-/// How long either node of a handover waits for the other's next step.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection that has lasted this long counts as stable.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// Leaves time for an election and a handshake within 2 seconds of the server's return.
-const SHORT_PAUSE: Duration = Duration::from_millis(700);
 /// The first pause after a refusal that only an operator can fix.
 const LONG_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -340,7 +337,7 @@ impl UplinkMachine {
     }
 
     fn await_server(&mut self, failure: UplinkFailure) {
-        let pause = CHECK_PAUSE;
+        let pause = SERVER_CHECK_PAUSE;
         self.notify(StatusChange::Failed { failure, pause });
         self.command(UplinkCommand::Check(pause));
         self.enter(State::Acquiring(Acquiring::AwaitingServer), None);
@@ -360,7 +357,7 @@ fn pause_after(failure: &UplinkFailure, last: Duration) -> Duration {
     let fault = match failure {
         UplinkFailure::Row(RowError::Taken) | UplinkFailure::Stopped => return Duration::ZERO,
         UplinkFailure::Ended { lasted, .. } if *lasted >= STABLE_AFTER => return Duration::ZERO,
-        UplinkFailure::Row(RowError::Refused(_)) | UplinkFailure::Expired => return SHORT_PAUSE,
+        UplinkFailure::Row(RowError::Refused(_)) | UplinkFailure::Expired => return REDIAL_PAUSE,
         UplinkFailure::Ended { end, .. } => end.fault,
         UplinkFailure::Dial(error) => error.fault,
     };
@@ -368,7 +365,7 @@ fn pause_after(failure: &UplinkFailure, last: Duration) -> Duration {
         HostFault::Silent => Duration::ZERO,
         HostFault::Credentials => doubled(LONG_PAUSE),
         // Two programs that replace each other's connection would otherwise do so at full speed.
-        HostFault::Conflict => doubled(SHORT_PAUSE),
-        _ => SHORT_PAUSE,
+        HostFault::Conflict => doubled(REDIAL_PAUSE),
+        _ => REDIAL_PAUSE,
     }
 }

@@ -8,9 +8,10 @@ use switchyard_listener::{HostEnd, HostFault};
 use tokio::time::Instant;
 
 use super::{
-    Listing, SHORT_PAUSE, SilentServer, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
-    UplinkMachine, UplinkRecord, UplinkView,
+    Listing, SilentServer, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine,
+    UplinkRecord, UplinkView,
 };
+use crate::timers::REDIAL_PAUSE;
 
 impl UplinkMachine {
     pub(super) fn on_silence(&mut self, event: UplinkEvent, now: Instant) {
@@ -47,7 +48,7 @@ impl UplinkMachine {
             (UplinkEvent::Registered(Err(_)), _) if connection.listing == Listing::Resuming => {
                 connection.listing = Listing::Suspended;
                 self.command(UplinkCommand::Suspend);
-                self.deadline = Some(now + SHORT_PAUSE);
+                self.deadline = Some(now + REDIAL_PAUSE);
             }
             _ => {}
         }

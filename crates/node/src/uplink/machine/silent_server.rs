@@ -6,9 +6,8 @@ use switchyard_listener::internal::Silence;
 use tokio::time::Instant;
 
 use super::interface::UplinkCommand;
+use crate::timers::SERVER_CHECK_PAUSE;
 
-/// The time between checks of a server that a node is waiting for.
-pub(super) const CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// The time between checks while they succeed and the connection may still recover.
 const LONG_CHECK_PAUSE: Duration = Duration::from_secs(4);
 /// A check that takes this long has lost packets, or met a paused server.
@@ -72,7 +71,7 @@ impl SilentServer {
     pub(super) fn pause(&self, now: Instant) -> Duration {
         match self.is_reachable() && (!self.report.is_overdue || now < self.recovers_by) {
             true => LONG_CHECK_PAUSE,
-            false => CHECK_PAUSE,
+            false => SERVER_CHECK_PAUSE,
         }
     }
 
@@ -111,7 +110,7 @@ impl SilentServer {
         let reachable_for = now - *self.reachable_since.get_or_insert(now);
         let is_lost = |at| now - at >= ACK_TIMEOUT;
         self.report.is_overdue
-            && reachable_for >= CHECK_PAUSE
+            && reachable_for >= SERVER_CHECK_PAUSE
             && (now >= self.recovers_by
                 || self.retransmitted_at.is_some_and(is_lost)
                 || (self.report.unacknowledged.is_some() && reachable_for >= MAX_BACKOFF + MARGIN))

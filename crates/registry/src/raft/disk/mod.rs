@@ -25,6 +25,6 @@ pub use self::private_file::replace as replace_private_file;
 pub(crate) use self::snapshot::SnapshotContent;
 #[cfg(test)]
 pub(crate) use self::snapshot::encode as encode_snapshot;
-pub(crate) use self::stall::{DiskStall, STALL_LIMIT};
+pub(crate) use self::stall::DiskStall;
 pub(crate) use self::state_machine::StateMachine;
 pub(crate) use recovery::RecoveryDir;

@@ -8,8 +8,6 @@ use tokio::sync::watch;
 
 use crate::tasks::BackgroundTasks;
 
-/// A stall of this length is a fault. Shorter ones are common on network storage.
-pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The age of the running storage job. Clones share it.

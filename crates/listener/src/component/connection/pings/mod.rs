@@ -26,6 +26,7 @@ use crate::meter::PingStanding;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::system;
+use crate::timers::{LAST_REPLY_TIMEOUT, SURVEY_INTERVAL};
 use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
@@ -35,14 +36,9 @@ pub(super) use policy::PingPolicy;
 
 /// The range of the time between two samples.
 const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
-/// The time between two looks at the other instances.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// A resumable client may stop reading its component when so many bytes await the node's
 /// acknowledgement.
 const CLIENT_WINDOW: u64 = 1024 * 1024;
-/// How long a stopping node waits for a last reply. The recommended `ping_timeout` of 10 s ends the
-/// wait sooner.
-const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 /// It stops waiting when it has not read for this long. A shorter pause is ordinary routing.
 const LAST_REPLY_BLOCKED: Duration = Duration::from_secs(2);
 

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::workload::Workload;
 use crate::meter::PingStanding;
 use crate::ping::{PingScheduler, Position, RARE_INTERVAL};
+use crate::timers::{MAX_IDLE_PING_INTERVAL, PING_GRACE, PING_INTERVAL};
 
 /// A short timeout shortens [`MAX_GAP`], so that it leaves this time for each stanza.
 const STANZA_TIME: Duration = Duration::from_millis(500);
@@ -16,12 +17,7 @@ const MAX_GAP: Position = Position {
     stanzas: 16,
     bytes: 32 * 1024,
 };
-/// Shorter gaps get one ping in this time, after a burst of `TRAFFIC_BURST`.
-const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
 const TRAFFIC_BURST: u32 = 3;
-const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(2);
-/// A ping is overdue after this time.
-const GRACE: Duration = Duration::from_secs(1);
 /// How long the first stanza waits for the reply to the first ping.
 const FIRST_REPLY_WAIT: Duration = Duration::from_millis(200);
 /// For how many timeouts the stanzas that an instance writes stand in for a reply.
@@ -151,7 +147,7 @@ impl PingPolicy {
             // This also measures the pace at the start of a burst.
             _ if self.surroundings.can_end() => self.dense_at.or(Some(now)),
             _ if self.has_replied() => None,
-            _ => Some(last + TRAFFIC_INTERVAL),
+            _ => Some(last + PING_INTERVAL),
         })
         .is_some_and(|at| at <= now)
     }
@@ -214,7 +210,7 @@ impl PingPolicy {
     pub(in crate::component) fn send(&mut self, position: Position, now: Instant) -> u64 {
         let gap = self.gap(position);
         if gap.stanzas > 0 && !self.is_long(gap) {
-            let interval = TRAFFIC_INTERVAL.min(self.idle_interval());
+            let interval = PING_INTERVAL.min(self.idle_interval());
             let earliest = now.checked_sub(interval * (TRAFFIC_BURST - 1));
             self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + interval);
         }
@@ -226,7 +222,7 @@ impl PingPolicy {
     }
 
     fn idle_interval(&self) -> Duration {
-        (self.timeout / 4).min(MAX_IDLE_INTERVAL)
+        (self.timeout / 4).min(MAX_IDLE_PING_INTERVAL)
     }
 
     /// How long a script can work, by default, before a ping awaits it.
@@ -338,11 +334,11 @@ impl PingPolicy {
     /// still get its stanzas.
     pub(super) fn expects_reply(&self, now: Instant) -> bool {
         if !self.has_replied() {
-            return self.waited(now).is_none_or(|waited| waited < GRACE);
+            return self.waited(now).is_none_or(|waited| waited < PING_GRACE);
         }
         match self.surroundings.can_end() {
             true => !self.is_stuck(),
-            false => self.scheduler.silence < GRACE,
+            false => self.scheduler.silence < PING_GRACE,
         }
     }
 
@@ -384,19 +380,19 @@ impl PingPolicy {
     /// Whether the instance seems to have stopped replying, although it may only be busy.
     pub(super) fn is_stalled(&self) -> bool {
         self.has_replied()
-            && self.scheduler.silence >= self.timeout.min(GRACE).max(self.time_to_ping())
+            && self.scheduler.silence >= self.timeout.min(PING_GRACE).max(self.time_to_ping())
     }
 
     /// Whether an instance that replies has a backlog, or has stopped.
     pub(super) fn is_behind(&self, now: Instant) -> bool {
-        self.scheduler.is_overdue(GRACE, now) || self.is_stalled()
+        self.scheduler.is_overdue(PING_GRACE, now) || self.is_stalled()
     }
 
     /// The stanzas that an instance has handled if it leaves now. One that has just responded to all
     /// before the next ping did not need to read on.
     pub(super) fn handled_at_exit(&self) -> u64 {
         let next = self.scheduler.backlog().unwrap_or_default().stanzas;
-        let has_responded = self.quiet < GRACE && self.written >= next;
+        let has_responded = self.quiet < PING_GRACE && self.written >= next;
         self.scheduler.confirmed.stanzas + if has_responded { next } else { 0 }
     }
 

@@ -13,6 +13,7 @@ use super::plan::Listener;
 use super::raft::Raft;
 use super::stream::Stream;
 use crate::instances::lifecycle::restart;
+use crate::timers::ANNOUNCEMENT_TIMEOUT;
 
 pub(super) const DOMAIN: &str = "bot.example";
 
@@ -76,7 +77,7 @@ impl Node {
         {
             drop((self.driver.member.replica).request(new, Placement::default(), None));
         }
-        self.stop_by = Some(env.now + restart::ANNOUNCEMENT_TIMEOUT.as_micros() as Time);
+        self.stop_by = Some(env.now + ANNOUNCEMENT_TIMEOUT.as_micros() as Time);
         env.wake(self.driver.member.node, env.now);
     }
 
