@@ -1,9 +1,11 @@
-//! Checks that every stanza of a flow has exactly one outcome, in order.
+//! The [`Ledger`] of a scripted test, whose exemptions follow from what it did to the receiver.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Error, Result, bail};
+
+use crate::ledger::{Anomaly, Exemption, Ledger, Verdict};
 
 /// What happened to the receiver of a flow, which decides the outcomes that are allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +18,32 @@ pub enum ReceiverStatus {
     /// Its node hung until it was declared dead, and came back. A stanza that it received before
     /// that may also have bounced, but a bounced stanza must not be delivered afterwards.
     Hung,
+    /// It resumed after its node had crashed, so a stanza may also bounce twice (contract C5).
+    ResumedAfterCrash,
+    /// It resumed after its node was frozen or partitioned, so a bounced stanza may also arrive out of order.
+    ResumedAfterFreeze,
+}
+
+impl ReceiverStatus {
+    fn exemption(self, anomaly: &Anomaly<'_, (), ()>, has_bounced: bool) -> Option<Exemption> {
+        let has_resumed = matches!(self, Self::ResumedAfterCrash | Self::ResumedAfterFreeze);
+        let unacknowledged = "D1, C5: the node failed before the acknowledgement";
+        Some(match anomaly {
+            Anomaly::Lost | Anomaly::Duplicated => return None,
+            Anomaly::BouncedAfterArrival(..) => (self != Self::Connected, unacknowledged),
+            Anomaly::ArrivedAfterBounce(..) => {
+                (self == Self::Killed || has_resumed, unacknowledged)
+            }
+            Anomaly::BouncedAgain(bounces) => (
+                has_resumed && bounces.len() == 2,
+                "C5: a failed node had bounced it",
+            ),
+            Anomaly::OutOfOrder => (
+                self == Self::ResumedAfterFreeze && has_bounced,
+                "C5: a frozen or partitioned node delivered it late",
+            ),
+        })
+    }
 }
 
 /// The outcomes of the numbered stanzas that one component sent to another. Order is checked unless
@@ -24,26 +52,12 @@ pub enum ReceiverStatus {
 /// Violations are kept until [`Self::verify`], so that a receiving thread need not fail.
 #[derive(Debug, Default)]
 pub struct History {
-    sent: u64,
+    ledger: Ledger,
     unordered: bool,
-    last_delivered: Option<u64>,
-    outcomes: BTreeMap<u64, Outcomes>,
     delivered: u64,
     /// The number of bounces, by condition.
     bounces: BTreeMap<String, u64>,
-    violations: Vec<String>,
-    /// Stanzas that were delivered after a later one, with that one.
-    overtaken: Vec<(u64, Option<u64>)>,
-    /// Stanzas that bounced again, once for each further bounce.
-    bounced_again: Vec<u64>,
-}
-
-#[derive(Debug, Default)]
-struct Outcomes {
-    delivered: bool,
-    bounced: bool,
-    /// Delivered after it bounced.
-    late: bool,
+    never_sent: Vec<Error>,
 }
 
 impl History {
@@ -58,67 +72,34 @@ impl History {
 
     /// Takes the number of the next stanza to be sent: 0, 1, 2, ...
     pub fn send(&mut self) -> u64 {
-        self.sent += 1;
-        self.sent - 1
+        self.ledger.send(()) as u64
     }
 
     /// The receiver got stanza `number`.
     pub fn delivered(&mut self, number: u64) {
-        self.check_sent(number, "delivered");
-        let late = self.last_delivered.is_some_and(|last| number < last);
-        if late && !self.unordered {
-            self.overtaken.push((number, self.last_delivered));
-        }
-        self.last_delivered = self.last_delivered.max(Some(number));
-        let outcomes = self.outcomes.entry(number).or_default();
-        if outcomes.delivered {
-            self.violations.push(format!("{number} delivered twice"));
-        }
-        outcomes.delivered = true;
-        outcomes.late |= outcomes.bounced;
+        let connection = (!self.unordered).then_some(0);
+        let recorded = self.ledger.arrive(number as usize, connection, ());
+        self.never_sent.extend(recorded.err());
         self.delivered += 1;
     }
 
     /// The sender got a bounce of stanza `number`.
     pub fn bounced(&mut self, number: u64, condition: &str) {
-        self.check_sent(number, "bounced");
-        let outcomes = self.outcomes.entry(number).or_default();
-        if outcomes.bounced {
-            self.bounced_again.push(number);
-        }
-        outcomes.bounced = true;
+        let recorded = self.ledger.bounce(number as usize, ());
+        self.never_sent.extend(recorded.err());
         *self.bounces.entry(condition.to_owned()).or_default() += 1;
-    }
-
-    /// Allows a second bounce, because a failed node may not have acknowledged the first (contract C5).
-    pub fn allow_for_crash(&mut self) {
-        let mut seen = BTreeSet::new();
-        self.bounced_again.retain(|number| !seen.insert(*number));
-    }
-
-    /// Allows a bounced stanza to arrive out of order, from a node that was frozen or partitioned (contract C5).
-    pub fn allow_late_delivery(&mut self) {
-        let has_bounced = |number| self.outcomes.get(&number).is_some_and(|it| it.bounced);
-        self.overtaken.retain(|(number, _)| !has_bounced(*number));
-    }
-
-    fn check_sent(&mut self, number: u64, what: &str) {
-        if number >= self.sent {
-            self.violations
-                .push(format!("{number} {what} and never sent"));
-        }
     }
 
     /// How many stanzas have no outcome yet.
     #[must_use]
     pub fn outstanding(&self) -> u64 {
-        self.sent.saturating_sub(self.outcomes.len() as u64)
+        self.ledger.outstanding() as u64
     }
 
     /// How many stanzas were sent.
     #[must_use]
     pub fn sent(&self) -> u64 {
-        self.sent
+        self.ledger.journeys().len() as u64
     }
 
     /// How many stanzas were delivered.
@@ -140,38 +121,20 @@ impl History {
     ///
     /// On a violation. The error names the stanzas concerned.
     pub fn verify(&self, receiver: ReceiverStatus) -> Result<()> {
-        if let Some(first) = self.violations.first() {
-            bail!(
-                "{first} (and {} more violations)",
-                self.violations.len() - 1
-            );
+        if let Some(error) = self.never_sent.first() {
+            bail!("{error}");
         }
-        if let Some(number) = self.bounced_again.first() {
-            let more = self.bounced_again.len() - 1;
-            bail!("{number} answered with two errors (and {more} more violations)");
+        let mut verdict = Verdict::default();
+        for (number, anomaly) in self.ledger.anomalies() {
+            let has_bounced = !self.ledger.journeys()[number].bounces.is_empty();
+            let exemption = receiver.exemption(&anomaly, has_bounced);
+            verdict.judge(anomaly.kind(), number, exemption.as_slice());
         }
-        if let Some((number, later)) = self.overtaken.first() {
-            let more = self.overtaken.len() - 1;
-            bail!("{number} delivered after {later:?} (and {more} more violations)");
-        }
-        let lost: Vec<u64> = (0..self.sent)
-            .filter(|n| !self.outcomes.contains_key(n))
-            .collect();
-        ensure!(
-            lost.is_empty(),
-            "{} of {} stanzas without an outcome, such as {:?}",
-            lost.len(),
-            self.sent,
-            &lost[..lost.len().min(10)]
-        );
-        let mut outcomes = self.outcomes.iter();
-        let wrong = outcomes.find(|(_, outcomes)| match receiver {
-            ReceiverStatus::Connected => outcomes.delivered && outcomes.bounced,
-            ReceiverStatus::Hung => outcomes.late,
-            ReceiverStatus::Killed => false,
-        });
-        if let Some((number, outcomes)) = wrong {
-            bail!("{number} delivered and answered with an error: {outcomes:?}");
+        eprintln!("verified {} stanzas{verdict}", self.ledger.verified());
+        if let Some((kind, numbers)) = verdict.violations().first_key_value() {
+            let (count, sent) = (numbers.len(), self.sent());
+            let examples = &numbers[..count.min(10)];
+            bail!("{count} of {sent} stanzas {kind}, such as {examples:?}");
         }
         Ok(())
     }
@@ -179,10 +142,10 @@ impl History {
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sent, delivered) = (self.sent, self.delivered_count());
+        let (sent, delivered) = (self.sent(), self.delivered_count());
         write!(
             f,
-            "{sent} sent, {delivered} delivered, answered with {:?}",
+            "{sent} sent, {delivered} delivered, bounced with {:?}",
             self.bounces()
         )
     }
@@ -225,18 +188,22 @@ mod tests {
                 .unwrap_err()
                 .to_string()
         };
-        assert!(wrong(1, &|_| ()).contains("without an outcome"));
+        assert!(wrong(1, &|_| ()).contains("lost"));
         assert!(wrong(0, &|h| h.delivered(0)).contains("never sent"));
         assert!(wrong(1, &|h| h.bounced(1, "x")).contains("never sent"));
-        assert!(wrong(1, &|h| [0, 0].into_iter().for_each(|n| h.delivered(n))).contains("twice"));
-        assert!(wrong(2, &|h| [1, 0].into_iter().for_each(|n| h.delivered(n))).contains("after"));
+        assert!(
+            wrong(1, &|h| [0, 0].into_iter().for_each(|n| h.delivered(n))).contains("duplicated")
+        );
+        assert!(
+            wrong(2, &|h| [1, 0].into_iter().for_each(|n| h.delivered(n))).contains("out of order")
+        );
         let two_errors = |h: &mut History| ["x", "y"].into_iter().for_each(|c| h.bounced(0, c));
-        assert!(wrong(1, &two_errors).contains("two errors"));
+        assert!(wrong(1, &two_errors).contains("bounced twice"));
         let both = |h: &mut History| {
             h.delivered(0);
             h.bounced(0, "x");
         };
-        assert!(wrong(1, &both).contains("delivered and answered"));
+        assert!(wrong(1, &both).contains("arrived and bounced"));
     }
 
     #[test]
@@ -254,10 +221,10 @@ mod tests {
         history.bounced(0, "remote-server-timeout");
         history.delivered(1);
         history.delivered(0);
-        history.allow_for_crash();
-        history.verify(ReceiverStatus::Killed).unwrap_err();
-        history.allow_late_delivery();
-        history.verify(ReceiverStatus::Killed).unwrap();
+        history
+            .verify(ReceiverStatus::ResumedAfterCrash)
+            .unwrap_err();
+        history.verify(ReceiverStatus::ResumedAfterFreeze).unwrap();
     }
 
     #[test]

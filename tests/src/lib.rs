@@ -11,7 +11,7 @@
 //! - [`authenticate`] performs the handshake on any stream, for the load generators in `bin/`.
 //! - [`RemoteServer`] is a mock remote server for federation, and [`Host`] a mock server for
 //!   uplinks.
-//! - [`cli`] runs the command line, [`eventually()`] waits for a condition, and [`History`]
+//! - [`cli`] runs the command line, [`eventually()`] waits for a condition, and the [`ledger`]
 //!   accounts for every stanza.
 //!
 //! Apart from the async helpers, the fixtures use only threads, blocking sockets and deadlines, so
@@ -34,6 +34,7 @@ mod host;
 pub mod http;
 mod impostor;
 mod intruder;
+pub mod ledger;
 mod links;
 mod node;
 mod node_config;

@@ -25,10 +25,8 @@ const LIGHT_WINDOW: u64 = 48;
 pub struct Traffic {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    /// A node crashed under components that stayed connected.
-    had_crash: bool,
-    /// That node was frozen or partitioned, and came back.
-    had_freeze: bool,
+    /// Set if a node failed under components that stayed connected.
+    resumed: Option<ReceiverStatus>,
 }
 
 #[derive(Debug)]
@@ -86,8 +84,7 @@ impl Traffic {
         Self {
             shared,
             threads,
-            had_crash: false,
-            had_freeze: false,
+            resumed: None,
         }
     }
 
@@ -160,7 +157,7 @@ impl Traffic {
     ///
     /// When a stanza is not accounted for.
     pub fn finish_after_crash(mut self) -> Result<()> {
-        self.had_crash = true;
+        self.resumed = Some(ReceiverStatus::ResumedAfterCrash);
         self.finish(&[]).map(drop)
     }
 
@@ -171,8 +168,8 @@ impl Traffic {
     ///
     /// When a stanza is not accounted for.
     pub fn finish_after_freeze(mut self) -> Result<()> {
-        self.had_freeze = true;
-        self.finish_after_crash()
+        self.resumed = Some(ReceiverStatus::ResumedAfterFreeze);
+        self.finish(&[]).map(drop)
     }
 
     fn flow(&self, from: &str, to: &str) -> Result<&Mutex<History>> {
@@ -233,13 +230,9 @@ impl Traffic {
         );
         for ((from, to), history) in checked.clone() {
             eprintln!("{from} to {to}: {}", history.lock());
-            if self.had_crash {
-                history.lock().allow_for_crash();
-            }
-            if self.had_freeze {
-                history.lock().allow_late_delivery();
-            }
-            let status = if self.had_crash || killed.contains(&to.as_str()) {
+            let status = if let Some(resumed) = self.resumed {
+                resumed
+            } else if killed.contains(&to.as_str()) {
                 ReceiverStatus::Killed
             } else if hung.contains(&to.as_str()) {
                 ReceiverStatus::Hung

@@ -134,7 +134,12 @@ fn run_round(siege: &Siege, round: u64, stage: &mut Stage, rng: &mut Rng) -> Res
             cause.unwrap_or("UNEXPLAINED")
         );
     }
-    let errors = [probed.as_ref().err(), served.as_ref().err()];
+    let covered = accounts.check_coverage();
+    let errors = [
+        probed.as_ref().err(),
+        served.as_ref().err(),
+        covered.as_ref().err(),
+    ];
     let mut faults: Vec<_> = errors
         .iter()
         .flatten()
@@ -146,7 +151,7 @@ fn run_round(siege: &Siege, round: u64, stage: &mut Stage, rng: &mut Rng) -> Res
     for fault in faults.iter().take(40) {
         println!("{fault}");
     }
-    let summary = format!("{}; {}", accounts.summary(), served.unwrap_or_default());
+    let summary = format!("{}; {}", served.unwrap_or_default(), accounts.summary());
     ensure!(faults.is_empty(), "{} violations: {summary}", faults.len());
     Ok(summary)
 }

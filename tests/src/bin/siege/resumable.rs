@@ -66,12 +66,12 @@ impl Resumables {
     }
 
     async fn read(&self, domain: &str, mut reader: StanzaReader) -> Result<()> {
-        let mut inbox = Inbox::new(format!("{domain} behind a connector"), ANY_NODE);
+        let inbox = Inbox::new(format!("{domain} behind a connector"), ANY_NODE);
         while let Some(batch) = reader.read_batch().await? {
             for it in batch.messages {
                 match it.error {
                     Some(class) => self.accounts.bounce(it.flow, it.number, class),
-                    None => self.accounts.deliver(&mut inbox, it.flow, it.number),
+                    None => self.accounts.deliver(&inbox, it.flow, it.number),
                 }
             }
         }

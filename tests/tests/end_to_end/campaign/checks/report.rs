@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+pub(super) use switchyard_tests::ledger::Exemption;
+use switchyard_tests::ledger::Verdict;
+
 use crate::campaign::plan::SECOND;
 use crate::campaign::record::{Entry, Event, Session};
 
 /// How many violations of each kind are listed.
 const LISTED: usize = 3;
-
-/// Whether an exemption applies, and the contract's rule for it.
-pub(super) type Exemption = (bool, &'static str);
 
 /// Something that should not happen, unless the contract allows it.
 pub(super) struct Anomaly {
@@ -42,21 +42,13 @@ impl Anomaly {
 #[derive(Default)]
 pub(crate) struct Report {
     verified: Vec<(&'static str, usize)>,
-    excused: BTreeMap<(&'static str, &'static str), usize>,
-    violations: BTreeMap<&'static str, Vec<Anomaly>>,
+    verdict: Verdict<Anomaly>,
 }
 
 impl Report {
     /// Counts `anomaly` under the first exemption that applies, or else as a violation.
     pub(super) fn judge(&mut self, anomaly: Anomaly, exemptions: &[Exemption]) {
-        match exemptions.iter().find(|(applies, _)| *applies) {
-            Some((_, rule)) => *self.excused.entry((anomaly.kind, rule)).or_default() += 1,
-            None => self
-                .violations
-                .entry(anomaly.kind)
-                .or_default()
-                .push(anomaly),
-        }
+        self.verdict.judge(anomaly.kind, anomaly, exemptions);
     }
 
     /// Records how many cases passed without an exemption. Fewer than `minimum` fail the run.
@@ -71,13 +63,13 @@ impl Report {
     }
 
     pub(crate) fn has_passed(&self) -> bool {
-        self.violations.is_empty()
+        self.verdict.violations().is_empty()
     }
 
     /// The violations, and the history. It has only the traffic around the first violation.
     pub(crate) fn explain(&self, entries: &[Entry]) -> String {
         let mut lines = Vec::new();
-        for (kind, all) in &self.violations {
+        for (kind, all) in self.verdict.violations() {
             for Anomaly { at, details, .. } in all.iter().take(LISTED) {
                 lines.push(format!(
                     "violation: {kind} (1 of {}) at {at:.3?}: {details}",
@@ -86,7 +78,8 @@ impl Report {
             }
         }
         let of_users = self
-            .violations
+            .verdict
+            .violations()
             .values()
             .flatten()
             .filter(|anomaly| anomaly.session.is_some());
@@ -119,9 +112,6 @@ impl fmt::Display for Report {
             .iter()
             .map(|(what, count)| format!("{count} {what}"));
         write!(out, "verified {}", counts.collect::<Vec<_>>().join(", "))?;
-        for ((kind, rule), count) in &self.excused {
-            write!(out, "\n  excused {count} of \"{kind}\" by {rule}")?;
-        }
-        Ok(())
+        write!(out, "{}", self.verdict)
     }
 }
