@@ -5,10 +5,8 @@
 //! - [`Links`] is the network between them, which a test can cut.
 //! - [`FaultLog`] injects faults for `siege` and the chaos tests, and records how long they lasted.
 //! - [`SmallDisk`] is a file system that a test can fill, and [`StalledDisk`] makes a disk hang.
-//! - [`Component`] is an XEP-0114 client. All its input goes through a strict XML parser, so
-//!   malformed output fails the test that meets it.
+//! - [`client`] has the XEP-0114 client, [`Component`].
 //! - [`Intruder`] makes peer calls with any certificate and any name.
-//! - [`authenticate`] performs the handshake on any stream, for the load generators in `bin/`.
 //! - [`RemoteServer`] is a mock remote server for federation, and [`Host`] a mock server for
 //!   uplinks.
 //! - [`cli`] runs the command line, [`eventually()`] waits for a condition, and the [`ledger`]
@@ -21,14 +19,12 @@
 mod authority;
 mod binary;
 pub mod cli;
+pub mod client;
 mod cluster;
-mod component;
 mod config_text;
-mod element;
 mod eventually;
 mod faults;
 pub mod foreign;
-mod handshake;
 mod history;
 mod host;
 pub mod http;
@@ -45,21 +41,20 @@ mod skipped;
 mod small_disk;
 mod socket_owner;
 mod stalled_disk;
-mod stream_reader;
 pub mod tls;
 mod trace;
 mod traffic;
 
 pub use authority::TestCa;
 pub use binary::switchyard;
+pub use client::{
+    Component, ComponentReceiver, ComponentSender, Element, Handshaking, StreamReader, handshake,
+};
 pub use cluster::Cluster;
-pub use component::{Component, ComponentReceiver, ComponentSender, Handshaking};
 pub use config_text::ConfigText;
-pub use element::Element;
 pub use eventually::{TIMEOUT, eventually};
 pub use faults::{FaultLog, Moment, NodeFault};
 pub use foreign::{RemoteBehaviour, RemoteServer, RemoteStream};
-pub use handshake::{Authenticated, authenticate, handshake};
 pub use history::{History, ReceiverStatus};
 pub use host::{Host, HostFailure, SecondConnection};
 pub use impostor::Impostor;
@@ -71,6 +66,5 @@ pub use ports::PortBlock;
 pub use skipped::skipped;
 pub use small_disk::SmallDisk;
 pub use stalled_disk::StalledDisk;
-pub use stream_reader::StreamReader;
 pub use trace::Trace;
 pub use traffic::Traffic;

@@ -39,7 +39,7 @@ pub(crate) fn inject(stage: &Stage, accounts: &Accounts, rng: &mut Rng) -> Resul
         cluster[node].connect(&to)
     })?;
     let ping = hung.receive()?;
-    hung.send(&reply_to_ping(str::from_utf8(&ping.raw)?).context("no ping")?)?;
+    hung.send(&reply_to_ping(&ping).context("no ping")?)?;
     let mut open: BTreeSet<_> = (0..STANZAS).map(|it| it.to_string()).collect();
     open.iter()
         .try_for_each(|id| sender.send_message(&to, id))?;

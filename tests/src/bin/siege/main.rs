@@ -36,6 +36,7 @@ mod stalls;
 mod uplink;
 mod wire;
 
+use std::panic;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,6 +44,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Parser;
 use fastrand::Rng;
+use parking_lot::Mutex;
 use switchyard_tests::{TIMEOUT, eventually};
 
 use self::accounts::Accounts;
@@ -55,11 +57,19 @@ use self::stage::Stage;
 /// Longer than any stanza waits for a component that is away.
 const SETTLING: Duration = Duration::from_secs(60);
 
+/// The runtime would otherwise hide a task that panics, as a reader does on malformed XML.
+static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
 fn main() -> Result<()> {
     let siege = Siege::parse();
     if let Some(command) = &siege.command {
         return command.run();
     }
+    let print_panic = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        PANICS.lock().push(info.to_string());
+        print_panic(info);
+    }));
     let end = Instant::now() + Duration::from_secs(60 * siege.minutes);
     let mut failed = Vec::new();
     for seed in siege.seed.. {
@@ -145,6 +155,7 @@ fn run_round(siege: &Siege, round: u64, stage: &mut Stage, rng: &mut Rng) -> Res
         .flatten()
         .map(|it| format!("{it:#}"))
         .collect();
+    faults.append(&mut PANICS.lock());
     faults.extend(stage.service.faults());
     faults.extend(stage.all_connectors().flat_map(|it| it.hung_components()));
     faults.extend(accounts.faults());

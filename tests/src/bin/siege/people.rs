@@ -448,7 +448,7 @@ impl Actor {
                 let results: String = batch
                     .iqs
                     .iter()
-                    .filter_map(|iq| requests::result_for(iq))
+                    .filter_map(requests::result_for)
                     .chain([reader.replies.take()])
                     .collect();
                 if writer.write_all(results.as_bytes()).await.is_err() {

@@ -6,9 +6,9 @@ use std::collections::HashSet;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::Element;
 
 use super::accounts::Moment;
-use super::wire::attribute;
 
 /// The domain that responds to every request.
 pub(crate) const RESPONDER: &str = "responder.example";
@@ -57,19 +57,19 @@ impl Requests {
     }
 
     /// Checks a result or bounce. For a result of this connection's request, returns when that was sent.
-    pub(crate) fn check(&mut self, iq: &str) -> Result<Option<Moment>> {
-        let id = attribute(iq, "id").unwrap_or_default();
-        let original = attribute(iq, "original").unwrap_or(id);
+    pub(crate) fn check(&mut self, iq: &Element) -> Result<Option<Moment>> {
+        let id = iq.attribute("id");
+        let original = query_attribute(iq, "original").unwrap_or(id);
         ensure!(
             id == original && id.parse::<Moment>().is_ok(),
             "the id was not restored"
         );
         // Bounces lack `seen`, the id that the responder received.
-        let Some(seen) = attribute(iq, "seen") else {
+        let Some(seen) = query_attribute(iq, "seen") else {
             return Ok(None);
         };
         let sent = id.parse()?;
-        let asker = attribute(iq, "asker").and_then(|it| it.split_once('/'));
+        let asker = query_attribute(iq, "asker").and_then(|it| it.split_once('/'));
         let (copy, connection) = asker.context("the result names no asker")?;
         if connection.parse::<usize>()? != self.connection {
             let is_inherited = copy.parse::<Ipv4Addr>()? == self.copy
@@ -84,18 +84,18 @@ impl Requests {
 }
 
 /// The responder's result for `request`.
-pub(crate) fn result_for(request: &str) -> Option<String> {
-    let value = |name| attribute(request, name);
-    let (id, from, asker, original) = (
-        value("id")?,
-        value("from")?,
-        value("asker")?,
-        value("original")?,
-    );
+pub(crate) fn result_for(request: &Element) -> Option<String> {
+    let [id, from] = ["id", "from"].map(|name| request.attribute(name));
+    let asker = query_attribute(request, "asker")?;
+    let original = query_attribute(request, "original")?;
     Some(format!(
         "<iq type='result' id='{id}' from='{RESPONDER}' to='{from}'>\
          <query xmlns='urn:example:siege' asker='{asker}' original='{original}' seen='{id}'/></iq>"
     ))
+}
+
+fn query_attribute<'a>(iq: &'a Element, name: &str) -> Option<&'a str> {
+    iq.child("query")?.attributes.get(name).map(String::as_str)
 }
 
 #[cfg(test)]
@@ -107,9 +107,9 @@ mod tests {
         let [mut asker, mut next, mut other] = [(1, 1), (1, 2), (2, 3)]
             .map(|(copy, connection)| Requests::new(Ipv4Addr::new(127, 1, 0, copy), connection));
         let [request, _] = [&mut asker, &mut other].map(|it| it.due("a.example", PERIOD).unwrap());
-        let tagged = result_for(&request.replace(" id='", " id='tag-")).unwrap();
-        let restored = tagged.replace(" id='tag-", " id='");
-        assert!(asker.check(&tagged).is_err());
+        let tagged = result_for(&request.replace(" id='", " id='tag-").parse().unwrap()).unwrap();
+        let restored: Element = tagged.replace(" id='tag-", " id='").parse().unwrap();
+        assert!(asker.check(&tagged.parse().unwrap()).is_err());
         other.inherit_until(PERIOD);
         assert!(other.check(&restored).is_err());
         assert!(next.check(&restored).is_err());

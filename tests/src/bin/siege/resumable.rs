@@ -75,7 +75,7 @@ impl Resumables {
                 }
             }
         }
-        bail!("the stream ended with {}", reader.rest())
+        bail!("the stream ended with {}", reader.error)
     }
 
     async fn write(

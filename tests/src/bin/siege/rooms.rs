@@ -8,10 +8,10 @@ use std::mem;
 
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
+use switchyard_tests::Element;
 
 use super::accounts::{Moment, RECOVERY, REPORT_DELAY};
 use super::bounces::Class;
-use super::wire::attribute;
 
 pub(crate) const SERVICE: &str = "rooms.example";
 pub(crate) const USERS: &str = "users.example";
@@ -180,7 +180,7 @@ impl Rooms {
         }
     }
 
-    pub(crate) fn copy_gets_presence(&mut self, stream: usize, presence: &str) -> Result<()> {
+    pub(crate) fn copy_gets_presence(&mut self, stream: usize, presence: &Element) -> Result<()> {
         let (user, kind) = self.read(presence, "from")?;
         let Stream {
             occupants,
@@ -198,21 +198,21 @@ impl Rooms {
                 *output += &notice(user, Some(""));
             }
             // The connector bounces for itself only as it ends the stream, which ends no join.
-            Some(_) if Class::of(presence) == Class::Other => {}
+            Some(_) if Class::of(&presence.to_string()) == Class::Other => {}
             // A room removes an occupant who bounces its presence, and may be unable to say so.
             Some(_) => dropped.extend(occupants.take(&user)),
         }
         Ok(())
     }
 
-    pub(crate) fn user_gets_presence(&mut self, presence: &str, now: Moment) -> Result<()> {
+    pub(crate) fn user_gets_presence(&mut self, presence: &Element, now: Moment) -> Result<()> {
         let (user, kind) = self.read(presence, "to")?;
-        self.lost += usize::from(presence.contains("code='333'"));
+        self.lost += usize::from(has_status(presence, "333"));
         match (kind, self.users[user].state) {
             (None, State::Joining) => self.set(user, State::In, now),
             (None, _) | (Some("unavailable"), State::Out) => {}
             // Another occupant has gone (J5).
-            (Some("unavailable"), _) if !presence.contains("code='110'") => {}
+            (Some("unavailable"), _) if !has_status(presence, "110") => {}
             (Some("unavailable"), _) => self.set(user, State::Out, now),
             (Some(_), _) => self.users[user].is_excused = true,
         }
@@ -267,17 +267,24 @@ impl Rooms {
     }
 
     /// The user in the attribute `address`, and the type.
-    fn read<'a>(&self, presence: &'a str, address: &str) -> Result<(usize, Option<&'a str>)> {
-        let tag = presence.split('>').next().unwrap_or_default();
-        let name = attribute(tag, address).and_then(|it| it.strip_prefix('u')?.split_once('@'));
+    fn read<'a>(&self, presence: &'a Element, address: &str) -> Result<(usize, Option<&'a str>)> {
+        let name = presence
+            .attribute(address)
+            .strip_prefix('u')
+            .and_then(|rest| rest.split_once('@'));
         let user = name
             .and_then(|it| it.0.parse().ok())
             .filter(|it| *it < self.users.len());
         Ok((
             user.with_context(|| format!("what is {presence}"))?,
-            attribute(tag, "type"),
+            presence.attributes.get("type").map(String::as_str),
         ))
     }
+}
+
+fn has_status(presence: &Element, code: &str) -> bool {
+    let mut details = presence.children.iter().flat_map(|child| &child.children);
+    details.any(|detail| detail.attribute("code") == code)
 }
 
 /// The user's own address, and that in the room.
@@ -308,18 +315,21 @@ mod tests {
     use super::*;
 
     /// One user in a room of stream 0, and that user's join.
-    fn joined() -> (Rooms, String) {
+    fn joined() -> (Rooms, Element) {
         let mut rooms = Rooms::default();
-        let (stream, join) = (rooms.open(0), rooms.act(&mut Rng::with_seed(1), 0));
+        let (stream, join) = (
+            rooms.open(0),
+            rooms.act(&mut Rng::with_seed(1), 0).parse().unwrap(),
+        );
         rooms.copy_gets_presence(stream, &join).unwrap();
-        let confirmation = rooms.take_output(stream);
+        let confirmation = rooms.take_output(stream).parse().unwrap();
         rooms.user_gets_presence(&confirmation, 0).unwrap();
         rooms.users_get_echo(stream, 0, 0);
         rooms.check().unwrap();
         (rooms, join)
     }
 
-    fn take_over(rooms: &mut Rooms, replay: Option<&str>) -> Result<String> {
+    fn take_over(rooms: &mut Rooms, replay: Option<&Element>) -> Result<String> {
         let stream = rooms.open(1);
         replay
             .into_iter()
@@ -342,9 +352,9 @@ mod tests {
     fn a_round_that_excuses_its_residents_fails() {
         let (mut rooms, _) = joined();
         while rooms.begin_round().is_err() {
-            let join = rooms.act(&mut Rng::with_seed(1), 0);
+            let join = rooms.act(&mut Rng::with_seed(1), 0).parse().unwrap();
             rooms.copy_gets_presence(0, &join).unwrap();
-            let confirmation = rooms.take_output(0);
+            let confirmation = rooms.take_output(0).parse().unwrap();
             rooms.user_gets_presence(&confirmation, 0).unwrap();
         }
         rooms.check().unwrap();

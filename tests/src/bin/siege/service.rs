@@ -320,7 +320,7 @@ impl Shared {
             sleep(PACE).await;
             let mut batch = Batch::default();
             while let Some(stanza) = server.receive_within(Duration::ZERO) {
-                batch.push(str::from_utf8(&stanza.raw)?)?;
+                batch.push(stanza)?;
             }
             self.users_get(&batch)?;
         }
@@ -346,7 +346,7 @@ impl Shared {
             while let Some(batch) = reader.read_batch().await? {
                 self.users_get(&batch)?;
             }
-            bail!("the stream ended with {}", reader.rest())
+            bail!("the stream ended with {}", reader.error)
         };
         tokio::select! {
             ended = writing => ended,

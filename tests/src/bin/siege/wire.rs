@@ -1,4 +1,4 @@
-//! A minimal component client that parses only the siege's own stanzas.
+//! The siege's sockets, and the sorting of what its components read.
 
 use std::mem;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,28 +6,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use memchr::memmem;
+use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use socket2::{SockFilter, SockRef};
-use switchyard_tests::authenticate;
-use tokio::io::AsyncReadExt;
+use switchyard_tests::client::{AsyncReader, log_in, reason, response};
+use switchyard_tests::{Element, SECRET};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::bounces::Class;
 
-const CHUNK: usize = 64 * 1024;
 /// In the text of the stream error for a hung component.
 pub(crate) const HUNG: &str = "did not reply to pings";
 
-/// The read half of a component. Parses as little XML as possible, to leave the CPU to the nodes.
+/// The read half of a component.
 #[derive(Debug)]
 pub(crate) struct StanzaReader {
-    reader: OwnedReadHalf,
-    bytes: Vec<u8>,
-    /// How many of `bytes` have been returned.
-    consumed: usize,
+    reader: AsyncReader<OwnedReadHalf>,
+    /// The condition and text of the stream error, or else empty.
+    pub(crate) error: String,
     pub(crate) replies: Replies,
 }
 
@@ -39,8 +36,8 @@ pub(crate) struct Replies(Arc<Mutex<String>>);
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) messages: Vec<Message>,
-    pub(crate) iqs: Vec<String>,
-    pub(crate) presences: Vec<String>,
+    pub(crate) iqs: Vec<Element>,
+    pub(crate) presences: Vec<Element>,
 }
 
 /// A numbered message, or its bounce.
@@ -84,15 +81,13 @@ pub(crate) async fn connect(
 }
 
 pub(crate) async fn open(
-    mut stream: TcpStream,
+    stream: TcpStream,
     domain: &str,
 ) -> Result<(StanzaReader, OwnedWriteHalf)> {
-    let bytes = authenticate(&mut stream, domain).await?.rest;
-    let (reader, writer) = stream.into_split();
+    let (reader, writer) = log_in(stream.into_split(), domain, SECRET).await?;
     let reader = StanzaReader {
         reader,
-        bytes,
-        consumed: 0,
+        error: String::new(),
         replies: Replies::default(),
     };
     Ok((reader, writer))
@@ -109,57 +104,32 @@ pub(crate) fn drop_packets(socket: &TcpStream) -> Result<()> {
 impl StanzaReader {
     /// The next stanzas, or `None` if the stream has closed cleanly.
     pub(crate) async fn read_batch(&mut self) -> Result<Option<Batch>> {
-        loop {
-            let before = self.consumed;
-            let batch = self.whole_stanzas()?;
-            if self.consumed > before {
-                return Ok(Some(batch));
+        let first = match self.reader.next().await {
+            Err(_) if self.reader.is_closed() => return Ok(None),
+            first => first?,
+        };
+        let mut batch = Batch::default();
+        for element in [first].into_iter().chain(self.reader.take_parsed()) {
+            if element.name == "error" {
+                self.error = reason(&element);
+            } else if let Some(reply) = reply_to_ping(&element) {
+                self.replies.0.lock().push_str(&reply);
+            } else {
+                batch.push(element)?;
             }
-            if memmem::find(&self.bytes[self.consumed..], b"</stream:stream>").is_some() {
-                return Ok(None);
-            }
-            self.read().await?;
         }
+        Ok(Some(batch))
     }
 
     /// Refuses further input, as a closed socket does. Returns the messages that TCP has accepted.
     pub(crate) async fn take_unread(&mut self) -> Vec<Message> {
         // This fails only if the connection has already ended.
-        let _ = SockRef::from(self.reader.as_ref()).shutdown(std::net::Shutdown::Read);
+        let _ = SockRef::from(self.reader.socket().as_ref()).shutdown(std::net::Shutdown::Read);
         let mut unread = Vec::new();
         while let Ok(Some(batch)) = self.read_batch().await {
             unread.extend(batch.messages);
         }
         unread
-    }
-
-    /// What follows the last stanza, such as a stream error.
-    pub(crate) fn rest(&self) -> String {
-        String::from_utf8_lossy(&self.bytes[self.consumed..]).into_owned()
-    }
-
-    fn whole_stanzas(&mut self) -> Result<Batch> {
-        let mut batch = Batch::default();
-        while let rest = &self.bytes[self.consumed..]
-            && let Some(length) = stanza_length(rest)
-        {
-            let stanza = str::from_utf8(&rest[..length])?.trim_start();
-            self.consumed += length;
-            match reply_to_ping(stanza) {
-                Some(reply) => self.replies.0.lock().push_str(&reply),
-                None => batch.push(stanza)?,
-            }
-        }
-        Ok(batch)
-    }
-
-    async fn read(&mut self) -> Result<()> {
-        self.bytes.drain(..mem::take(&mut self.consumed));
-        self.bytes.reserve(CHUNK);
-        if self.reader.read_buf(&mut self.bytes).await? == 0 {
-            bail!("the connection ended before the stream did");
-        }
-        Ok(())
     }
 }
 
@@ -170,13 +140,13 @@ impl Replies {
 }
 
 impl Batch {
-    pub(crate) fn push(&mut self, stanza: &str) -> Result<()> {
-        if stanza.starts_with("<iq") {
-            self.iqs.push(stanza.to_owned());
-        } else if stanza.starts_with("<presence") {
-            self.presences.push(stanza.to_owned());
-        } else if !is_session_check(stanza) {
-            let message = Message::read(stanza).with_context(|| format!("what is {stanza}"))?;
+    pub(crate) fn push(&mut self, stanza: Element) -> Result<()> {
+        if stanza.name == "iq" {
+            self.iqs.push(stanza);
+        } else if stanza.name == "presence" {
+            self.presences.push(stanza);
+        } else if !is_session_check(&stanza) {
+            let message = Message::read(&stanza).with_context(|| format!("what is {stanza}"))?;
             self.messages.push(message);
         }
         Ok(())
@@ -184,51 +154,23 @@ impl Batch {
 }
 
 impl Message {
-    fn read(message: &str) -> Option<Self> {
-        let (tag, _) = message.split_once('>')?;
-        let mut numbers = attribute(tag, "id")?.split('.');
+    fn read(message: &Element) -> Option<Self> {
+        let mut numbers = message.attribute("id").split('.');
         Some(Self {
             round: numbers.next()?.parse().ok()?,
             flow: numbers.next()?.parse().ok()?,
             number: numbers.next()?.parse().ok()?,
-            error: (attribute(tag, "type") == Some("error")).then(|| Class::of(message)),
+            error: (message.attribute("type") == "error").then(|| Class::of(&message.to_string())),
         })
     }
 }
 
 /// A client that is online ignores a session check (contract J3).
-fn is_session_check(message: &str) -> bool {
-    ["type", "id"].map(|name| attribute(message, name))
-        == ["groupchat", "switchyard-rejoin"].map(Some)
+fn is_session_check(message: &Element) -> bool {
+    ["type", "id"].map(|name| message.attribute(name)) == ["groupchat", "switchyard-rejoin"]
 }
 
-/// The length of the stanza at the start of `bytes`, if it is complete.
-fn stanza_length(bytes: &[u8]) -> Option<usize> {
-    let end = match bytes.trim_ascii_start().get(..2)? {
-        b"<m" => "</message>",
-        b"<i" => "</iq>",
-        b"<p" => "</presence>",
-        _ => return None,
-    };
-    let tag = memchr::memchr(b'>', bytes)?;
-    match bytes[tag - 1] {
-        b'/' => Some(tag + 1),
-        _ => Some(memmem::find(bytes, end.as_bytes())? + end.len()),
-    }
-}
-
-pub(crate) fn reply_to_ping(stanza: &str) -> Option<String> {
-    if !stanza.starts_with("<iq") || !stanza.contains("urn:xmpp:ping") {
-        return None;
-    }
-    let [id, from, to] = ["id", "to", "from"].map(|it| attribute(stanza, it));
-    Some(format!(
-        "<iq type='result' id='{}' from='{}' to='{}'/>",
-        id?, from?, to?
-    ))
-}
-
-pub(crate) fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = tag.split_once(&format!(" {name}="))?;
-    rest.get(1..)?.split(['\'', '"']).next()
+pub(crate) fn reply_to_ping(stanza: &Element) -> Option<String> {
+    let is_ping = stanza.name == "iq" && stanza.child("ping").is_some();
+    is_ping.then(|| response(stanza, "result", ""))
 }

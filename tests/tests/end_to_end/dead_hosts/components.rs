@@ -6,9 +6,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_listener::tls::provider;
-use switchyard_tests::{
-    Cluster, Component, Listener, Node, SECRET, TIMEOUT, TestCa, authenticate, tls,
-};
+use switchyard_tests::{Cluster, Component, Listener, Node, SECRET, TIMEOUT, TestCa, client, tls};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, StreamOwned};
 
@@ -206,7 +204,7 @@ fn contract_d1_each_stanza_for_a_full_tls_socket_arrives_or_bounces() -> Result<
             let socket = tokio::net::TcpStream::connect(address).await?;
             let connector = TlsConnector::from(Arc::new(config));
             let mut stream = connector.connect("router.example".try_into()?, socket).await?;
-            authenticate(&mut stream, RECEIVER).await?;
+            client::log_in(tokio::io::split(&mut stream), RECEIVER, SECRET).await?;
             let (socket, session) = stream.into_inner();
             anyhow::Ok((socket.into_std()?, session))
         })?;

@@ -253,7 +253,7 @@ impl Accounts {
 
     /// The stream of a component that replies to every ping has ended.
     pub(crate) fn note_end(&self, name: &str, reader: &StanzaReader) {
-        if reader.rest().contains(HUNG) {
+        if reader.error.contains(HUNG) {
             self.note_fault(format!(
                 "{name} is healthy, but was disconnected as hung at {}",
                 self.now()

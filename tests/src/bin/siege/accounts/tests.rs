@@ -1,4 +1,3 @@
-
 use switchyard_tests::NodeFault;
 
 use super::*;

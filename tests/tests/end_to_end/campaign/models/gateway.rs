@@ -106,7 +106,7 @@ impl Run {
         reader: &mut Reader,
         writer: &mut OwnedWriteHalf,
     ) -> Result<Option<Exit>> {
-        let stanzas: Vec<_> = [first].into_iter().chain(reader.parsed.drain(..)).collect();
+        let stanzas: Vec<_> = [first].into_iter().chain(reader.take_parsed()).collect();
         let is_request =
             |stanza: &Element| message_in(stanza).is_some_and(|message| !message.is_reply);
         stanzas

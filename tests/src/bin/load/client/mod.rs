@@ -1,16 +1,19 @@
 //! A minimal component client.
 
+mod login;
+
 use std::net::{SocketAddr, TcpStream as StdStream};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use switchyard_tests::authenticate;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
+
+use self::login::authenticate;
 
 /// A component on a raw socket, so that generating load costs little CPU.
 #[derive(Debug)]
@@ -38,7 +41,7 @@ impl Client {
     /// Connects and authenticates with the fixture's password.
     pub(crate) async fn connect(address: SocketAddr, domain: String) -> Result<Self> {
         let mut stream = connect(address).await?;
-        let registered_in = authenticate(&mut stream, &domain).await?.registered_in;
+        let registered_in = authenticate(&mut stream, &domain).await?;
         Ok(Self {
             domain,
             stream: Stream::Plain(stream),
@@ -55,7 +58,7 @@ impl Client {
         let stream = connect(address).await?;
         let name = ServerName::try_from(HOST)?;
         let mut stream = TlsConnector::from(config).connect(name, stream).await?;
-        let registered_in = authenticate(&mut stream, &domain).await?.registered_in;
+        let registered_in = authenticate(&mut stream, &domain).await?;
         Ok(Self {
             domain,
             stream: Stream::Tls(Box::new(stream)),

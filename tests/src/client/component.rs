@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
+use super::HEADER;
 use crate::os::{Instant, TcpStream, thread};
 use crate::{Element, History, SECRET, StreamReader, TIMEOUT, eventually};
 
@@ -98,10 +99,7 @@ impl Component {
             },
             receiver: ComponentReceiver { stream, received },
         };
-        component.send(&format!(
-            "<stream:stream xmlns='jabber:component:accept' \
-             xmlns:stream='http://etherx.jabber.org/streams' to='{domain}'{attributes}>"
-        ))?;
+        component.send(&format!("{HEADER} to='{domain}'{attributes}>"))?;
         let header = component.receiver.stream.header(TIMEOUT)?;
         Ok(Handshaking { component, header })
     }

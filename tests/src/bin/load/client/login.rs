@@ -1,45 +1,23 @@
-//! The XEP-0114 handshake, and an async login for the load generators, which use raw sockets.
+//! A login that leaves the socket raw, and parses as little as possible.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use memchr::memmem;
-use sha1::{Digest, Sha1};
+use switchyard_tests::client::HEADER;
+use switchyard_tests::{SECRET, handshake};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// An upper bound on the input before the first stanza.
 const MAX_PREAMBLE: usize = 4096;
 
-/// The result of a successful handshake.
-#[derive(Debug)]
-pub struct Authenticated {
-    /// From `<handshake>` sent to `<handshake/>` received: the registration is committed.
-    pub registered_in: Duration,
-    /// Input that followed `<handshake/>`: stanzas that were queued for the component.
-    pub rest: Vec<u8>,
-}
-
-/// The element that proves `secret` on the stream `id`.
-#[must_use]
-pub fn handshake(id: &str, secret: &str) -> String {
-    let digest = Sha1::digest(format!("{id}{secret}"));
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("<handshake>{hex}</handshake>")
-}
-
 /// Authenticates as `domain` with the fixture's password, on a new connection.
-///
-/// # Errors
-///
-/// The connection ended, or the node refused.
-pub async fn authenticate(
+/// Returns the time from `<handshake>` sent to `<handshake/>` received.
+pub(crate) async fn authenticate(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     domain: &str,
-) -> Result<Authenticated> {
-    let header = format!(
-        "<stream:stream xmlns='jabber:component:accept' \
-         xmlns:stream='http://etherx.jabber.org/streams' to='{domain}'>"
-    );
+) -> Result<Duration> {
+    let header = format!("{HEADER} to='{domain}'>");
     stream.write_all(header.as_bytes()).await?;
     let mut bytes = Vec::with_capacity(MAX_PREAMBLE);
     let header = read_tag(stream, b"<stream:stream", &mut bytes).await?;
@@ -48,19 +26,14 @@ pub async fn authenticate(
         .and_then(|(_, rest)| rest.get(1..)?.split(['\'', '"']).next())
         .with_context(|| format!("no id in the stream header {header}"))?;
     let asked = Instant::now();
-    stream
-        .write_all(handshake(id, crate::SECRET).as_bytes())
-        .await?;
+    stream.write_all(handshake(id, SECRET).as_bytes()).await?;
     let response = read_tag(stream, b"<", &mut bytes).await?;
     ensure!(
         response.starts_with("<handshake"),
         "{domain} was refused: {response}{}",
         String::from_utf8_lossy(&bytes)
     );
-    Ok(Authenticated {
-        registered_in: asked.elapsed(),
-        rest: bytes,
-    })
+    Ok(asked.elapsed())
 }
 
 /// Reads the next tag that begins with `start`. The input after it stays in `bytes`.

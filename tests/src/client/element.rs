@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// One XML element as received, with namespaces resolved.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,5 +51,12 @@ impl Element {
             .iter()
             .find(|child| child.namespace == STANZAS && child.name != "text")?;
         Some((&condition.name, error.attribute("type")))
+    }
+}
+
+/// Shows the bytes as received.
+impl fmt::Display for Element {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&String::from_utf8_lossy(&self.raw))
     }
 }
