@@ -33,7 +33,8 @@ fn find_or_build() -> Result<PathBuf> {
             "SWITCHYARD_BIN is no file: {}",
             path.display()
         );
-        return Ok(path);
+        // A connector runs in its own directory.
+        return Ok(std::path::absolute(path)?);
     }
     let own = env::current_exe().context("the test program does not know its own path")?;
     if !own.parent().is_some_and(|dir| dir.ends_with("deps")) {

@@ -3,6 +3,7 @@
 //!
 //! - [`Cluster`] writes the configurations of its [`Node`]s, and starts, kills and restarts them.
 //! - [`Links`] is the network between them, which a test can cut.
+//! - [`Connector`] runs `switchyard connect`.
 //! - [`FaultLog`] injects faults for `siege` and the chaos tests, and records how long they lasted.
 //! - [`SmallDisk`] is a file system that a test can fill, and [`StalledDisk`] makes a disk hang.
 //! - [`client`] has the XEP-0114 client, [`Component`].
@@ -22,6 +23,7 @@ pub mod cli;
 pub mod client;
 mod cluster;
 mod config_text;
+mod connector;
 mod eventually;
 mod faults;
 pub mod foreign;
@@ -52,6 +54,7 @@ pub use client::{
 };
 pub use cluster::Cluster;
 pub use config_text::ConfigText;
+pub use connector::Connector;
 pub use eventually::{TIMEOUT, eventually};
 pub use faults::{FaultLog, Moment, NodeFault};
 pub use foreign::{RemoteBehaviour, RemoteServer, RemoteStream};

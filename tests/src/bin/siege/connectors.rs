@@ -1,15 +1,12 @@
 //! A `switchyard connect` process, and the network between it and the nodes.
 
-use std::ffi::OsString;
-use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
 use socket2::SockRef;
-use switchyard_tests::{Cut, PortBlock, SECRET, switchyard};
+use switchyard_tests::{Cut, PortBlock, switchyard};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -19,47 +16,42 @@ use super::wire::{HUNG, dial, drop_packets, listen, new_source};
 
 pub(crate) struct Connector {
     pub(crate) address: SocketAddr,
-    pub(crate) log: PathBuf,
+    pub(crate) name: String,
     /// The state of the network, by node.
     cuts: Vec<watch::Sender<Option<Cut>>>,
-    process: Child,
-    _ports: PortBlock,
+    pub(crate) process: switchyard_tests::Connector,
 }
 
 impl Connector {
     /// Starts one that prefers node `first`. `more` gives further arguments for its address.
     pub(crate) fn start(
-        log: PathBuf,
+        name: String,
         listeners: &Listeners,
         first: usize,
-        more: impl FnOnce(SocketAddr) -> Vec<OsString>,
+        more: impl FnOnce(SocketAddr) -> Vec<String>,
     ) -> Result<Self> {
-        let secret = log.with_extension("secret");
-        fs::write(&secret, SECRET)?;
         let ports = PortBlock::reserve()?;
         let (address, source) = (ports.address(0), new_source());
         let cuts: Vec<_> = listeners.iter().map(|_| watch::Sender::new(None)).collect();
-        let mut command = Command::new(switchyard()?);
-        command.args(["connect", "--listen", &address.to_string()]);
-        command.arg("--password-file").arg(&secret);
+        let mut relays = Vec::new();
         for node in (0..listeners.len()).map(|it| (first + it) % listeners.len()) {
             let listener = listen()?;
-            command.args(["--node", &listener.local_addr()?.to_string()]);
+            relays.push(listener.local_addr()?);
             tokio::spawn(accept(
                 listener,
                 (source, listeners[node]),
                 cuts[node].subscribe(),
             ));
         }
-        let file = File::create(&log)?;
-        command.args(more(address));
-        let process = command.stdout(file.try_clone()?).stderr(file).spawn()?;
+        let (command, options) = (Command::new(switchyard()?), more(address));
+        let options: Vec<_> = options.iter().map(String::as_str).collect();
+        let mut process = switchyard_tests::Connector::spawn(command, ports, relays, &options)?;
+        process.hide_log();
         Ok(Self {
             address,
-            log,
+            name,
             cuts,
             process,
-            _ports: ports,
         })
     }
 
@@ -84,19 +76,11 @@ impl Connector {
 
     /// The lines of its log about components that a node has disconnected as hung. None of them hangs.
     pub(crate) fn hung_components(&self) -> Vec<String> {
-        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let log = self.process.log();
         let lines = log.lines().filter(|it| it.contains(HUNG));
         lines
             .map(|it| format!("healthy, but disconnected as hung: {it}"))
             .collect()
-    }
-}
-
-impl Drop for Connector {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

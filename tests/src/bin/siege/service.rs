@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::env;
-use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,23 +65,23 @@ impl Service {
         });
         let mut connectors = Vec::new();
         for copy in 0..listeners.len() {
-            let (log, shared) = (dir.join(format!("rooms{copy}.log")), Arc::clone(&shared));
+            let (name, shared) = (format!("rooms{copy}"), Arc::clone(&shared));
             connectors.push(if features.contains(&Feature::Commands) {
                 let (program, listener) = (env::current_exe()?, wire::listen()?);
                 let siege = listener.local_addr()?;
                 tokio::spawn(shared.serve_commands(copy, listener));
-                Connector::start(log, listeners, copy, |own| {
-                    let mut arguments = ["--domain", SERVICE, "--"].map(OsString::from).to_vec();
+                Connector::start(name, listeners, copy, |own| {
+                    let mut arguments = ["--domain", SERVICE, "--"].map(String::from).to_vec();
                     arguments.extend([
-                        program.into(),
+                        program.display().to_string(),
                         "relay".into(),
-                        dir.join("command.lock").into(),
+                        dir.join("command.lock").display().to_string(),
                     ]);
-                    arguments.extend([own, siege].map(|it| it.to_string().into()));
+                    arguments.extend([own, siege].map(|address| address.to_string()));
                     arguments
                 })?
             } else {
-                let connector = Connector::start(log, listeners, copy, |_| Vec::new())?;
+                let connector = Connector::start(name, listeners, copy, |_| Vec::new())?;
                 tokio::spawn(shared.serve_at(copy, connector.address));
                 connector
             });

@@ -82,8 +82,8 @@ impl Stage {
         let _context = runtime.enter();
         let mut connectors = Vec::new();
         for (number, (policy, listeners)) in shared.iter().enumerate() {
-            let log = dir.join(format!("connector{number}-{}.log", policy.name()));
-            connectors.push(Connector::start(log, listeners, number, |_| Vec::new())?);
+            let name = format!("connector{number}-{}", policy.name());
+            connectors.push(Connector::start(name, listeners, number, |_| Vec::new())?);
         }
         let service = Service::start(dir, &for_service, &features, rng)?;
         service.start_users(users_server, connectors[0].address);
@@ -113,8 +113,8 @@ impl Stage {
         for node in self.cluster.iter() {
             fs::write(dir.join(format!("{}.log", node.name())), node.log())?;
         }
-        for Connector { log, .. } in self.all_connectors() {
-            fs::copy(log, dir.join(log.file_name().unwrap_or_default()))?;
+        for Connector { name, process, .. } in self.all_connectors() {
+            fs::write(dir.join(format!("{name}.log")), process.log())?;
         }
         Ok(dir)
     }
