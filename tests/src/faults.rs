@@ -1,4 +1,4 @@
-//! The faults that `siege` and the chaos tests inject into nodes and links, and the log of when they did.
+//! The faults that `siege` injects into nodes and links, and the log of when it did.
 
 use std::ops::RangeInclusive;
 
@@ -117,12 +117,6 @@ impl FaultLog {
             .iter()
             .filter(|(_, it)| it.start() <= period.end() && period.start() <= it.end());
         overlapping.map(|(fault, _)| *fault).collect()
-    }
-
-    /// The faults that have not ended.
-    #[must_use]
-    pub fn current(&self) -> Vec<NodeFault> {
-        self.during(Moment::MAX..=Moment::MAX)
     }
 
     /// All faults so far.

@@ -4,7 +4,7 @@
 //! - [`Cluster`] writes the configurations of its [`Node`]s, and starts, kills and restarts them.
 //! - [`Links`] is the network between them, which a test can cut.
 //! - [`Connector`] runs `switchyard connect`.
-//! - [`FaultLog`] injects faults for `siege` and the chaos tests, and records how long they lasted.
+//! - [`FaultLog`] injects faults for `siege`, and records how long they lasted.
 //! - [`SmallDisk`] is a file system that a test can fill, and [`StalledDisk`] makes a disk hang.
 //! - [`client`] has the XEP-0114 client, [`Component`].
 //! - [`Intruder`] makes peer calls with any certificate and any name.

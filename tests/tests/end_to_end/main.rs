@@ -8,7 +8,6 @@ mod access;
 mod api_access;
 mod back_pressure;
 mod campaign;
-mod chaos;
 mod cli;
 mod component_tls;
 mod conflict;

@@ -5,10 +5,11 @@ use super::faults::Fault;
 use super::features::Feature;
 use super::policy::Policy;
 
-/// Besieges a cluster of three nodes, and accounts for every stanza.
+/// Besieges a cluster, and accounts for every stanza.
 #[derive(Debug, Clone, Parser)]
 pub(crate) struct Siege {
-    /// The faults of each round, in order. By default, the seed shuffles all that its features allow.
+    /// The faults of each round, in order. By default, the seed shuffles all that its features allow,
+    /// except `outage` and `overlap`.
     #[arg(long, value_delimiter = ',')]
     pub(crate) faults: Vec<Fault>,
     /// Features that every seed has.
@@ -24,6 +25,12 @@ pub(crate) struct Siege {
         default_value = "local,sender,recipient,standby"
     )]
     pub(crate) balance: Vec<Policy>,
+    /// Nodes of the cluster.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
+    pub(crate) nodes: u8,
+    /// Also checks the registry and the leases, with saturated links.
+    #[arg(long)]
+    pub(crate) registry: bool,
     /// Rounds of each seed.
     #[arg(long, default_value_t = 5)]
     pub(crate) rounds: u64,

@@ -14,7 +14,7 @@ use super::features::Feature;
 use super::people::{INSTANCES, Population};
 use super::service::end_instance;
 use super::stage::Stage;
-use super::{hang, uplink};
+use super::{hang, overlap, uplink};
 
 /// A fault to inject. Each ends before the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     Kill,
     /// Two nodes die at once, and with them the quorum, and come back.
     Outage,
+    /// Kills, pauses, cuts and splits pile up, on any number of nodes.
+    Overlap,
     /// A node is restarted as service managers do.
     Term,
     /// A node stands still for longer than its lease.
@@ -71,7 +73,7 @@ impl Fault {
             plan.extend(
                 Self::value_variants()
                     .iter()
-                    .filter(|it| **it != Self::Outage),
+                    .filter(|fault| !matches!(fault, Self::Outage | Self::Overlap)),
             );
             plan.extend([Self::Kill, Self::Cut, Self::Stampede]);
             rng.shuffle(&mut plan);
@@ -132,6 +134,7 @@ impl Fault {
                 let what = end_instance(&stage.cluster[node], "awaited", is_drain);
                 format!("{}, {what}", wait(2000..6000))
             })?,
+            Self::Overlap => overlap::inject(stage, &accounts.log, rng)?,
             Self::Ban => service.ban()?,
             Self::Hang => hang::inject(stage, accounts, rng)?,
             Self::Server => uplink::kill_server(stage, rng)?,

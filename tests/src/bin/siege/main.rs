@@ -24,9 +24,11 @@ mod connectors;
 mod faults;
 mod features;
 mod hang;
+mod overlap;
 mod people;
 mod policy;
 mod probes;
+mod registry;
 mod requests;
 mod resumable;
 mod rooms;
@@ -52,6 +54,7 @@ use self::args::Siege;
 use self::faults::Fault;
 use self::features::Feature;
 use self::people::Population;
+use self::registry::RegistryCheck;
 use self::stage::Stage;
 
 /// Longer than any stanza waits for a component that is away.
@@ -90,8 +93,12 @@ fn run_seed(siege: &Siege, seed: u64) -> Result<()> {
     let features = Feature::pick(&mut rng, &siege.with, &siege.without);
     println!("seed {seed}: {features:?}");
     let mut stage = Stage::start(siege, features, &mut rng)?;
+    let mut registry = stage
+        .churn
+        .clone()
+        .map(|listeners| RegistryCheck::new(listeners, &mut rng));
     for round in 1..=siege.rounds {
-        let outcome = run_round(siege, round, &mut stage, &mut rng);
+        let outcome = run_round(siege, round, &mut stage, registry.as_mut(), &mut rng);
         if outcome.is_err() {
             println!("logs kept in {}", stage.keep_logs()?.display());
         }
@@ -102,7 +109,13 @@ fn run_seed(siege: &Siege, seed: u64) -> Result<()> {
 
 /// Runs one round: injects faults under load, then stops the load and waits until every stanza has
 /// an outcome.
-fn run_round(siege: &Siege, round: u64, stage: &mut Stage, rng: &mut Rng) -> Result<String> {
+fn run_round(
+    siege: &Siege,
+    round: u64,
+    stage: &mut Stage,
+    registry: Option<&mut RegistryCheck>,
+    rng: &mut Rng,
+) -> Result<String> {
     let accounts = Arc::new(Accounts::new(round));
     let population = stage
         .runtime
@@ -117,18 +130,11 @@ fn run_round(siege: &Siege, round: u64, stage: &mut Stage, rng: &mut Rng) -> Res
     })?;
     stage.service.begin_round()?;
     thread::sleep(Duration::from_secs(2));
-    for fault in Fault::plan(&siege.faults, &stage.features, rng) {
-        let what = fault.inject(stage, &population, &accounts, rng);
-        let what = what.unwrap_or_else(|error| {
-            accounts.note_fault(format!("{fault:?}: {error:#}"));
-            format!("{fault:?} FAILED: {error:#}")
-        });
-        println!("{:>7} {what}", accounts.now());
-        // Sometimes continue at once, so that the next fault overlaps the recovery.
-        let max_delay = if rng.bool() { 50 } else { 2000 };
-        thread::sleep(Duration::from_millis(rng.u64(..max_delay)));
+    let mut inject = |stage: &mut Stage| inject_faults(siege, stage, &population, &accounts, rng);
+    match registry {
+        Some(registry) => registry.around(stage, &accounts.log, inject)?,
+        None => inject(stage)?,
     }
-    stage.cluster.start_all()?;
     thread::sleep(Duration::from_secs(2));
     population.stop_sending();
     let deadline = Instant::now() + SETTLING;
@@ -165,4 +171,26 @@ fn run_round(siege: &Siege, round: u64, stage: &mut Stage, rng: &mut Rng) -> Res
     let summary = format!("{}; {}", served.unwrap_or_default(), accounts.summary());
     ensure!(faults.is_empty(), "{} violations: {summary}", faults.len());
     Ok(summary)
+}
+
+/// Injects the faults of a round, and waits until all nodes are ready.
+fn inject_faults(
+    siege: &Siege,
+    stage: &mut Stage,
+    population: &Population,
+    accounts: &Accounts,
+    rng: &mut Rng,
+) -> Result<()> {
+    for fault in Fault::plan(&siege.faults, &stage.features, rng) {
+        let what = fault.inject(stage, population, accounts, rng);
+        let what = what.unwrap_or_else(|error| {
+            accounts.note_fault(format!("{fault:?}: {error:#}"));
+            format!("{fault:?} FAILED: {error:#}")
+        });
+        println!("{:>7} {what}", accounts.now());
+        // Sometimes continue at once, so that the next fault overlaps the recovery.
+        let max_delay = if rng.bool() { 50 } else { 2000 };
+        thread::sleep(Duration::from_millis(rng.u64(..max_delay)));
+    }
+    stage.cluster.start_all()
 }

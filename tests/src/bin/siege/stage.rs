@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
@@ -17,8 +18,8 @@ use super::rooms::SERVICE;
 use super::service::Service;
 use super::uplink::UPLINKED;
 
-const NODES: usize = 3;
-const KEYS: &str = "lease = 5000";
+/// A short lease, so that a node is declared dead within seconds.
+pub(crate) const LEASE: Duration = Duration::from_secs(5);
 const SHARED_KEYS: &str = "hold = 5000";
 const PING_TIMEOUT: u64 = 6000;
 /// The smallest that a node accepts.
@@ -28,6 +29,8 @@ pub(crate) struct Stage {
     pub(crate) runtime: Runtime,
     pub(crate) features: Vec<Feature>,
     pub(crate) shared: Vec<(Policy, Listeners)>,
+    /// Only with `--registry`.
+    pub(crate) churn: Option<ChurnListeners>,
     /// One for each policy. Each prefers another node.
     pub(crate) connectors: Vec<Connector>,
     pub(crate) service: Service,
@@ -37,20 +40,42 @@ pub(crate) struct Stage {
     _ports: Vec<PortBlock>,
 }
 
+/// The listeners of the registry check.
+#[derive(Debug, Clone)]
+pub(crate) struct ChurnListeners {
+    pub(crate) plain: Listeners,
+    /// With `conflict_scope = "cluster"`.
+    pub(crate) exclusive: Listeners,
+    /// Also with cluster scope, and with `kick_old`.
+    pub(crate) takeover: Listeners,
+}
+
+impl ChurnListeners {
+    fn add(cluster: &Cluster, reserved: &mut Vec<PortBlock>) -> Result<Self> {
+        let mut add = |keys| add_listeners(cluster, &format!("hold = 2000\n{keys}"), reserved);
+        Ok(Self {
+            plain: add("")?,
+            exclusive: add("conflict_scope = 'cluster'\nhidden_components = true")?,
+            takeover: add("conflict_scope = 'cluster'\nconflict_behaviour = 'kick_old'")?,
+        })
+    }
+}
+
 impl Stage {
     pub(crate) fn start(siege: &Siege, features: Vec<Feature>, rng: &mut Rng) -> Result<Self> {
         let has = |feature| features.contains(&feature);
-        let mut cluster = Cluster::prepare_linked(NODES, KEYS)?;
+        let lease = format!("lease = {}", LEASE.as_millis());
+        let mut cluster = Cluster::prepare_linked(siege.nodes.into(), &lease)?;
         let mut ports = Vec::new();
         let mut shared = Vec::new();
         for policy in &siege.balance {
-            let listeners = add_listeners(&cluster, *policy, SHARED_KEYS, &mut ports)?;
+            let listeners = add_shared_listeners(&cluster, *policy, SHARED_KEYS, &mut ports)?;
             shared.push((*policy, listeners));
         }
         // A small crowd uses only the first policies.
         rng.shuffle(&mut shared);
         let keys = format!("hold = 15000\nrejoin = {}", has(Feature::Rejoin));
-        let for_service = add_listeners(&cluster, Policy::Standby, &keys, &mut ports)?;
+        let for_service = add_shared_listeners(&cluster, Policy::Standby, &keys, &mut ports)?;
         let host = || has(Feature::Uplink).then(|| Host::start("")).transpose();
         let (server, users_server) = (host()?, host()?);
         for node in cluster.iter() {
@@ -77,6 +102,11 @@ impl Stage {
                 node.edit(|text| text + &server.uplink(UPLINKED) + &users.uplink(SERVICE))?;
             }
         }
+        // These come last, so that they get neither pings nor the access rule.
+        let churn = siege
+            .registry
+            .then(|| ChurnListeners::add(&cluster, &mut ports))
+            .transpose()?;
         cluster.start_all()?;
         let (runtime, dir) = (Runtime::new()?, cluster.dir());
         let _context = runtime.enter();
@@ -91,6 +121,7 @@ impl Stage {
             runtime,
             features,
             shared,
+            churn,
             connectors,
             service,
             server,
@@ -121,9 +152,19 @@ impl Stage {
 }
 
 /// Gives every node a shared listener with this policy.
-fn add_listeners(
+fn add_shared_listeners(
     cluster: &Cluster,
     policy: Policy,
+    keys: &str,
+    reserved: &mut Vec<PortBlock>,
+) -> Result<Listeners> {
+    let balance = policy.name();
+    let keys = format!("{keys}\nconflict_behaviour = 'share'\nbalance = '{balance}'");
+    add_listeners(cluster, &keys, reserved)
+}
+
+fn add_listeners(
+    cluster: &Cluster,
     keys: &str,
     reserved: &mut Vec<PortBlock>,
 ) -> Result<Listeners> {
@@ -132,10 +173,9 @@ fn add_listeners(
         let address = ports.address(index);
         let listener = format!(
             "\n[[listen.component]]\nport = {}\nip_address = \"{}\"\npassword = \"{SECRET}\"\n\
-             {keys}\nconflict_behaviour = \"share\"\nbalance = \"{}\"\n",
+             {keys}\n",
             address.port(),
-            address.ip(),
-            policy.name()
+            address.ip()
         );
         node.edit(|text| text + &listener)?;
         Ok(address)

@@ -1,43 +1,40 @@
-//! Injects a random sequence of faults.
+//! Injects random faults into nodes and links without waiting for the earlier ones to end.
 
+use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
-use switchyard_tests::os::thread;
-use switchyard_tests::{Cluster, Cut, NodeFault};
+use switchyard_tests::{Cluster, Cut, FaultLog, NodeFault};
 
-use super::LEASE;
-use super::ledger::Ledger;
+use super::stage::{LEASE, Stage};
 
-/// The faults of one round. They are injected in sequence and may overlap.
-#[derive(Debug)]
-pub(crate) struct Faults {
+const STEPS: usize = 5;
+
+struct Steps {
     rng: Rng,
     paused: Vec<usize>,
 }
 
-const STEPS: usize = 5;
-
-impl Faults {
-    pub(crate) fn new(rng: Rng) -> Self {
-        Self {
-            rng,
-            paused: Vec::new(),
-        }
-    }
-
-    /// Injects the faults, and leaves nodes killed, stopped and cut off.
-    pub(crate) fn run_round(&mut self, cluster: &mut Cluster, ledger: &Ledger) -> Result<()> {
+pub(crate) fn inject(stage: &mut Stage, log: &FaultLog, rng: &mut Rng) -> Result<String> {
+    let mut steps = Steps {
+        rng: rng.fork(),
+        paused: Vec::new(),
+    };
+    let cluster = &mut stage.cluster;
+    let injected = stage.service.disturbed(|| {
         for _ in 0..STEPS {
-            let does = self.step(cluster, ledger)?;
-            let pause = self.pause();
-            eprintln!("{does}, then {pause:?}");
-            thread::sleep(pause);
+            println!("{:>7} {}", log.now(), steps.step(cluster, log)?);
+            thread::sleep(steps.pause());
         }
-        Ok(())
-    }
+        cluster.heal()?;
+        cluster.start_all()
+    });
+    log.end_all();
+    injected.map(|()| format!("of {STEPS} steps"))
+}
 
+impl Steps {
     /// The delay before the next step: usually short, sometimes long enough for a node to be
     /// declared dead.
     fn pause(&mut self) -> Duration {
@@ -47,7 +44,7 @@ impl Faults {
         Duration::from_millis(self.rng.u64(20..1500))
     }
 
-    fn step(&mut self, cluster: &mut Cluster, ledger: &Ledger) -> Result<String> {
+    fn step(&mut self, cluster: &mut Cluster, log: &FaultLog) -> Result<String> {
         let node = self.rng.usize(..cluster.len());
         let other = (node + self.rng.usize(1..cluster.len())) % cluster.len();
         let name = cluster[node].name().to_owned();
@@ -79,7 +76,7 @@ impl Faults {
             }
         };
         for fault in &faults {
-            ledger.faults.inject(cluster, *fault)?;
+            log.inject(cluster, *fault)?;
         }
         Ok(format!("{faults:?}"))
     }

@@ -1,46 +1,27 @@
 //! Connects and disconnects components at random.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, ensure};
 use fastrand::Rng;
-use switchyard_tests::os::{Instant, thread};
-use switchyard_tests::{Cluster, Component, Listener, TIMEOUT};
+use switchyard_tests::{Component, TIMEOUT};
 
-use super::ledger::Ledger;
+use super::connections::{Connections, Key, SUFFIX, is_exclusive};
+use crate::stage::ChurnListeners;
 
 /// A source of component churn. It connects domains on several nodes at once (contract R2), one
 /// exclusive domain (R3), and new domains that get a message from another node right after their
 /// handshake (R7).
 #[derive(Debug)]
-pub(crate) struct Churner {
+pub(super) struct Churner {
     number: usize,
     rng: Rng,
-    nodes: Vec<Addresses>,
-    components: BTreeMap<(String, usize), Connected>,
+    listeners: ChurnListeners,
+    components: BTreeMap<Key, Component>,
     count: u64,
-}
-
-/// The listeners of one node.
-#[derive(Debug, Clone, Copy)]
-struct Addresses {
-    shared: SocketAddr,
-    /// With `conflict_scope = "cluster"`.
-    exclusive: SocketAddr,
-    /// Also with cluster scope, and with `kick_old`.
-    takeover: SocketAddr,
-}
-
-#[derive(Debug)]
-struct Connected {
-    component: Component,
-    /// Its number in the ledger.
-    number: u64,
-    /// How often its node had been killed when it connected.
-    kills: usize,
 }
 
 /// The outcome of a message.
@@ -61,22 +42,12 @@ const SHARED: usize = 3;
 /// The maximum number of its simultaneous components.
 const MAX_COMPONENTS: usize = 12;
 
-/// Whether the name may have only one owner in the cluster.
-pub(crate) fn is_exclusive(domain: &str) -> bool {
-    domain.starts_with("exclusive")
-}
-
 impl Churner {
-    pub(crate) fn new(number: usize, rng: Rng, cluster: &Cluster) -> Self {
-        let addresses = |node: &switchyard_tests::Node| Addresses {
-            shared: node.listener(Listener::Disconnect),
-            exclusive: node.listener(Listener::Hidden),
-            takeover: node.listener(Listener::KickOld),
-        };
+    pub(super) fn new(number: usize, rng: Rng, listeners: ChurnListeners) -> Self {
         Self {
             number,
             rng,
-            nodes: cluster.iter().map(addresses).collect(),
+            listeners,
             components: BTreeMap::new(),
             count: 0,
         }
@@ -87,54 +58,66 @@ impl Churner {
     /// # Errors
     ///
     /// On a violation that no fault excuses.
-    pub(crate) fn churn(&mut self, ledger: &Ledger, is_over: &AtomicBool) -> Result<()> {
+    pub(super) fn churn(
+        &mut self,
+        connections: &Connections<'_>,
+        is_over: &AtomicBool,
+    ) -> Result<()> {
+        // These have lasted from the previous round.
+        for key in self.components.keys() {
+            connections.insert(key.clone(), 0);
+        }
         while !is_over.load(Ordering::Relaxed) {
-            let node = self.rng.usize(..self.nodes.len());
+            let node = self.rng.usize(..self.nodes());
             match self.rng.u8(..8) {
                 0..4 => {
                     let which = self.rng.usize(..SHARED);
-                    let domain = format!("shared{}.{which}.example", self.number);
-                    self.toggle(&domain, node, ledger)?;
+                    let domain = format!("shared{}.{which}.{SUFFIX}", self.number);
+                    self.toggle(&domain, node, connections)?;
                 }
                 4..6 => {
-                    let domain = format!("exclusive{}.example", self.number);
-                    self.toggle(&domain, node, ledger)?;
+                    let domain = format!("exclusive{}.{SUFFIX}", self.number);
+                    self.toggle(&domain, node, connections)?;
                 }
-                6 => self.introduce(node, ledger)?,
-                _ => self.leave_one(ledger),
+                6 => self.introduce(node, connections)?,
+                _ => self.leave_one(connections),
             }
             thread::sleep(Duration::from_millis(self.rng.u64(..60)));
         }
         Ok(())
     }
 
-    fn toggle(&mut self, domain: &str, node: usize, ledger: &Ledger) -> Result<()> {
+    fn nodes(&self) -> usize {
+        self.listeners.plain.len()
+    }
+
+    fn toggle(&mut self, domain: &str, node: usize, connections: &Connections<'_>) -> Result<()> {
         let key = (domain.to_owned(), node);
         if self.components.contains_key(&key) {
-            self.leave(&key, ledger);
+            self.leave(&key, connections);
             return Ok(());
         }
-        self.connect(domain, node, ledger).map(drop)
+        self.connect(domain, node, connections).map(drop)
     }
 
     /// Connects a component that is new in the cluster, and greets it from another node.
-    fn introduce(&mut self, node: usize, ledger: &Ledger) -> Result<()> {
+    fn introduce(&mut self, node: usize, connections: &Connections<'_>) -> Result<()> {
         self.count += 1;
-        let domain = format!("new{}.{}.example", self.number, self.count);
-        let other = (node + self.rng.usize(1..self.nodes.len())) % self.nodes.len();
-        let greeter = format!("greeter{}.example", self.number);
+        let domain = format!("new{}.{}.{SUFFIX}", self.number, self.count);
+        let other = (node + self.rng.usize(1..self.nodes())) % self.nodes();
+        let greeter = format!("greeter{}.{SUFFIX}", self.number);
         let key = (greeter.clone(), other);
-        if !self.components.contains_key(&key) && !self.connect(&greeter, other, ledger)? {
+        if !self.components.contains_key(&key) && !self.connect(&greeter, other, connections)? {
             return Ok(());
         }
-        if !self.connect(&domain, node, ledger)? {
+        if !self.connect(&domain, node, connections)? {
             return Ok(());
         }
         let new = (domain, node);
-        let outcome = self.send(&key, &new, GREETING, ledger)?;
+        let outcome = self.send(&key, &new, GREETING, connections)?;
         let unknown = Outcome::Bounced("remote-server-not-found".to_owned());
         ensure!(
-            outcome != unknown || ledger.is_disturbed(node),
+            outcome != unknown || connections.is_disturbed(node),
             "contract R7: {} is connected to node{}, where nothing has happened, and unknown on node{}",
             new.0,
             node + 1,
@@ -144,46 +127,46 @@ impl Churner {
     }
 
     /// Returns false if the node refuses or does not respond.
-    fn connect(&mut self, domain: &str, node: usize, ledger: &Ledger) -> Result<bool> {
+    fn connect(
+        &mut self,
+        domain: &str,
+        node: usize,
+        connections: &Connections<'_>,
+    ) -> Result<bool> {
         if self.components.len() >= MAX_COMPONENTS {
-            self.leave_one(ledger);
+            self.leave_one(connections);
         }
-        let kills = ledger.kills(node);
-        let addresses = self.nodes[node];
+        let exits = connections.exits(node);
         let address = match (is_exclusive(domain), self.rng.bool()) {
-            (false, _) => addresses.shared,
-            (true, false) => addresses.exclusive,
-            (true, true) => addresses.takeover,
+            (false, _) => self.listeners.plain[node],
+            (true, false) => self.listeners.exclusive[node],
+            (true, true) => self.listeners.takeover[node],
         };
         // The node has no quorum, the name is taken, or the node is down.
         let Ok(component) = Component::connect(address, domain) else {
             return Ok(false);
         };
-        let number = ledger.connected(domain, node, kills);
-        let connected = Connected {
-            component,
-            number,
-            kills,
-        };
-        self.components.insert((domain.to_owned(), node), connected);
+        let key = (domain.to_owned(), node);
+        connections.insert(key.clone(), exits);
+        self.components.insert(key, component);
         Ok(true)
     }
 
-    fn leave_one(&mut self, ledger: &Ledger) {
+    fn leave_one(&mut self, connections: &Connections<'_>) {
         let keys: Vec<_> = self.components.keys().cloned().collect();
         if let Some(key) = self.rng.choice(&keys) {
-            self.leave(key, ledger);
+            self.leave(key, connections);
         }
     }
 
-    fn leave(&mut self, key: &(String, usize), ledger: &Ledger) {
-        let Some(mut connected) = self.components.remove(key) else {
+    fn leave(&mut self, key: &Key, connections: &Connections<'_>) {
+        let Some(mut component) = self.components.remove(key) else {
             return;
         };
-        ledger.ends(connected.number);
+        connections.remove(key);
         if self.rng.bool() {
             // Its node may be stopped, so do not wait for a response.
-            let _ = connected.component.send("</stream:stream>");
+            let _ = component.send("</stream:stream>");
         }
     }
 
@@ -191,10 +174,10 @@ impl Churner {
     /// whose streams have ended.
     fn send(
         &mut self,
-        from: &(String, usize),
-        to: &(String, usize),
+        from: &Key,
+        to: &Key,
         timeout: Duration,
-        ledger: &Ledger,
+        connections: &Connections<'_>,
     ) -> Result<Outcome> {
         self.count += 1;
         let id = format!("{}.{}", self.number, self.count);
@@ -203,13 +186,13 @@ impl Churner {
             return Ok(Outcome::Open);
         };
         // A stream that has ended is noticed when it is read.
-        let _ = sender.component.send_message(&to.0, &id);
+        let _ = sender.send_message(&to.0, &id);
         while Instant::now() < deadline {
             for key in [to, from] {
-                let Some(connected) = self.components.get_mut(key) else {
+                let Some(component) = self.components.get_mut(key) else {
                     return Ok(Outcome::Open);
                 };
-                match connected.component.receive_within(MOMENT) {
+                match component.receive_within(MOMENT) {
                     Ok(Some(stanza)) if stanza.attribute("id") == id => {
                         return Ok(match stanza.stanza_error() {
                             None => Outcome::Delivered,
@@ -217,7 +200,7 @@ impl Churner {
                         });
                     }
                     Ok(_) => {}
-                    Err(error) => self.lose(key, error, ledger)?,
+                    Err(error) => self.lose(key, error, connections)?,
                 }
             }
         }
@@ -226,12 +209,11 @@ impl Churner {
 
     /// Handles the end of a stream, which is allowed only if its node was killed or its name is
     /// exclusive.
-    fn lose(&mut self, key: &(String, usize), error: Error, ledger: &Ledger) -> Result<()> {
-        let Some(connected) = self.components.remove(key) else {
-            return Ok(());
-        };
-        ledger.ends(connected.number);
-        if is_exclusive(&key.0) || connected.kills != ledger.kills(key.1) {
+    fn lose(&mut self, key: &Key, error: Error, connections: &Connections<'_>) -> Result<()> {
+        let is_allowed = is_exclusive(&key.0) || connections.has_lost_node(key);
+        connections.remove(key);
+        self.components.remove(key);
+        if is_allowed {
             return Ok(());
         }
         Err(error.context(format!("{key:?} was disconnected")))
@@ -242,19 +224,16 @@ impl Churner {
     /// # Errors
     ///
     /// When a connection has ended unexpectedly, or such a message does not arrive.
-    pub(crate) fn connected(&mut self, ledger: &Ledger) -> Result<Vec<(String, usize)>> {
+    pub(super) fn connected(&mut self, connections: &Connections<'_>) -> Result<Vec<Key>> {
         let keys: Vec<_> = self.components.keys().cloned().collect();
         for key in keys {
-            let Some(connected) = self.components.get(&key) else {
-                continue;
-            };
-            if connected.kills != ledger.kills(key.1) {
-                ledger.ends(connected.number);
+            if connections.has_lost_node(&key) {
+                connections.remove(&key);
                 self.components.remove(&key);
                 continue;
             }
             // The one on the same node is preferred (contract R2).
-            let outcome = self.send(&key, &key, TIMEOUT, ledger)?;
+            let outcome = self.send(&key, &key, TIMEOUT, connections)?;
             let is_gone = !self.components.contains_key(&key);
             ensure!(
                 outcome == Outcome::Delivered || is_gone,
@@ -269,13 +248,16 @@ impl Churner {
     /// # Errors
     ///
     /// When something does not arrive.
-    pub(crate) fn greet(&mut self, ledger: &Ledger) -> Result<()> {
-        let connected = self.connected(ledger)?;
-        let greeter = format!("greeter{}.example", self.number);
-        for node in 0..self.nodes.len() {
+    pub(super) fn greet(&mut self, connections: &Connections<'_>) -> Result<()> {
+        let connected = self.connected(connections)?;
+        let greeter = format!("greeter{}.{SUFFIX}", self.number);
+        for node in 0..self.nodes() {
             let from = (greeter.clone(), node);
             if !self.components.contains_key(&from) {
-                ensure!(self.connect(&greeter, node, ledger)?, "refused on {node}");
+                ensure!(
+                    self.connect(&greeter, node, connections)?,
+                    "refused on {node}"
+                );
             }
             for to in &connected {
                 if connected
@@ -290,7 +272,7 @@ impl Churner {
                 if to.0 == greeter || !self.components.contains_key(to) {
                     continue;
                 }
-                self.greet_one(&from, to, ledger)?;
+                self.greet_one(&from, to, connections)?;
             }
         }
         Ok(())
@@ -298,16 +280,11 @@ impl Churner {
 
     /// Retries on a bounce: a link that was down reconnects after a delay, and stanzas bounce until
     /// then (contract D3).
-    fn greet_one(
-        &mut self,
-        from: &(String, usize),
-        to: &(String, usize),
-        ledger: &Ledger,
-    ) -> Result<()> {
+    fn greet_one(&mut self, from: &Key, to: &Key, connections: &Connections<'_>) -> Result<()> {
         let unreachable = Outcome::Bounced("remote-server-timeout".to_owned());
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let outcome = self.send(from, to, TIMEOUT, ledger)?;
+            let outcome = self.send(from, to, TIMEOUT, connections)?;
             if outcome == Outcome::Delivered || !self.components.contains_key(to) {
                 return Ok(());
             }
