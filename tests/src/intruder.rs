@@ -471,7 +471,10 @@ impl ForgedIdentity {
                 members.undrain(request).await.map(drop)
             }
             "Report" => {
-                let request = api::ReportRequest { header };
+                let request = api::ReportRequest {
+                    header,
+                    known_settings: Vec::new(),
+                };
                 members.report(request).await.map(drop)
             }
             "Open" => {

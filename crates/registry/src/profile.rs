@@ -1,8 +1,10 @@
 //! What a node reports about itself for the cluster status.
 
 use std::fmt;
+use std::sync::Arc;
 
 use hmac::{Hmac, KeyInit, Mac};
+use prost::Message;
 use sha2::{Digest, Sha256};
 
 use crate::NodeSecret;
@@ -100,8 +102,82 @@ impl fmt::Debug for Setting {
     }
 }
 
+/// Whether a digest can stand for `setting`. Those of listeners carry ports, which may differ
+/// between nodes.
+pub(crate) const fn is_shared(setting: &pb::Setting) -> bool {
+    setting.position == 0
+}
+
+/// A profile whose reports take no longer when it has more shared settings.
+#[derive(Clone)]
+pub(crate) struct HashedProfile {
+    pub(crate) source: Arc<dyn Profile>,
+    shared_hash: [u8; 32],
+    of_listeners: Arc<[Setting]>,
+}
+
+impl HashedProfile {
+    pub(crate) fn new(source: Arc<dyn Profile>) -> Self {
+        let (mut hash, mut of_listeners) = (Sha256::new(), Vec::new());
+        for setting in source.settings() {
+            match is_shared(&setting.0) {
+                true => hash.update(setting.0.encode_length_delimited_to_vec()),
+                false => of_listeners.push(setting.clone()),
+            }
+        }
+        Self {
+            source,
+            shared_hash: hash.finalize().into(),
+            of_listeners: of_listeners.into(),
+        }
+    }
+}
+
+/// This node's settings, as the node whose secret is `key` receives them.
+pub(crate) struct KeyedSettings {
+    pub(crate) profile: Option<HashedProfile>,
+    pub(crate) key: NodeSecret,
+}
+
+impl KeyedSettings {
+    /// The digest of the shared settings. It is keyed, because they include secrets.
+    pub(crate) fn digest(&self) -> Option<Vec<u8>> {
+        keyed_digest(&self.key, &self.profile.as_ref()?.shared_hash)
+    }
+
+    pub(crate) fn shared(&self) -> impl Iterator<Item = pb::Setting> {
+        let all = self
+            .profile
+            .iter()
+            .flat_map(|profile| profile.source.settings());
+        all.filter_map(|setting| setting.to_message(&self.key))
+            .filter(is_shared)
+    }
+
+    /// A report with only the settings. It omits the shared ones if their digest is `known`.
+    pub(crate) fn report(&self, known: &[Vec<u8>]) -> pb::ReportResponse {
+        let Some(profile) = &self.profile else {
+            return pb::ReportResponse::default();
+        };
+        let digest = self.digest();
+        let settings = match &digest {
+            Some(digest) if known.contains(digest) => &profile.of_listeners[..],
+            _ => profile.source.settings(),
+        };
+        pb::ReportResponse {
+            settings: settings
+                .iter()
+                .filter_map(|setting| setting.to_message(&self.key))
+                .collect(),
+            settings_digest: digest.unwrap_or_default(),
+            key_check: keyed_digest(&self.key, &[]).unwrap_or_default(),
+            ..pb::ReportResponse::default()
+        }
+    }
+}
+
 /// The HMAC-SHA256 of `value`. `None` if `key` is empty.
-pub(crate) fn keyed_digest(key: &NodeSecret, value: &[u8]) -> Option<Vec<u8>> {
+fn keyed_digest(key: &NodeSecret, value: &[u8]) -> Option<Vec<u8>> {
     let key = Some(key.as_ref()).filter(|key| !key.is_empty())?;
     let digest = Hmac::<Sha256>::new_from_slice(key)
         .ok()?

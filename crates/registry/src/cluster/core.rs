@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
+use crate::profile::HashedProfile;
 use crate::raft::disk::{
     DataDir, LogStore, OpenError, RegistryEnvironment, StateMachine, corrupted, snapshot_error,
 };
@@ -27,7 +28,7 @@ use crate::raft::wire::{ChannelKind, Channels, Network, NodeIdentity, Reachabili
 use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
 use crate::table::CommandBatch;
 use crate::tasks::BackgroundTasks;
-use crate::{ClusterId, NodeId, Profile, UpgradeRequired};
+use crate::{ClusterId, NodeId, UpgradeRequired};
 
 /// Shared handles to Raft, the replica, storage and peer connections. Cheap to clone.
 #[derive(Clone)]
@@ -65,7 +66,7 @@ pub(crate) struct Core {
     /// How often this node has promised to start all leases and holds again.
     pub(crate) lease_restarts: Arc<AtomicU64>,
     /// The application's description of this node. `None` until it is set.
-    pub(crate) profile: watch::Sender<Option<Arc<dyn Profile>>>,
+    pub(crate) profile: watch::Sender<Option<HashedProfile>>,
     /// Set when the local table shows this node as removed, or the leader refuses it permanently.
     pub(crate) was_removed: Arc<AtomicBool>,
     /// Why the node must stop, other than a Raft failure.

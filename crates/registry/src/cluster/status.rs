@@ -11,8 +11,11 @@ use tonic::Code;
 use super::core::Core;
 use crate::NodeId;
 use crate::pb::peer as pb;
-use crate::profile::keyed_digest;
+use crate::profile::KeyedSettings;
 use crate::raft::RaftMember;
+
+/// The settings of 10,000 components exceed the default limit of gRPC.
+const MAX_REPORT_BYTES: usize = 128 << 20;
 
 /// The Raft state of one node. It is read locally, so it is available without a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,29 +63,33 @@ pub(crate) enum MemberReport {
 }
 
 impl Core {
-    /// This node's report. Hidden settings are digests, keyed with the secret of `requester`.
-    pub(crate) fn report(&self, requester: NodeId) -> pb::ReportResponse {
-        let (applied, key) = self.replica.read(|state| {
-            let key = state.table.node(requester).map(|row| row.secret.clone());
-            (state.revision(), key.unwrap_or_default())
-        });
+    /// This node's settings. Hidden ones are digests, keyed with the secret of `requester`.
+    pub(crate) fn settings_for(&self, requester: NodeId) -> KeyedSettings {
+        let key = self
+            .replica
+            .read(|state| Some(state.table.node(requester)?.secret.clone()));
+        KeyedSettings {
+            profile: self.profile.borrow().clone(),
+            key: key.unwrap_or_default(),
+        }
+    }
+
+    /// This node's report, for a `requester` that has the settings with the `known` digests.
+    pub(crate) fn report(&self, requester: NodeId, known: &[Vec<u8>]) -> pb::ReportResponse {
+        let settings = self.settings_for(requester);
         let bare = pb::ReportResponse {
             drained: self.drain.is_drained(),
-            applied,
-            ..pb::ReportResponse::default()
+            applied: self.replica.read(|state| state.revision()),
+            ..settings.report(known)
         };
-        let Some(profile) = self.profile.borrow().clone() else {
+        let Some(profile) = settings.profile else {
             return bare;
         };
         let fault = self.fitness.fault().map(|fault| fault.reason);
         let latency_warning = self.latency_warning.lock().clone();
-        let (settings, findings) = (profile.settings().iter(), profile.findings());
+        let findings = profile.source.findings();
         pb::ReportResponse {
-            version: profile.version().to_owned(),
-            settings: settings
-                .filter_map(|setting| setting.to_message(&key))
-                .collect(),
-            key_check: keyed_digest(&key, &[]).unwrap_or_default(),
+            version: profile.source.version().to_owned(),
             has_fault: fault.is_some(),
             problems: fault.into_iter().chain(findings.problems).collect(),
             warnings: findings
@@ -95,25 +102,35 @@ impl Core {
     }
 
     /// Requests the reports of all members concurrently, including this node. Needs no leader.
-    pub(crate) async fn collect_reports(&self, limit: Duration) -> BTreeMap<u64, MemberReport> {
+    pub(crate) async fn collect_reports(
+        &self,
+        known: &[Vec<u8>],
+        limit: Duration,
+    ) -> BTreeMap<u64, MemberReport> {
         let members = Arc::clone(&self.raft.metrics().borrow().membership_config);
         let reports = members.nodes().map(|(id, member)| async move {
-            let report = timeout(limit, self.fetch_report(*id, member)).await;
+            let report = timeout(limit, self.fetch_report(*id, member, known)).await;
             let late = |_| MemberReport::Missing("request timed out".to_owned());
             (*id, report.unwrap_or_else(late))
         });
         join_all(reports).await.into_iter().collect()
     }
 
-    async fn fetch_report(&self, id: u64, member: &RaftMember) -> MemberReport {
+    async fn fetch_report(&self, id: u64, member: &RaftMember, known: &[Vec<u8>]) -> MemberReport {
         if id == self.id().0 {
-            return MemberReport::Received(self.report(self.id()));
+            return MemberReport::Received(self.report(self.id(), known));
         }
         let address = self.address(id, Some(member)).unwrap_or_default();
-        let header = Some(self.identity.header(id));
+        let request = pb::ReportRequest {
+            header: Some(self.identity.header(id)),
+            known_settings: known.to_vec(),
+        };
         let call = async {
-            let mut client = self.client_named(id, Some(member.name.clone()), &address)?;
-            client.report(pb::ReportRequest { header }).await
+            let client = self.client_named(id, Some(member.name.clone()), &address)?;
+            client
+                .max_decoding_message_size(MAX_REPORT_BYTES)
+                .report(request)
+                .await
         };
         match call.await {
             Ok(report) => MemberReport::Received(report.into_inner()),

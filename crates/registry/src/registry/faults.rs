@@ -41,9 +41,10 @@ impl Registry {
                 self.confirm().await.ok()?;
             }
             let mut otherwise = Some(false);
+            let known = self.core.settings_for(self.node_id()).digest();
             for (id, report) in self
                 .core
-                .collect_reports(self.core.config.timings.election_max)
+                .collect_reports(known.as_slice(), self.core.config.timings.election_max)
                 .await
             {
                 match report {

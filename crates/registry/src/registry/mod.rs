@@ -34,6 +34,7 @@ use crate::leader::{
     rebalance_leadership,
 };
 use crate::pb::cluster::StatusResponse;
+use crate::profile::HashedProfile;
 use crate::raft::RaftMember;
 use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
 use crate::raft::wire::{ChannelKind, ClusterId};
@@ -572,7 +573,9 @@ impl Registry {
 
     /// Sets the source of this node's version, settings and findings in the cluster status.
     pub fn set_profile(&self, profile: Arc<dyn Profile>) {
-        self.core.profile.send_replace(Some(profile));
+        self.core
+            .profile
+            .send_replace(Some(HashedProfile::new(profile)));
     }
 
     /// The number of configuration keys that must match across nodes, but differed a few seconds

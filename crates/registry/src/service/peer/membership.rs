@@ -376,8 +376,11 @@ impl membership_server::Membership for MembershipService {
         request: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::ReportResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        let from = self.gate.member(&caller, request.into_inner().header)?;
-        Ok(Response::new(self.core.report(from)))
+        let request = request.into_inner();
+        let from = self.gate.member(&caller, request.header)?;
+        Ok(Response::new(
+            self.core.report(from, &request.known_settings),
+        ))
     }
 
     async fn progress(

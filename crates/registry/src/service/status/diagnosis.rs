@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::differences::compare;
 use crate::cluster::MemberReport;
 use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
@@ -19,11 +18,6 @@ pub(super) struct Diagnosis<'a> {
 }
 
 impl Diagnosis<'_> {
-    /// Compares the configurations of the nodes.
-    pub(super) fn differences(&self) -> Findings {
-        compare(&self.received().collect::<Vec<_>>())
-    }
-
     /// All problems and warnings, the most severe first.
     pub(super) fn findings(&self, differences: Findings) -> Findings {
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
@@ -51,7 +45,7 @@ impl Diagnosis<'_> {
         Findings { problems, warnings }
     }
 
-    fn received(&self) -> impl Iterator<Item = (&str, &pb::ReportResponse)> {
+    pub(super) fn received(&self) -> impl Iterator<Item = (&str, &pb::ReportResponse)> {
         let nodes = self.status.nodes.iter();
         nodes.filter_map(|node| match self.reports.get(&node.id)? {
             MemberReport::Received(report) => Some((&*node.node, report)),

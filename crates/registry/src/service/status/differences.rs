@@ -8,7 +8,7 @@ use crate::pb::peer as pb;
 use crate::pb::peer::setting::Value;
 
 /// Each node's name and report.
-type Reports<'a> = [(&'a str, &'a pb::ReportResponse)];
+pub(super) type Reports<'a> = [(&'a str, &'a pb::ReportResponse)];
 
 /// The values of one key, each with the nodes that have it.
 type ValueGroups<'a> = Vec<(&'a Value, Vec<&'a str>)>;

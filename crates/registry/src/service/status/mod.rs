@@ -1,6 +1,7 @@
-//! The cluster status (contract A6). This file collects it, `diagnosis` finds problems, and
-//! `differences` compares configurations.
+//! The cluster status (contract A6). This file collects it, `diagnosis` finds problems,
+//! `differences` compares configurations, and `comparison` keeps the result.
 
+mod comparison;
 mod diagnosis;
 mod differences;
 
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
 
+use self::comparison::Comparison;
 use self::diagnosis::Diagnosis;
 use crate::NodeId;
 use crate::cluster::{Core, Leader, MemberReport, ReadCoalescer, not_the_leader};
@@ -36,8 +38,7 @@ struct StatusBuilder {
     /// Supplies the progress while this node leads.
     liveness: LeaseManager,
     lease: OwnLease,
-    /// The configuration differences of the last comparison.
-    differences: Arc<Mutex<Vec<String>>>,
+    comparison: Arc<Mutex<Comparison>>,
 }
 
 /// Maximum wait for the responses of other nodes.
@@ -55,7 +56,7 @@ impl StatusCollector {
             core,
             liveness,
             lease,
-            differences: Arc::default(),
+            comparison: Arc::default(),
         };
         let shared = builder.clone();
         let build = move || {
@@ -68,7 +69,7 @@ impl StatusCollector {
 
     /// The number of configuration keys that differ between nodes.
     pub(crate) fn differences(&self) -> usize {
-        self.builder.differences.lock().len()
+        self.builder.comparison.lock().findings.problems.len()
     }
 
     /// Compares the configurations periodically for the log and the metrics, once this node has a
@@ -101,8 +102,11 @@ impl StatusBuilder {
     async fn describe(&self) -> StatusResponse {
         let core = &self.core;
         let progress = fetch_progress(core, &self.liveness);
+        let mut comparison = self.comparison.lock().clone();
+        let own = core.settings_for(core.id());
+        let known = comparison.known(&own);
         let (progress, reports) =
-            tokio::join!(biased; progress, core.collect_reports(REQUEST_TIMEOUT));
+            tokio::join!(biased; progress, core.collect_reports(&known, REQUEST_TIMEOUT));
         let mut status = self.base_status(progress.unwrap_or_default());
         for node in &mut status.nodes {
             match reports.get(&node.id) {
@@ -122,17 +126,19 @@ impl StatusBuilder {
             reports: &reports,
             is_single_voter: core.config.voters == 1 || core.config.initial_members().len() == 1,
         };
-        let differences = diagnosis.differences();
-        self.log_differences(&differences.problems);
+        comparison.update(&own, &Vec::from_iter(diagnosis.received()));
+        let differences = comparison.findings.clone();
+        let before = std::mem::replace(&mut *self.comparison.lock(), comparison);
+        Self::log_differences(&before.findings.problems, &differences.problems);
         let findings = diagnosis.findings(differences);
         (status.problems, status.warnings) = (findings.problems, findings.warnings);
         status
     }
 
     /// Logs new differences, and when all are resolved.
-    fn log_differences(&self, differences: &[String]) {
-        let before = std::mem::replace(&mut *self.differences.lock(), differences.to_vec());
-        for difference in differences.iter().filter(|it| !before.contains(it)) {
+    fn log_differences(before: &[String], differences: &[String]) {
+        let before = BTreeSet::from_iter(before);
+        for difference in differences.iter().filter(|text| !before.contains(text)) {
             tracing::warn!(
                 event = "config_mismatch",
                 difference,
