@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Parser};
+use clap::{Args, Parser, ValueEnum};
 
 /// The modes other than pairs and room traffic.
 const NOT_ROUTING: [&str; 6] = [
@@ -15,7 +15,7 @@ const NOT_ROUTING: [&str; 6] = [
 pub(crate) struct Load {
     #[command(flatten)]
     pub(crate) mode: Mode,
-    /// Nodes [default: 1; 3 with --uplink, --failover and --growth]
+    /// Nodes [default: 1; 3 with --uplink, --idle, --failover and --growth]
     #[arg(long)]
     pub(crate) nodes: Option<usize>,
     /// Pairs of components, one sending, one receiving, on neighbouring nodes.
@@ -49,14 +49,20 @@ pub(crate) struct Load {
     #[arg(long, value_name = "KEY = VALUE", conflicts_with = "server", conflicts_with_all = NOT_ROUTING)]
     pub(crate) listener_key: Vec<String>,
     /// Kill the gateway and measure how its standby gets the joins, with --gateway.
-    #[arg(long, requires = "gateway", conflicts_with_all = ["room", "server", "json", "rate", "window"], conflicts_with_all = NOT_ROUTING)]
+    #[arg(long, requires = "gateway", conflicts_with_all = ["room", "server", "rate", "window"], conflicts_with_all = NOT_ROUTING)]
     pub(crate) takeover: bool,
     /// Measure pairs through a relay that checks nothing instead of Switchyard.
     #[arg(long, conflicts_with_all = ["Mode", "server", "nodes", "listener_key"])]
     pub(crate) relay: bool,
-    /// Print the result as JSON, with pairs, --room and --gateway.
+    /// Print the result as JSON, with pairs, --room, --gateway and --idle.
     #[arg(long, conflicts_with_all = NOT_ROUTING)]
     pub(crate) json: bool,
+    /// Count the servers' system calls with `perf`, which adds to their CPU time.
+    #[arg(long, requires = "json", conflicts_with_all = ["latency", "takeover", "idle"])]
+    pub(crate) system_calls: bool,
+    /// What each domain of --idle has besides its table.
+    #[arg(long, requires = "idle")]
+    pub(crate) with: Option<IdleConnection>,
     /// Handshakes under way at once, with --connects, --remotes and --growth.
     #[arg(long, default_value_t = 64)]
     pub(crate) parallel: usize,
@@ -131,6 +137,9 @@ pub(crate) struct Mode {
     /// What a table of that many domains costs.
     #[arg(long, value_name = "DOMAINS")]
     pub(crate) growth: Option<usize>,
+    /// Declare that many domains without traffic, and measure the idle nodes, a login and `status`.
+    #[arg(long, value_name = "DOMAINS", conflicts_with_all = ["server", "latency", "listener_key"])]
+    pub(crate) idle: Option<usize>,
     /// Form a cluster of that many nodes: three voters, the others learners.
     #[arg(long, value_name = "NODES")]
     pub(crate) members: Option<usize>,
@@ -144,6 +153,13 @@ pub(crate) struct Mode {
     /// --growth, which needs more connections than one process may have.
     #[arg(long, hide = true, value_name = "ADDRESS,FIRST,COUNT", value_parser = held)]
     pub(crate) hold: Option<Held>,
+}
+
+/// The connection of an idle domain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum IdleConnection {
+    Component,
+    Uplink,
 }
 
 /// The range of components that one child process keeps connected.

@@ -15,6 +15,7 @@
 //! target/release/load --connects 400 --nodes 3 --parallel 1   # registrations one at a time
 //! target/release/load --failover 10000            # a node dies, its components come back at once
 //! target/release/load --growth 100000             # a large table
+//! target/release/load --idle 1000 --with uplink   # what idle domains add to the cost of other work
 //! target/release/load --members 30                # a large cluster
 //! target/release/load --remote                    # to users of another server, by s2s with TLS
 //! target/release/load --remotes 10000             # streams to that many other servers
@@ -32,6 +33,7 @@ mod failover;
 mod fleet;
 mod growth;
 mod holder;
+mod idle;
 mod limits;
 mod members;
 mod pair;
@@ -87,6 +89,8 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
         failover::measure(load, count, runtime)
     } else if let Some(domains) = mode.growth {
         growth::measure(load, domains, runtime)
+    } else if let Some(domains) = mode.idle {
+        idle::measure(load, domains, runtime)
     } else if let Some(nodes) = mode.members {
         members::measure(load, nodes, runtime)
     } else if let Some(joins) = mode.gateway {

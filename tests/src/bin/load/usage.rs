@@ -70,6 +70,30 @@ pub(crate) fn share_of_cpu(processes: &[u32], period: Duration) -> Result<f64> {
     Ok(used.as_secs_f64() / start.elapsed().as_secs_f64() * 100.0)
 }
 
+/// How often the present threads of `processes` have slept, and so were woken.
+pub(crate) fn wake_ups(processes: &[u32]) -> Result<u64> {
+    let mut count = 0;
+    for pid in processes {
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let id = thread?.file_name().to_string_lossy().parse()?;
+            // The thread may have ended.
+            count += status(id, "voluntary_ctxt_switches:").unwrap_or(0);
+        }
+    }
+    Ok(count)
+}
+
+/// The bytes and packets that all processes of this network namespace have sent on loopback.
+pub(crate) fn loopback() -> Result<(u64, u64)> {
+    let table = fs::read_to_string("/proc/net/dev")?;
+    let row = table
+        .lines()
+        .find_map(|row| row.trim_start().strip_prefix("lo:"));
+    let mut fields = row.context("no loopback interface")?.split_whitespace();
+    let (bytes, packets) = fields.next().zip(fields.next()).context("short row")?;
+    Ok((bytes.parse()?, packets.parse()?))
+}
+
 /// The disk space that the files in `directory` use, in KiB.
 pub(crate) fn disk_kib(directory: &Path) -> Result<u64> {
     let mut blocks = 0;

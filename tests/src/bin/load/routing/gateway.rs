@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use memchr::memmem::Finder;
+use serde_json::json;
 use switchyard_tests::{Cluster, PortBlock, SECRET, TIMEOUT, TestCa, eventually, http, switchyard};
 use tokio::runtime::Runtime;
 
 use super::endpoint::{Endpoint, Incoming};
 use super::flow::Pacing;
 use super::report::{Report, Sample};
+use super::system_calls::SystemCalls;
 use super::topology::{Topology, connect, uplink_node};
 use super::workload::{ROOM_SERVICE, Script, occupant};
 use super::{WARM_UP, mock_server};
@@ -143,7 +145,7 @@ fn run(load: &Load, joins: u64, topology: &Topology) -> Result<()> {
         })?;
     }
     if load.takeover {
-        return take_over(topology, joins, [users, service], resident);
+        return take_over(load, topology, joins, [users, service], resident);
     }
     let report = chat(load, joins, topology, [&users, &service])?;
     match load.json {
@@ -185,6 +187,7 @@ fn chat(load: &Load, joins: u64, topology: &Topology, sides: [&Side; 2]) -> Resu
         })
     };
     let before = send_for(WARM_UP)?;
+    let calls = SystemCalls::start(load, &topology.pids)?;
     let after = send_for(Duration::from_secs(load.seconds))?;
     wait_for(returned, sent, sides)?;
     let counts = sides.map(|it| it.received.messages.load(Relaxed));
@@ -192,16 +195,19 @@ fn chat(load: &Load, joins: u64, topology: &Topology, sides: [&Side; 2]) -> Resu
         counts == [sent; 2],
         "{sent} messages were sent, and {counts:?} arrived"
     );
-    Report::between(
+    let mut report = Report::between(
         &before,
         &after,
         load.rate.map_or(Pacing::Window(window), Pacing::Rate),
-    )
+    )?;
+    report.system_calls_per_second = calls.map(SystemCalls::per_second).transpose()?;
+    Ok(report)
 }
 
 /// Kills the service, and waits until its standby has accepted every join. `resident` is the memory
 /// of the first node without joins.
 fn take_over(
+    load: &Load,
     topology: &Topology,
     joins: u64,
     [users, service]: [Side; 2],
@@ -227,6 +233,14 @@ fn take_over(
             .max()
             .unwrap_or(0),
     );
+    if load.json {
+        let (seconds, cpu) = (elapsed.as_secs_f64(), cpu.as_secs_f64());
+        println!(
+            "{}",
+            json!({ "takeover_seconds": seconds, "takeover_cpu_seconds": cpu })
+        );
+        return Ok(());
+    }
     println!(
         "{}: {joins} joins replayed in {elapsed:.2?}, with {cpu:.2?} of CPU time; {charged} MiB charged, \
          a node grew by {recorded} MiB, and by {peak} MiB in the takeover",

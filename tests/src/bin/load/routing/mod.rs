@@ -6,6 +6,7 @@ pub(crate) mod gateway;
 mod mock_server;
 pub(crate) mod relay;
 mod report;
+mod system_calls;
 mod topology;
 mod workload;
 
@@ -17,6 +18,7 @@ use tokio::runtime::Runtime;
 
 use self::flow::{Flow, Pacing};
 use self::report::{Report, Sample};
+use self::system_calls::SystemCalls;
 use self::topology::Topology;
 use self::workload::Workload;
 use super::args::Load;
@@ -54,10 +56,12 @@ fn throughput(load: &Load, workload: &Workload, topology: &Topology) -> Result<R
     flow.wait_for(8 * load.mode.room.unwrap_or(1) as u64)?;
     thread::sleep(WARM_UP);
     let before = Sample::take(topology, || flow.delivered())?;
+    let calls = SystemCalls::start(load, &topology.pids)?;
     thread::sleep(Duration::from_secs(load.seconds));
     let after = Sample::take(topology, || flow.delivered())?;
     let received = flow.finish(workload)?;
     let mut report = Report::between(&before, &after, pacing)?;
+    report.system_calls_per_second = calls.map(SystemCalls::per_second).transpose()?;
     report.per_instance = load.instances.map(|_| received);
     Ok(report)
 }

@@ -15,6 +15,8 @@ use crate::usage::{self, CpuSample};
 pub(super) struct Sample {
     quorum_reads: Option<u64>,
     resident_kib: u64,
+    wake_ups: u64,
+    packets: u64,
     load: CpuSample,
     servers: CpuSample,
     delivered: u64,
@@ -30,6 +32,9 @@ pub(super) struct Report {
     load_percent: f64,
     resident_kib: u64,
     quorum_reads: Option<u64>,
+    wake_ups: u64,
+    packets: u64,
+    pub(super) system_calls_per_second: Option<f64>,
     pub(super) latency: Option<Quantiles>,
     pub(super) per_instance: Option<Vec<u64>>,
 }
@@ -44,6 +49,8 @@ impl Sample {
         Ok(Self {
             quorum_reads,
             resident_kib: usage::memory_kib(&topology.pids)?,
+            wake_ups: usage::wake_ups(&topology.pids)?,
+            packets: usage::loopback()?.1,
             load: CpuSample::take(&[std::process::id()])?,
             servers: CpuSample::take(&topology.pids)?,
             delivered: delivered(),
@@ -73,6 +80,9 @@ impl Report {
                 .quorum_reads
                 .zip(before.quorum_reads)
                 .map(|(after, before)| after - before),
+            wake_ups: after.wake_ups.saturating_sub(before.wake_ups),
+            packets: after.packets - before.packets,
+            system_calls_per_second: None,
             latency: None,
             per_instance: None,
         })
@@ -87,6 +97,9 @@ impl Report {
             "load_cpu_percent": self.load_percent,
             "resident_kib": self.resident_kib,
             "quorum_reads": self.quorum_reads,
+            "system_calls_per_stanza": self.system_calls_per_second.map(|calls| calls / self.rate),
+            "wake_ups_per_stanza": self.wake_ups as f64 / self.stanzas as f64,
+            "packets_per_stanza": self.packets as f64 / self.stanzas as f64,
             "latency_p50_us": self.latency_us(50),
             "latency_p99_us": self.latency_us(99),
             "stanzas_per_instance": self.per_instance,
