@@ -127,6 +127,16 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
+    /// Waits until [`Self::has_several_instances`] has become `wanted`.
+    #[doc(hidden)]
+    fn until_several_instances(
+        &self,
+        _component: &Component,
+        _wanted: bool,
+    ) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Like [`Self::has_other_instance`], for an instance with at least this standing (contract B6).
     #[doc(hidden)]
     fn has_instance_with(&self, _component: &Component, _standing: PingStanding) -> bool {

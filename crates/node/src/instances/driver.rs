@@ -20,6 +20,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::changes::Changed;
 use super::lifecycle::{
     Action, Application, Context, Intent, Lifecycle, QUERY_TIMEOUT, best_standing, millis, name_of,
     restart,
@@ -101,12 +102,19 @@ impl Instances {
     pub(crate) async fn run(self: Arc<Self>, mut losses: UnboundedReceiver<Loss>) {
         let (this, registry) = (&self.0, &self.0.registry);
         let (mut incarnation, mut quorum) = (registry.incarnation(), registry.quorum_lost());
+        let (cluster, table) = (Arc::clone(&this.cluster), registry.table_feed());
+        spawn(async move { cluster.report_changes(table).await });
+        let (mut feed, mut changed) = (this.cluster.locals.by_domain.feed(), None);
         loop {
             let seen = registry.routes().generation();
             while let Ok(loss) = losses.try_recv() {
                 this.update(|it, cx| it.lost(&loss, cx));
             }
-            this.update(Lifecycle::tick);
+            this.update(|lifecycle, cx| match changed.take() {
+                Some(Changed::All) => lifecycle.tick(cx),
+                Some(Changed::Only(domains)) => lifecycle.tick_for(&domains, cx),
+                None => lifecycle.tick_for(&[], cx),
+            });
             let deadline = this.lifecycle.lock().deadline();
             tokio::select! {
                 loss = losses.recv() => match loss {
@@ -115,7 +123,8 @@ impl Instances {
                 },
                 // Routes under `standby` depend on the node's lease.
                 Ok(()) = incarnation.changed() => this.cluster.invalidate(),
-                Ok(()) = quorum.changed() => {}
+                Ok(()) = quorum.changed() => changed = Some(Changed::All),
+                domains = feed.next() => changed = Some(domains),
                 () = registry.routes().changed(seen) => {}
                 () = this.deadline_moved.notified() => {}
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
@@ -321,6 +330,18 @@ impl Registrar for Instances {
         rows.any(|rows| rows.len() > 1)
     }
 
+    async fn until_several_instances(&self, component: &Component, wanted: bool) {
+        let mut watch = self
+            .0
+            .cluster
+            .locals
+            .by_domain
+            .watch(name_of(component).domain);
+        while self.has_several_instances(component) != wanted {
+            watch.rows_changed().await;
+        }
+    }
+
     fn has_instance_with(&self, component: &Component, standing: PingStanding) -> bool {
         let name = name_of(component);
         self.0
@@ -348,11 +369,14 @@ impl Supervision for SupervisedConnection {
 
     fn permitted(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            let routes = self.0.registry.routes();
-            while let seen = routes.generation()
-                && self.permit(false) == Permit::Denied
-            {
-                routes.changed(seen).await;
+            let Self(driver, instance) = self;
+            let mut watch = driver
+                .cluster
+                .locals
+                .by_domain
+                .watch(instance.name.domain.clone());
+            while self.permit(false) == Permit::Denied {
+                watch.changed().await;
             }
         })
     }

@@ -9,6 +9,7 @@ use switchyard_listener::{Delivery, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, Placement, Policy, RegistrationId};
 use tokio::time::Instant;
 
+use super::changes::DomainChanges;
 use super::local_instance::LocalInstance;
 use crate::peer::Destination;
 use crate::process::ShardedMap;
@@ -40,11 +41,15 @@ pub(crate) struct LocalComponents {
     /// The same instances by registration, plus those with a pending takeover, which other nodes
     /// may see first.
     registrations: ShardedMap<RegistrationId, Arc<LocalInstance>>,
+    /// The entries of `registrations`, by connection.
+    connections: ShardedMap<u64, Arc<LocalInstance>>,
     /// Former instances of each domain, until their outboxes are settled.
     leaving: ShardedMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// The instances that are draining, or were drained a moment ago.
     draining: Mutex<Vec<Arc<LocalInstance>>>,
     pub(crate) changes: Signal,
+    /// The same changes, and those of the table and the links.
+    pub(crate) by_domain: DomainChanges,
     next_registration: AtomicU64,
 }
 
@@ -55,10 +60,12 @@ impl LocalComponents {
     /// An empty index for a node that serves `hosts` and numbers its registrations from `first`.
     pub(crate) fn new(hosts: Arc<[Domain]>, first: RegistrationId) -> Self {
         Self {
+            by_domain: DomainChanges::new(Arc::clone(&hosts)),
             hosts,
             names: ShardedMap::default(),
             domains: ShardedMap::default(),
             registrations: ShardedMap::default(),
+            connections: ShardedMap::default(),
             leaving: ShardedMap::default(),
             draining: Mutex::default(),
             changes: Signal::default(),
@@ -85,6 +92,8 @@ impl LocalComponents {
     /// nodes then wait in its outbox.
     pub(crate) fn announce(&self, instance: &Arc<LocalInstance>) {
         instance.identify_outbox();
+        self.connections
+            .insert(instance.connection.0, Arc::clone(instance));
         self.registrations
             .insert(instance.registration, Arc::clone(instance));
     }
@@ -182,6 +191,15 @@ impl LocalComponents {
             .unwrap_or_default()
     }
 
+    /// Like [`Self::all_at`], with the instances that have `name` as their prefix.
+    pub(crate) fn all_named(&self, name: &DomainKey) -> Vec<Arc<LocalInstance>> {
+        let mut instances = self.all_at(name.as_str());
+        if let Some(by_prefix) = self.names.get(&Name::of_prefix(name.clone())) {
+            instances.extend_from_slice(&by_prefix);
+        }
+        instances
+    }
+
     /// The instance at `domain` that has `outbox`.
     pub(crate) fn with_outbox(&self, domain: &str, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
         self.domains
@@ -191,10 +209,10 @@ impl LocalComponents {
             .cloned()
     }
 
-    /// The instance that has `outbox`, at any domain. Takes linear time.
+    /// The instance that has `outbox`, at any domain.
     pub(crate) fn owner_of(&self, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
-        let found = self.registrations.iter().find(|it| it.owns(outbox));
-        found.map(|it| Arc::clone(&it))
+        let found = self.connections.get(&outbox.connection()?)?;
+        Some(Arc::clone(&found))
     }
 
     pub(crate) fn set_draining(&self, instance: &Arc<LocalInstance>, is_draining: bool) {
@@ -273,7 +291,7 @@ impl LocalComponents {
             }
             attach(&self.domains, domain, instance);
         }
-        self.changed();
+        self.changed_at(&instance.name);
     }
 
     /// Removes `instance` from the indexes. Other instances of its name stay.
@@ -281,16 +299,27 @@ impl LocalComponents {
         // First, so that a lookup which finds no instance knows that stanzas may still be returned.
         self.mark_leaving(instance);
         self.registrations.remove(&instance.registration);
+        self.connections
+            .remove_if(&instance.connection.0, |_, listed| {
+                listed.registration == instance.registration
+            });
         detach(&self.names, &instance.name, instance);
         for domain in instance.name.domains(&*self.hosts) {
             detach(&self.domains, &domain, instance);
         }
-        self.changed();
+        self.changed_at(&instance.name);
     }
 
-    /// Invalidates cached routes.
+    /// Invalidates cached routes after a change that concerns only `name`.
+    pub(crate) fn changed_at(&self, name: &Name) {
+        self.changes.raise();
+        self.by_domain.raise(&name.domain, &self.domains_of(name));
+    }
+
+    /// Invalidates cached routes after a change that can concern any domain.
     pub(crate) fn changed(&self) {
         self.changes.raise();
+        self.by_domain.raise_all();
     }
 }
 

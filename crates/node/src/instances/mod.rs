@@ -3,11 +3,12 @@
 //! `Lifecycle` in `lifecycle/` owns each instance's phase and lease, and decides without I/O.
 //! [`Instances`] in `driver.rs` runs it. `InstanceState` owns an instance's open iq requests.
 //! The registry's table decides the roles; [`ClusterView`] joins it with the index of local
-//! instances ([`LocalComponents`]) for other folders to read.
+//! instances ([`LocalComponents`]) for other folders to read, and `changes.rs` tells them when.
 //!
 //! Calls the registry, `topology`, `peer` and `telemetry`, and the router only through
 //! [`InstanceRouter`]. Start at `lifecycle/mod.rs`.
 
+mod changes;
 mod drain;
 mod driver;
 mod instance;
@@ -22,6 +23,7 @@ mod tag;
 mod unanswered;
 mod view;
 
+pub(crate) use changes::Changed;
 pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
 pub(crate) use driver::{InstanceRouter, Instances};
 pub(crate) use instance::{ActiveSet, Requester};

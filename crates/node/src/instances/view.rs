@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
+use switchyard_registry::internal::{TableFeed, TableUpdate};
 use switchyard_registry::{Name, Registration, RegistrationId};
 
 use super::local_components::LocalComponents;
@@ -58,6 +59,30 @@ impl ClusterView {
             () = self.locals.changes.changed(seen.locals) => {}
             () = self.topology.changed(seen.table) => {}
             () = self.topology.link_events().phases.changed(seen.links) => {}
+        }
+    }
+
+    /// Passes the changes of the table and the links to [`LocalComponents::by_domain`], until the
+    /// registry ends.
+    pub(super) async fn report_changes(&self, mut table: TableFeed) {
+        let (changes, links) = (&self.locals.by_domain, &self.topology.link_events().phases);
+        let mut seen = links.count();
+        loop {
+            tokio::select! {
+                biased;
+                () = links.changed(seen) => {
+                    seen = links.count();
+                    changes.raise_all();
+                }
+                update = table.next() => match update {
+                    Some(TableUpdate::Entry(delta)) => changes.raise_rows(&delta),
+                    Some(TableUpdate::Whole(rows)) => {
+                        changes.raise_all();
+                        changes.raise_rows(&rows);
+                    }
+                    None => return,
+                },
+            }
         }
     }
 

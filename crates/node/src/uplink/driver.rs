@@ -17,7 +17,7 @@ use switchyard_listener::{
     ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
 };
 use switchyard_registry::internal::UplinkTopic;
-use switchyard_registry::{Claim, NodeId, Registry};
+use switchyard_registry::{Claim, DomainKey, NodeId, Registry};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -114,8 +114,11 @@ impl UplinkDriver {
         let mut secrets = self.settings.secrets.clone();
         let (mut event, mut is_stopping) = (None, false);
         let mut gaps = GapRecorder::default();
+        let mut domain = cluster
+            .locals
+            .by_domain
+            .watch(DomainKey::prepared(rows.uplink.domain.clone()));
         loop {
-            let seen = cluster.generation();
             incarnation.mark_unchanged();
             quorum.mark_unchanged();
             if self.update_secrets(&mut secrets) {
@@ -161,7 +164,7 @@ impl UplinkDriver {
                 Some(event) = async { resources.task.as_mut()?.events.next().await } => Some(event),
                 event = finish(&mut resources.check) => Some(event),
                 Some(()) = async { sleep_until(machine.deadline()?).map(Some).await } => None,
-                () = cluster.changed(seen) => None,
+                () = domain.changed() => None,
                 Ok(()) = incarnation.changed() => None,
                 Ok(()) = quorum.changed() => None,
             };

@@ -475,8 +475,12 @@ async fn run_replay(
     announcements: Arc<Announcements>,
 ) {
     let domain = &announcements.domain;
+    let mut instances = cx
+        .cluster
+        .locals
+        .by_domain
+        .watch(DomainKey::prepared(domain.clone()));
     loop {
-        let seen = cx.cluster.generation();
         // Looked up for each instance, so that one which the egress has just served is not
         // forgotten.
         announcements.retain(|stream| router.streams(domain).iter().any(|it| it.0 == stream));
@@ -485,7 +489,7 @@ async fn run_replay(
             return cx.table.remove_announcements(&announcements);
         }
         tokio::select! {
-            () = cx.cluster.changed(seen) => {}
+            () = instances.changed() => {}
             () = announcements.changed.notified() => {}
             Some(()) = full.next() => tokio::task::yield_now().await,
         }

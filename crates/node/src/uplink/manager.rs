@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
+use switchyard_registry::Name;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -16,6 +18,7 @@ use super::status::StatusTracker;
 use super::table::Uplink;
 use super::{lease, listed, reset, restart};
 use crate::config::{self, FromFiles};
+use crate::instances::Changed;
 use crate::task::spawn;
 use crate::telemetry::meters::StreamStatus;
 
@@ -29,8 +32,10 @@ pub(crate) struct UplinkManager {
     tasks: TaskTracker,
     stop: Mutex<CancellationToken>,
     handles: Mutex<Vec<DriverHandle>>,
+    /// The trackers of `handles`, by the name of their uplink.
+    trackers: Mutex<HashMap<Name, Arc<StatusTracker>>>,
     /// The domains with `reset_components`.
-    reset_domains: watch::Sender<Vec<Domain>>,
+    reset_domains: watch::Sender<HashSet<Domain>>,
 }
 
 /// A running driver, with its configuration.
@@ -48,7 +53,7 @@ impl UplinkManager {
         router: Arc<impl UplinkRouter>,
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
-        let (reset_domains, watched) = watch::channel(Vec::new());
+        let (reset_domains, watched) = watch::channel(HashSet::default());
         spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
         spawn(reset::watch_outages(cx.clone()));
         spawn(lease::watch_lease(cx.clone()));
@@ -62,6 +67,7 @@ impl UplinkManager {
             tasks: TaskTracker::new(),
             stop: Mutex::default(),
             handles: Mutex::default(),
+            trackers: Mutex::default(),
             reset_domains,
         })
     }
@@ -114,6 +120,9 @@ impl UplinkManager {
 
     fn publish(&self, handles: &[DriverHandle]) {
         let uplinks: Vec<_> = handles.iter().map(|it| Arc::clone(&it.uplink)).collect();
+        let tracker =
+            |handle: &DriverHandle| (handle.uplink.name.clone(), Arc::clone(&handle.tracker));
+        *self.trackers.lock() = handles.iter().map(tracker).collect();
         self.cx.set(&uplinks);
         let resetting = handles
             .iter()
@@ -160,6 +169,26 @@ impl UplinkManager {
             it.tracker.status(server, domain)
         };
         handles.iter().map(status).collect()
+    }
+
+    /// Like [`Self::status`], for the domains that have `changed`.
+    pub(crate) fn status_of(&self, changed: &Changed) -> Vec<StreamStatus> {
+        if *changed == Changed::All {
+            return self.status();
+        }
+        let (groups, trackers) = (self.cx.table.groups_of(changed), self.trackers.lock());
+        let status = |uplink: &Arc<Uplink>| {
+            Some(
+                trackers
+                    .get(&uplink.name)?
+                    .status(&uplink.server, &uplink.domain),
+            )
+        };
+        groups
+            .iter()
+            .flat_map(|(_, group)| &group.all)
+            .filter_map(status)
+            .collect()
     }
 
     /// Hands all uplinks over to other nodes, and waits for that. It takes a few seconds at most.

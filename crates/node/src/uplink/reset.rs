@@ -4,17 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_registry::internal::UplinkRecord;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::context::{UplinkContext, UplinkRouter};
 use super::machine::Epoch;
 use super::rows;
 use super::table::{Uplink, UplinkGroup};
+use crate::instances::Changed;
 use crate::peer::ConnectionRef;
 
 const GAP_TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
@@ -27,21 +27,13 @@ const OUTAGE_TEXT: &str =
 pub(super) async fn watch_gaps(
     cx: UplinkContext,
     router: Arc<impl UplinkRouter>,
-    mut domains: watch::Receiver<Vec<Domain>>,
+    mut domains: watch::Receiver<HashSet<Domain>>,
 ) {
-    let routes = cx.registry.routes();
-    let mut watched = HashMap::default();
+    let mut feed = cx.cluster.locals.by_domain.feed();
+    let mut watched = HashMap::<Domain, _>::default();
     loop {
-        let seen = routes.generation();
-        for (domain, gaps) in &mut watched {
-            if GapDetector::observe(gaps, open_epochs(&cx, domain), Instant::now()) {
-                for outbox in router.streams(domain).into_iter().filter_map(|it| it.1) {
-                    outbox.reset(GAP_TEXT);
-                }
-            }
-        }
-        tokio::select! {
-            () = routes.changed(seen), if !watched.is_empty() => {}
+        let changed = tokio::select! {
+            changed = feed.next() => changed,
             changed = domains.changed() => {
                 if changed.is_err() {
                     return;
@@ -51,6 +43,20 @@ pub(super) async fn watch_gaps(
                 for domain in domains.iter() {
                     let hold = cx.table.group_of(domain).map(|it| it.hold()).unwrap_or_default();
                     watched.entry(domain.clone()).or_insert_with(|| GapDetector::new(Instant::now(), hold));
+                }
+                Changed::All
+            }
+        };
+        for (domain, _) in cx.table.groups_of(&changed) {
+            if let Some(gaps) = watched.get_mut(&domain)
+                && gaps.observe(open_epochs(&cx, &domain), Instant::now())
+            {
+                for outbox in router
+                    .streams(&domain)
+                    .into_iter()
+                    .filter_map(|(_, outbox)| outbox)
+                {
+                    outbox.reset(GAP_TEXT);
                 }
             }
         }
@@ -104,17 +110,12 @@ impl<T: PartialEq> GapDetector<T> {
 /// Tracks which domains have an open uplink, and resets components whose required one is down.
 /// Never returns.
 pub(super) async fn watch_outages(cx: UplinkContext) {
-    let cluster = &cx.cluster;
-    let mut incarnation = cx.registry.incarnation();
+    let mut feed = cx.cluster.locals.by_domain.feed();
     loop {
-        let (seen, now) = (cluster.generation(), Instant::now());
-        incarnation.mark_unchanged();
-        let groups = cx.table.groups();
-        let next = groups.iter().filter_map(|it| enforce(&cx, it, now)).min();
-        tokio::select! {
-            () = cluster.changed(seen) => {}
-            Ok(()) = incarnation.changed() => {}
-            Some(()) = async { sleep_until(next?).map(Some).await } => {}
+        for (domain, group) in cx.table.groups_of(&feed.next().await) {
+            if let Some(deadline) = enforce(&cx, &group, Instant::now()) {
+                feed.remind(&domain, deadline);
+            }
         }
     }
 }

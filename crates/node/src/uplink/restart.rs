@@ -3,17 +3,16 @@
 //!
 //! Every node follows all commands of a domain, since one can move to any node.
 
-use futures::FutureExt;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::internal::{InstanceRow, NodeView, UplinkRecord, UplinkTopic};
 use switchyard_registry::{DomainKey, Name, Policy, TokenDigest};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::context::{UplinkContext, UplinkState};
 use super::loss::{LossTracker, Observation};
 use super::rows;
 use super::table::Uplink;
-use crate::instances::lease_name;
+use crate::instances::{Changed, lease_name};
 
 const TEXT: &str = "The command started while the uplink was losing stanzas, so it starts again";
 
@@ -21,25 +20,32 @@ type Tracker = LossTracker<TokenDigest>;
 
 /// Never returns.
 pub(super) async fn watch_losses(cx: UplinkContext) {
-    let mut incarnation = cx.registry.incarnation();
+    let mut feed = cx.cluster.locals.by_domain.feed();
     let mut trackers = HashMap::<Name, Tracker>::default();
     loop {
-        let (seen, mut deadline) = (cx.cluster.generation(), None);
-        // Without a lease, the table may be out of date.
-        if incarnation.borrow_and_update().is_some() {
-            let (groups, mut former) = (cx.table.groups(), std::mem::take(&mut trackers));
-            for uplink in groups.iter().flat_map(|it| &it.all) {
-                let tracker = update(&cx, uplink, former.remove(&uplink.name));
-                restart(&cx, uplink, tracker.due());
-                trackers.insert(uplink.name.clone(), tracker);
+        let changed = feed.next().await;
+        // Without a lease, the table may be out of date. Its return concerns all domains.
+        if cx.registry.incarnation().borrow().is_none() {
+            continue;
+        }
+        let mut updated = Vec::new();
+        for uplink in cx
+            .table
+            .groups_of(&changed)
+            .iter()
+            .flat_map(|(_, group)| &group.all)
+        {
+            let tracker = update(&cx, uplink, trackers.remove(&uplink.name));
+            restart(&cx, uplink, tracker.due());
+            if let Some(deadline) = tracker.deadline() {
+                feed.remind(&uplink.domain, deadline);
             }
-            deadline = trackers.values().filter_map(Tracker::deadline).min();
+            updated.push((uplink.name.clone(), tracker));
         }
-        tokio::select! {
-            () = cx.cluster.changed(seen) => {}
-            Ok(()) = incarnation.changed() => {}
-            Some(()) = async { sleep_until(deadline?).map(Some).await } => {}
+        if changed == Changed::All {
+            trackers.clear();
         }
+        trackers.extend(updated);
     }
 }
 

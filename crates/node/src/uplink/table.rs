@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::announcements::Announcements;
 use crate::config;
+use crate::instances::Changed;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
 use crate::process::ShardedMap;
 use crate::stanzas::stanzas_in;
@@ -221,6 +222,21 @@ impl Uplinks {
 
     pub(crate) fn groups(&self) -> Vec<Arc<UplinkGroup>> {
         self.groups.load().values().cloned().collect()
+    }
+
+    /// The groups of the domains that have `changed`.
+    pub(super) fn groups_of(&self, changed: &Changed) -> Vec<(Domain, Arc<UplinkGroup>)> {
+        let groups = self.groups.load();
+        let owned =
+            |(domain, group): (&Domain, &Arc<UplinkGroup>)| (domain.clone(), Arc::clone(group));
+        match changed {
+            Changed::All => groups.iter().map(owned).collect(),
+            Changed::Only(domains) => domains
+                .iter()
+                .filter_map(|domain| groups.get_key_value(domain.as_str()))
+                .map(owned)
+                .collect(),
+        }
     }
 
     /// True the first time that `server` is seen to send one domain's stanzas on another's

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use super::command::Name;
 use super::rows::ServedHosts;
-use crate::{Incarnation, InstanceRecord, InstanceRole, NodeId, Registration, RegistrationId};
+use crate::{
+    DomainKey, Incarnation, InstanceRecord, InstanceRole, NodeId, Registration, RegistrationId,
+};
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +86,12 @@ pub enum IncarnationEnd {
 }
 
 impl FullRow {
+    /// The domains at which it is reached (contract R4).
+    #[must_use]
+    pub fn domains(&self) -> Vec<DomainKey> {
+        self.registration.name.domains(&*self.hosts)
+    }
+
     /// See [`Name::same_names`].
     fn same_names(&self) -> impl Iterator<Item = Name> {
         self.registration.name.clone().same_names(&*self.hosts)

@@ -25,6 +25,7 @@ use crate::admin::verdict::proto::ConfiguredDomains;
 use crate::admin::verdict::proto::symptoms_server::SymptomsServer;
 use crate::admin::verdict::{DomainState, Fault, Requirement, assess};
 use crate::config::NodeConfig;
+use crate::instances::Changed;
 use crate::router::Switch;
 use crate::telemetry::meters::OpenFault;
 use crate::telemetry::metrics::Scrape;
@@ -71,6 +72,8 @@ impl DomainMonitor {
         }
         (self.switch.meters().events()).count_takeovers_of(configured.keys().cloned());
         self.exchange.observer.configure(file);
+        drop(configured);
+        self.count_reconnects(&Changed::All);
     }
 
     /// The gRPC service that other nodes' monitors call.
@@ -96,21 +99,25 @@ impl DomainMonitor {
 
     /// Counts reconnects. Never returns.
     pub(crate) async fn run(self: Arc<Self>) -> Infallible {
-        let routes = self.switch.registry().routes();
+        let mut feed = self.switch.locals().by_domain.feed();
         loop {
-            let (seen, began) = (routes.generation(), Instant::now());
-            self.count_reconnects();
-            // Limits this task to 5 % of a core, however many domains there are.
+            let (changed, began) = (feed.next().await, Instant::now());
+            self.count_reconnects(&changed);
+            // Limits this task to 5 % of a core, however many domains change.
             sleep(began.elapsed() * 20).await;
-            routes.changed(seen).await;
         }
     }
 
-    fn count_reconnects(&self) {
-        let routes = self.switch.registry().routes();
+    fn count_reconnects(&self, changed: &Changed) {
+        let (routes, mut configured) = (self.switch.registry().routes(), self.configured.lock());
         let id = |row: &Registration| (row.incarnation, row.id);
-        for (domain, counters) in self.configured.lock().iter_mut() {
-            let Ok(domain) = Domain::prepare(domain) else {
+        let names: Vec<String> = match changed {
+            Changed::All => configured.keys().cloned().collect(),
+            Changed::Only(names) => names.iter().map(ToString::to_string).collect(),
+        };
+        for name in names {
+            let (Some(counters), Ok(domain)) = (configured.get_mut(&name), Domain::prepare(&name))
+            else {
                 continue;
             };
             let rows = routes

@@ -1,6 +1,6 @@
 //! Finds the symptoms that only this node can see.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::{self, HashMap};
 use switchyard_listener::internal::{CommandProgress, PingStanding};
-use switchyard_registry::RegistrationId;
+use switchyard_registry::{DomainKey, RegistrationId};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::report::NodeReport;
 use crate::admin::traffic::slow_reason;
@@ -18,7 +18,7 @@ use crate::admin::verdict::machine_at;
 use crate::admin::verdict::proto::{
     CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkSymptom,
 };
-use crate::instances::LocalInstance;
+use crate::instances::{Changed, LocalInstance};
 use crate::router::Switch;
 use crate::uplink::UplinkManager;
 
@@ -92,28 +92,52 @@ impl Observer {
         drop(reports.wait_for(|report| report.version != seen).await);
     }
 
-    /// Looks periodically, and after each change of the routes.
+    /// Looks at all domains periodically, and at those that have changed at once and soon after.
     pub(super) async fn run(&self) -> Infallible {
-        let cluster = &self.switch.dispatcher.cluster;
-        let mut has_changed = false;
+        let mut feed = self.switch.locals().by_domain.feed();
+        let mut all_due = Instant::now();
+        // The domains that have just changed, or whose command is starting.
+        let mut busy = None;
         loop {
-            let (seen, began) = (cluster.generation(), Instant::now());
-            let is_busy = self.look() || has_changed;
+            let soon = busy.as_ref().map(|_| Instant::now() + SHORT_INTERVAL);
+            let changed = timeout_at(soon.unwrap_or(all_due).min(all_due), feed.next())
+                .await
+                .ok();
+            let began = Instant::now();
+            let scope = busy
+                .into_iter()
+                .chain(changed.clone())
+                .reduce(Changed::union);
+            let scope = scope.filter(|_| began < all_due).unwrap_or(Changed::All);
+            let starting = self.look_at(&scope);
+            if scope == Changed::All {
+                all_due = began + INTERVAL;
+            }
+            let starting = (!starting.is_empty()).then_some(Changed::Only(starting));
+            busy = changed.into_iter().chain(starting).reduce(Changed::union);
             // Limits this task to 5 % of a core, however many instances there are.
             sleep((began.elapsed() * 20).clamp(MIN_PAUSE, INTERVAL)).await;
-            let interval = if is_busy { SHORT_INTERVAL } else { INTERVAL };
-            has_changed = timeout(interval, cluster.changed(seen)).await.is_ok();
         }
     }
 
-    /// Updates the report. True if a command is starting.
-    pub(super) fn look(&self) -> bool {
+    /// Updates the report.
+    pub(super) fn look(&self) {
+        self.look_at(&Changed::All);
+    }
+
+    /// Updates the report about `scope`. Returns the names in it whose command is starting.
+    fn look_at(&self, scope: &Changed) -> BTreeSet<DomainKey> {
         // The lock also keeps an older result from replacing a newer one.
         let mut memory = self.memory.lock();
-        let mut symptoms = self.instance_symptoms(&mut memory);
+        let instances = self.instances(scope);
+        let mut symptoms = self.instance_symptoms(&instances, &mut memory);
+        self.add_uplink_symptoms(scope, &mut symptoms);
         self.add_domain_symptoms(&mut symptoms);
-        let is_starting = |copy: &InstanceSymptoms| copy.command() == CommandState::Starting;
-        let is_busy = symptoms.instances.values().any(is_starting);
+        let starting = instances.iter().filter_map(|instance| {
+            let command = symptoms.instances.get(&instance.registration.0)?.command();
+            (command == CommandState::Starting).then(|| instance.name.domain.clone())
+        });
+        let starting = starting.collect();
         self.report.send_if_modified(|report| {
             let has_changed = report.symptoms.as_deref() != Some(&symptoms);
             if has_changed {
@@ -122,18 +146,29 @@ impl Observer {
             }
             has_changed
         });
-        is_busy
+        starting
     }
 
     /// The IP address of every instance, by registration id.
     pub(super) fn machines(&self) -> BTreeMap<u64, String> {
         let entry = |instance: Arc<LocalInstance>| (instance.registration.0, machine_of(&instance));
-        self.instances().map(entry).collect()
+        self.instances(&Changed::All)
+            .into_iter()
+            .map(entry)
+            .collect()
     }
 
-    fn instances(&self) -> impl Iterator<Item = Arc<LocalInstance>> {
-        let all = self.switch.locals().all().into_iter();
-        all.filter(|instance| instance.name.domain.is_domain())
+    fn instances(&self, scope: &Changed) -> Vec<Arc<LocalInstance>> {
+        let locals = self.switch.locals();
+        let mut instances = match scope {
+            Changed::All => locals.all(),
+            Changed::Only(names) => names
+                .iter()
+                .flat_map(|name| locals.all_named(name))
+                .collect(),
+        };
+        instances.retain(|instance| instance.name.domain.is_domain());
+        instances
     }
 
     pub(super) fn command_state(&self, instance: &LocalInstance) -> CommandState {
@@ -160,18 +195,24 @@ impl Observer {
         }
     }
 
-    fn instance_symptoms(&self, memory: &mut Memory) -> NodeSymptoms {
+    fn instance_symptoms(
+        &self,
+        instances: &[Arc<LocalInstance>],
+        memory: &mut Memory,
+    ) -> NodeSymptoms {
         let (slow, now) = (self.switch.meters().slow_connections(), Instant::now());
         let slow = slow.iter().map(|(meter, rate)| (Arc::as_ptr(meter), *rate));
-        let (slow, earlier): (HashMap<_, _>, _) =
-            (slow.collect(), std::mem::take(&mut memory.quiet));
+        let slow: HashMap<_, _> = slow.collect();
+        memory
+            .quiet
+            .retain(|id, _| self.switch.locals().by_registration(*id).is_some());
         memory.instances.retain(|_, (_, seen)| now - *seen < LINGER);
-        for instance in self.instances() {
+        for instance in instances {
             let (id, meter) = (instance.registration, instance.outbox.meter());
             if instance.token.is_some() {
                 memory.newest_resumable = memory.newest_resumable.max(id.0);
             }
-            let quiet = Quiet::of(&instance, earlier.get(&id).copied(), now);
+            let quiet = Quiet::of(instance, memory.quiet.remove(&id), now);
             memory.quiet.extend(quiet.map(|quiet| (id, quiet)));
             let is_ignoring = |quiet: Quiet| {
                 now - quiet.since >= MAX_WAIT && meter.stanzas_out() > quiet.stanzas_out
@@ -184,13 +225,13 @@ impl Observer {
             };
             let mut symptoms = InstanceSymptoms {
                 machine: String::new(),
-                command: self.command_state(&instance).into(),
+                command: self.command_state(instance).into(),
                 responsiveness: responsiveness.into(),
                 unfit: meter.unfitness(),
                 slow: slow.get(&Arc::as_ptr(meter)).copied().map(slow_reason),
             };
             if symptoms != InstanceSymptoms::default() {
-                symptoms.machine = machine_of(&instance);
+                symptoms.machine = machine_of(instance);
                 memory.instances.insert(id.0, (symptoms, now));
             } else {
                 memory.instances.remove(&id.0);
@@ -206,8 +247,14 @@ impl Observer {
         }
     }
 
-    fn add_domain_symptoms(&self, symptoms: &mut NodeSymptoms) {
-        for stream in self.uplinks.status() {
+    /// The domains outside `scope` keep those of the last report.
+    fn add_uplink_symptoms(&self, scope: &Changed, symptoms: &mut NodeSymptoms) {
+        for (domain, earlier) in &self.report().symptoms.unwrap_or_default().domains {
+            if !earlier.uplinks.is_empty() && !scope.contains(domain) {
+                symptoms.of(domain).uplinks.clone_from(&earlier.uplinks);
+            }
+        }
+        for stream in self.uplinks.status_of(scope) {
             let failure = stream.failure.as_deref();
             let symptom = UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure);
             if symptom.is_fault() {
@@ -215,6 +262,9 @@ impl Observer {
                 symptoms.of(&domain).uplinks.insert(server, symptom);
             }
         }
+    }
+
+    fn add_domain_symptoms(&self, symptoms: &mut NodeSymptoms) {
         for report in self.switch.meters().unfit_connectors() {
             let connectors = &mut symptoms.of(report.domain.as_str()).connectors;
             connectors.push(InstanceSymptoms {

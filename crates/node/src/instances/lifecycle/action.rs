@@ -74,7 +74,9 @@ pub(crate) enum NodeHealth {
 pub(super) enum Wait {
     /// An event that names it.
     Event,
-    /// Also a change of the table, or this time.
+    /// Also a change of the rows of its domain, or of the nodes.
+    Rows,
+    /// Also any change of the table, or this time.
     Table(Option<Instant>),
     /// Nothing: it can be forgotten.
     Done,

@@ -31,7 +31,7 @@ use switchyard_listener::{
     Admission, CloseReason, ConnectionId, Permit, RegisterError, Suspension,
 };
 use switchyard_registry::{
-    ConnectionKey, Hold, Loss, Name, Policy, RegistrationError, RegistrationId,
+    ConnectionKey, DomainKey, Hold, Loss, Name, Policy, RegistrationError, RegistrationId,
 };
 use tokio::time::Instant;
 
@@ -51,8 +51,10 @@ pub(super) use silence::{QUERY_TIMEOUT, best_standing};
 #[derive(Default)]
 pub(super) struct Lifecycle {
     entries: BTreeMap<ConnectionId, Entry>,
-    /// The entries that [`Self::tick`] can advance.
+    /// The entries with [`Wait::Table`].
     watched: BTreeSet<ConnectionId>,
+    /// The entries with [`Wait::Rows`].
+    settled: BTreeSet<ConnectionId>,
     deadline: Option<Instant>,
     actions: Vec<Action>,
     damper: KickDamper,
@@ -184,7 +186,11 @@ impl Lifecycle {
     pub(super) fn lost(&mut self, loss: &Loss, cx: Context<'_>) {
         let (id, is_own) = (loss.registration, loss.node == cx.table.node);
         if !loss.name.domain.is_domain() {
-            let mut watched = self.watched.iter().copied().filter(|_| is_own);
+            let mut watched = self
+                .watched
+                .union(&self.settled)
+                .copied()
+                .filter(|_| is_own);
             let lease = |it| self.entries.get(&it)?.lease.as_ref();
             if let Some(holder) = watched.find(|it| lease(*it).is_some_and(|it| it.has_row(id))) {
                 self.registered(holder, id, Err(RegistrationError::Taken), cx);
@@ -224,6 +230,22 @@ impl Lifecycle {
 
     /// Call it when the table or the quorum has changed, and at [`Self::deadline`].
     pub(super) fn tick(&mut self, cx: Context<'_>) {
+        self.watched.append(&mut self.settled);
+        self.tick_for(&[], cx);
+    }
+
+    /// Like [`Self::tick`], if only the time and the rows of `domains` have changed.
+    pub(super) fn tick_for<'a>(
+        &mut self,
+        domains: impl IntoIterator<Item = &'a DomainKey>,
+        cx: Context<'_>,
+    ) {
+        for instance in domains
+            .into_iter()
+            .flat_map(|domain| cx.locals.all_named(domain))
+        {
+            self.watched.extend(self.settled.take(&instance.connection));
+        }
         self.deadline = None;
         for connection in self.watched.clone() {
             self.advance(connection, cx);
@@ -279,6 +301,7 @@ impl Lifecycle {
     /// Does all that `connection` can do at the moment.
     fn advance(&mut self, connection: ConnectionId, cx: Context<'_>) {
         self.watched.remove(&connection);
+        self.settled.remove(&connection);
         let Some(mut entry) = self.entries.remove(&connection) else {
             return;
         };
@@ -296,6 +319,8 @@ impl Lifecycle {
         if let Wait::Table(deadline) = wait {
             self.watched.insert(connection);
             self.deadline = earliest(self.deadline, deadline);
+        } else if matches!(wait, Wait::Rows) {
+            self.settled.insert(connection);
         }
         if !matches!(wait, Wait::Done) {
             self.entries.insert(connection, entry);
@@ -392,6 +417,7 @@ impl Lifecycle {
             Phase::Ended(_) => return self.advance(connection, cx),
         };
 
+        self.watched.extend(self.settled.take(&connection));
         cx.locals.remove(&instance);
         let hold = match ending {
             // The table does not await a draining row.

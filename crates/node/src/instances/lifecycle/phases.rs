@@ -106,9 +106,10 @@ impl Connected {
             }
             instance.outbox.close(CloseReason::Disconnected);
         }
-        match has_lease || wake.is_some() {
-            true => Wait::Table(wake),
-            false => Wait::Event,
+        match wake {
+            Some(_) => Wait::Table(wake),
+            None if has_lease => Wait::Rows,
+            None => Wait::Event,
         }
     }
 }

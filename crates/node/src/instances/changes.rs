@@ -1,0 +1,235 @@
+//! Tells tasks which domains have changed, so that one domain's change causes no work for others.
+//!
+//! A domain changes with its local instances, and with the rows of its instances, lease and
+//! uplinks. Any other change, such as that of a node, a link or the configuration, concerns all.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use switchyard_listener::Domain;
+use switchyard_registry::DomainKey;
+use switchyard_registry::internal::{Delta, RecordKey, TableChange, UplinkTopic};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use crate::process::ShardedMap;
+use crate::signal::Signal;
+
+/// Passes each change to the tasks that it concerns.
+#[derive(Debug, Default)]
+pub(crate) struct DomainChanges {
+    /// `general.hosts`.
+    hosts: Arc<[Domain]>,
+    all: Signal,
+    /// Each with the number of its watches.
+    watched: ShardedMap<DomainKey, (Arc<Signal>, usize)>,
+    feeds: Mutex<Vec<Weak<Unread>>>,
+}
+
+/// The domains that need another look.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Changed {
+    All,
+    /// With each domain comes the prefix that can stand for it (contract R4).
+    Only(BTreeSet<DomainKey>),
+}
+
+/// The subscription of a task that works for one domain or prefix.
+pub(crate) struct DomainWatch<'a> {
+    changes: &'a DomainChanges,
+    domain: DomainKey,
+    own: Arc<Signal>,
+    own_seen: u64,
+    all_seen: u64,
+}
+
+/// The subscription of a task that works for all domains. It starts with [`Changed::All`].
+pub(crate) struct DomainFeed {
+    unread: Arc<Unread>,
+    reminders: BTreeSet<(Instant, DomainKey)>,
+}
+
+#[derive(Debug)]
+struct Unread {
+    changed: Mutex<Option<Changed>>,
+    added: Notify,
+}
+
+// === impl DomainChanges ===
+
+impl DomainChanges {
+    pub(super) fn new(hosts: Arc<[Domain]>) -> Self {
+        Self {
+            hosts,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn watch(&self, domain: DomainKey) -> DomainWatch<'_> {
+        let mut entry = self.watched.entry(domain.clone()).or_default();
+        let (own, watches) = &mut *entry;
+        *watches += 1;
+        DomainWatch {
+            changes: self,
+            domain,
+            own: Arc::clone(own),
+            own_seen: own.count(),
+            all_seen: self.all.count(),
+        }
+    }
+
+    pub(crate) fn feed(&self) -> DomainFeed {
+        let unread = Arc::new(Unread {
+            changed: Mutex::new(Some(Changed::All)),
+            added: Notify::new(),
+        });
+        self.feeds.lock().push(Arc::downgrade(&unread));
+        DomainFeed {
+            unread,
+            reminders: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn raise_all(&self) {
+        self.all.raise();
+        for unread in self.feeds.lock().iter().filter_map(Weak::upgrade) {
+            *unread.changed.lock() = Some(Changed::All);
+            unread.added.notify_one();
+        }
+    }
+
+    pub(super) fn raise_rows(&self, delta: &Delta) {
+        for change in &delta.changes {
+            match change {
+                TableChange::Added(row)
+                | TableChange::Removed(row)
+                | TableChange::Updated(row)
+                | TableChange::Awaited(row) => {
+                    self.raise(&row.registration.name.domain, &row.domains());
+                }
+                TableChange::NodeJoined { .. } | TableChange::NodeGone { .. } => self.raise_all(),
+            }
+        }
+    }
+
+    /// Reports a change of the domain, prefix or record `key`, which is reached at `domains`.
+    pub(super) fn raise(&self, key: &DomainKey, domains: &[DomainKey]) {
+        match RecordKey::decode(key) {
+            // The other uplinks to that server read it too.
+            Some(RecordKey::Uplink(UplinkTopic::Privileged, _)) => self.raise_all(),
+            Some(RecordKey::Uplink(_, uplink)) => self.raise_domain(uplink.domain),
+            Some(RecordKey::Lease(domain)) => self.raise_domain(domain),
+            Some(_) => self.raise_all(),
+            None => self.raise_domain(key.as_str()),
+        }
+        for domain in domains.iter().filter(|domain| *domain != key) {
+            self.raise_domain(domain.as_str());
+        }
+    }
+
+    fn raise_domain(&self, domain: &str) {
+        let prefix = |host: &Domain| domain.strip_suffix(host.as_str())?.strip_suffix('.');
+        let names = self.hosts.iter().filter_map(prefix).chain([domain]);
+        for name in names.filter_map(DomainKey::read) {
+            if let Some(watched) = self.watched.get(&name) {
+                watched.0.raise();
+            }
+            for unread in self.feeds.lock().iter().filter_map(Weak::upgrade) {
+                unread.add(name.clone());
+                unread.added.notify_one();
+            }
+        }
+    }
+}
+
+impl Changed {
+    pub(crate) fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Only(own), Self::Only(other)) => Self::Only(&own | &other),
+            _ => Self::All,
+        }
+    }
+
+    pub(crate) fn contains(&self, domain: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(domains) => domains.contains(domain),
+        }
+    }
+}
+
+// === impl DomainWatch ===
+
+impl DomainWatch<'_> {
+    /// Waits for a change since this last returned. Cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        tokio::select! {
+            biased;
+            () = self.own.changed(self.own_seen) => {}
+            () = self.changes.all.changed(self.all_seen) => {}
+        }
+        (self.own_seen, self.all_seen) = (self.own.count(), self.changes.all.count());
+    }
+
+    /// Like [`Self::changed`], without the changes that concern all domains. It can miss the removal
+    /// of a domain's last row, but of no other.
+    pub(super) async fn rows_changed(&mut self) {
+        self.own.changed(self.own_seen).await;
+        self.own_seen = self.own.count();
+    }
+}
+
+impl Drop for DomainWatch<'_> {
+    fn drop(&mut self) {
+        self.changes
+            .watched
+            .remove_if_mut(&self.domain, |_, (_, watches)| {
+                *watches -= 1;
+                *watches == 0
+            });
+    }
+}
+
+// === impl DomainFeed ===
+
+impl DomainFeed {
+    /// Waits for the domains that have changed since this last returned, or are due. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Changed {
+        loop {
+            while self
+                .reminders
+                .first()
+                .is_some_and(|(at, _)| *at <= Instant::now())
+                && let Some((_, domain)) = self.reminders.pop_first()
+            {
+                self.unread.add(domain);
+            }
+            if let Some(changed) = self.unread.changed.lock().take() {
+                return changed;
+            }
+            let due = self.reminders.first().map(|(at, _)| *at);
+            tokio::select! {
+                biased;
+                () = self.unread.added.notified() => {}
+                Some(()) = async { sleep_until(due?).map(Some).await } => {}
+            }
+        }
+    }
+
+    /// Makes `domain` due `at` this time.
+    pub(crate) fn remind(&mut self, domain: &Domain, at: Instant) {
+        self.reminders
+            .insert((at, DomainKey::prepared(domain.clone())));
+    }
+}
+
+impl Unread {
+    fn add(&self, domain: DomainKey) {
+        let mut changed = self.changed.lock();
+        if let Changed::Only(domains) = changed.get_or_insert(Changed::Only(BTreeSet::new())) {
+            domains.insert(domain);
+        }
+    }
+}
