@@ -65,9 +65,16 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let interrupted = pin!(async {
                 let hung = async {
                     let (pings, registrar) = (open.pings.as_ref()?, &*shared.registrar);
-                    let instance = (component, self.id);
-                    Box::pin(pings.until_hung(registrar, instance, &open.outbox, acks.as_ref()))
-                        .await;
+                    let (instance, reloads) =
+                        ((component, self.id), shared.port.config.subscribe());
+                    Box::pin(pings.until_hung(
+                        registrar,
+                        instance,
+                        &open.outbox,
+                        acks.as_ref(),
+                        reloads,
+                    ))
+                    .await;
                     Some(())
                 };
                 tokio::select! {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use memchr::memmem;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::component::registrar::{ConnectionId, Registrar};
@@ -54,6 +55,8 @@ pub(super) struct Pings {
     /// The stanzas that the instance has written, other than replies.
     written: AtomicU64,
     unconfirmed: Arc<Unconfirmed>,
+    /// Notified when [`State::is_idle`] ends.
+    activity: Notify,
 }
 
 struct State {
@@ -69,6 +72,8 @@ struct State {
     /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
     passed_last_check: bool,
     is_hung: bool,
+    /// There is nothing to measure, so [`Pings::until_hung`] takes no samples.
+    is_idle: bool,
     writer: Option<Waker>,
 }
 
@@ -109,9 +114,11 @@ impl Pings {
                 blocked_for: Duration::ZERO,
                 passed_last_check: false,
                 is_hung: false,
+                is_idle: false,
                 writer: None,
             }),
             written: AtomicU64::new(0),
+            activity: Notify::new(),
             unconfirmed: Arc::new(Unconfirmed::new(Arc::clone(outbox.account()))),
         })
     }
@@ -177,10 +184,17 @@ impl Pings {
     /// Changes the state, and then wakes the writer.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
+        self.end_idle(&mut state);
         let (result, writer) = (change(&mut state), state.writer.take());
         drop(state);
         writer.into_iter().for_each(Waker::wake);
         result
+    }
+
+    fn end_idle(&self, state: &mut State) {
+        if std::mem::take(&mut state.is_idle) {
+            self.activity.notify_one();
+        }
     }
 
     /// The ping in front of the next stanza, if one is due.
@@ -190,6 +204,7 @@ impl Pings {
     }
 
     fn send(&self, state: &mut State, now: Instant) -> Delivery {
+        self.end_idle(state);
         let (policy, position) = (&mut state.policy, state.position);
         let number = policy.send(position, now);
         self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
@@ -214,6 +229,7 @@ impl PingSource for Pings {
                 .policy
                 .holds_stanzas(|| outbox.queued_bytes() > 0, now)
         {
+            self.end_idle(state);
             return true;
         }
         let (policy, needs_writer) = (&mut state.policy, outbox.meter().is_blocked_by_replies());
@@ -229,11 +245,15 @@ impl PingSource for Pings {
             && !self.unconfirmed.has_room(open.stanzas, open.bytes);
         // Only a reply ends the pause.
         policy.is_urgent |= is_paused && policy.gap(state.position).stanzas > 0;
+        if is_paused {
+            self.end_idle(state);
+        }
         is_paused
     }
 
     fn queue(&self, delivery: Delivery, lengths: &[u32], ledger: &mut Ledger) {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
+        self.end_idle(state);
         // The ledger drops the deliveries that their sending node has revoked.
         if ledger.is_written() {
             state.position.stanzas = ledger.written_stanzas();
@@ -302,10 +322,16 @@ impl Pings {
         (component, connection): (&Component, ConnectionId),
         outbox: &Outbox,
         acks: Option<&StanzaAcks>,
+        mut reloads: watch::Receiver<()>,
     ) {
         let mut survey_at = Instant::now();
         let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
         loop {
+            if self.state.lock().is_idle {
+                self.sleep_while_idle(registrar, component, &mut reloads)
+                    .await;
+                survey_at = Instant::now();
+            }
             let tick = (self.state.lock().policy.timeout / 10).clamp(TICK.0, TICK.1);
             sleep(tick).await;
             let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
@@ -336,6 +362,7 @@ impl Pings {
                 policy.timeout = timeout;
                 if !is_blocked {
                     policy.add_silence(tick, state.position, now);
+                    state.is_idle = !policy.needs_samples(state.position, now);
                 }
                 (policy.standing(), policy.stall(), policy.wanted_sibling())
             });
@@ -350,6 +377,26 @@ impl Pings {
                 return;
             }
         }
+    }
+
+    /// Waits until the instance is sent something or replies, or its surroundings may have changed.
+    async fn sleep_while_idle(
+        &self,
+        registrar: &impl Registrar,
+        component: &Component,
+        reloads: &mut watch::Receiver<()>,
+    ) {
+        let has_sibling = self.state.lock().policy.surroundings.has_sibling;
+        tokio::select! {
+            biased;
+            () = self.activity.notified() => {}
+            () = registrar.until_several_instances(component, !has_sibling) => {}
+            Ok(()) = reloads.changed() => {}
+        }
+        let mut state = self.lock();
+        state.is_idle = false;
+        // The delay of a first ping starts now, as it would have after samples.
+        state.policy.note_pause(Instant::now());
     }
 
     /// Tells the policy what could replace the instance.

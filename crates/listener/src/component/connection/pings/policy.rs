@@ -291,6 +291,18 @@ impl PingPolicy {
         }
     }
 
+    /// Whether time alone can change anything, once [`Self::add_silence`] has seen `position`.
+    pub(super) fn needs_samples(&self, position: Position, now: Instant) -> bool {
+        let has_open_ping = !self.scheduler.pending.is_empty();
+        if self.deferred_since.is_some() {
+            self.surroundings.can_end()
+        } else if self.has_replied() {
+            has_open_ping || position.since(self.scheduler.confirmed).stanzas > 0
+        } else {
+            self.expects_reply(now) || self.is_untested() && self.surroundings.has_sibling
+        }
+    }
+
     /// For how long the next reply has been expected.
     fn waited(&self, now: Instant) -> Option<Duration> {
         let asked_at = self.scheduler.pending.front()?.at;
