@@ -236,6 +236,16 @@ impl Process {
         child
     }
 
+    /// How often the running processes have polled their tasks. `None` if `RUSTFLAGS` is set.
+    #[must_use]
+    pub fn total_polls() -> Option<u64> {
+        #[cfg(tokio_unstable)]
+        let polls = |process: &Self| Some(process.handle().metrics().worker_poll_count(0));
+        #[cfg(not(tokio_unstable))]
+        let polls = |_: &Self| None::<u64>;
+        Self::all().iter().map(polls).sum()
+    }
+
     pub(super) fn handle(&self) -> &Handle {
         &self.0.handle
     }

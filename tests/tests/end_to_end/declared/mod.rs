@@ -1,5 +1,6 @@
 //! `[[component]]` (contract L5), and the status of domains.
 
+mod growth;
 mod own_keys;
 mod stale;
 mod status;
