@@ -4,6 +4,7 @@ mod congestion;
 mod crashes;
 mod gaps;
 mod impaired;
+mod logins;
 mod reloads;
 mod restarts;
 mod suspects;

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use switchyard_listener::internal::system;
 use switchyard_listener::{Decision, Domain, Outbox, Stanza, jid};
+use switchyard_registry::Policy;
 use tokio::time::Instant;
 
 use super::guards::gates::ReleasedDelivery;
@@ -127,17 +128,7 @@ impl Rejoin {
             }
             for (occupant, request) in &requests {
                 rooms.resume_wait(occupant, &location);
-                if !matches!(request, UserRequest::Join(_))
-                    && rooms.is_on_other_stream(occupant, location.stream)
-                {
-                    router.view(&occupant.domain, &mut |view| {
-                        if let Some(member) =
-                            view.members.iter().find(|it| it.stream == location.stream)
-                        {
-                            rooms.catch_up(occupant, member, view, now);
-                        }
-                    });
-                }
+                catch_up(router, rooms, (occupant, request), location.stream, now);
             }
             self.send_to_instances(router, joins);
             let rooms = &mut joins.rooms;
@@ -163,6 +154,40 @@ impl Rejoin {
             result
         })
     }
+}
+
+/// Replays the joins that `request` needs to `stream`, if they are still elsewhere.
+fn catch_up(
+    router: &dyn RoomRouter,
+    rooms: &mut Rooms,
+    (occupant, request): (&Arc<Occupant>, &UserRequest),
+    stream: InstanceStreamId,
+    now: Instant,
+) {
+    let logins = match request {
+        UserRequest::Join(_) => return,
+        UserRequest::Private => rooms.logins_elsewhere(occupant, stream),
+        _ => Vec::new(),
+    };
+    if logins.is_empty() && !rooms.is_on_other_stream(occupant, stream) {
+        return;
+    }
+    router.view(&occupant.domain, &mut |view| {
+        let Some(member) = view.members.iter().find(|member| member.stream == stream) else {
+            return;
+        };
+        rooms.catch_up(occupant, member, view, now);
+        for login in &logins {
+            let has_same_route = match view.policy {
+                Policy::Standby | Policy::Sender => true,
+                Policy::Recipient => view.target_instance(login) == Some(member),
+                _ => view.members.len() == 1,
+            };
+            if has_same_route {
+                rooms.catch_up(login, member, view, now);
+            }
+        }
+    });
 }
 
 /// The domains that `delivery` is for: usually one.

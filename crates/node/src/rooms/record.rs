@@ -89,6 +89,15 @@ impl JoinRecord {
         joins.filter_map(|it| self.get(it.1))
     }
 
+    /// The joins of all clients of the user of `occupant` at its domain.
+    pub(super) fn of_user(&self, occupant: &Occupant) -> impl Iterator<Item = &Join> {
+        let ids = self
+            .confirmed
+            .of_user(occupant)
+            .chain(self.unconfirmed.of_user(occupant));
+        ids.filter_map(|id| self.get(id))
+    }
+
     /// Whether a confirmed join has `nick` in `room`.
     pub(super) fn has_nick(&self, room: &str, nick: &Arc<str>) -> bool {
         let [first, last] = id_range().map(|id| (Some(Arc::clone(nick)), id));

@@ -20,6 +20,8 @@ use crate::instances::InstanceStreamId;
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this
 /// time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+/// A private message looks at so many of its user's joins. The others move when the table says so.
+const MAX_LOGIN_JOINS: usize = 64;
 
 impl Rooms {
     /// Ends the join of a user who has sent `unavailable`. Every node on the stanza's path calls
@@ -41,6 +43,33 @@ impl Rooms {
     /// it can move a join or must wait.
     pub(crate) fn is_steady(&self, domain: &Domain, stream: InstanceStreamId) -> bool {
         self.record.is_steady(domain, stream)
+    }
+
+    /// The joins that may have yet to move to `stream`, and for which a private message would then
+    /// wait. Its recipient is the room of `addresses`.
+    pub(crate) fn logins_elsewhere(
+        &self,
+        addresses: &Occupant,
+        stream: InstanceStreamId,
+    ) -> Vec<Arc<Occupant>> {
+        let Some(state) = self.domains.get(&addresses.domain) else {
+            return Vec::new();
+        };
+        let is_active = |stream| {
+            state
+                .members
+                .iter()
+                .any(|member| member.stream == stream && member.is_active)
+        };
+        let is_in_place = |join: &Join| {
+            join.location.stream == stream
+                || state.is_settled && is_active(stream) && is_active(join.location.stream)
+        };
+        let joins = self.record.of_user(addresses).take(MAX_LOGIN_JOINS);
+        joins
+            .filter(|join| join.phase != JoinPhase::Refused && !is_in_place(join))
+            .map(|join| Arc::clone(&join.occupant))
+            .collect()
     }
 
     /// The replayed join for which `request` must wait before it goes to `stream`.

@@ -53,6 +53,10 @@ impl GroupKeys {
     }
 }
 
+fn user_in_domain(hasher: &RandomState, occupant: &Occupant) -> GroupKey {
+    hasher.hash_one((3, occupant.domain.as_str(), occupant.bare_user()))
+}
+
 impl JoinUsage {
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
@@ -71,7 +75,7 @@ impl JoinUsage {
                 user: self.hasher.hash_one((0, user)),
                 domain: self.hasher.hash_one((1, domain)),
                 server_in_domain: self.hasher.hash_one((2, domain, server)),
-                user_in_domain: self.hasher.hash_one((3, domain, user)),
+                user_in_domain: user_in_domain(&self.hasher, occupant),
             };
             (groups, 0)
         });
@@ -125,11 +129,20 @@ impl JoinUsage {
         while let Some(child) = largest(group, floor) {
             group = child;
         }
+        Some(self.members_of(group))
+    }
+
+    /// The joins of all clients of the user of `occupant` at its domain, oldest first.
+    pub(super) fn of_user(&self, occupant: &Occupant) -> impl Iterator<Item = JoinId> {
+        self.members_of(user_in_domain(&self.hasher, occupant))
+    }
+
+    fn members_of(&self, group: GroupKey) -> impl DoubleEndedIterator<Item = JoinId> {
         let [first, last] = [0, u64::MAX].map(|time| {
             let node = NodeId(time);
             (group, JoinId { time, node })
         });
-        Some(self.members.range(first..=last).map(|it| it.1))
+        self.members.range(first..=last).map(|(_, id)| *id)
     }
 
     fn change_total(

@@ -1,0 +1,46 @@
+//! Private messages wait until a new instance has logged their user in (contract J2).
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use switchyard_tests::Host;
+use switchyard_tests::os::thread;
+use switchyard_tests::simulation::{self, Machine};
+
+use super::{MUC, ROOMS, connect, notice, start};
+use crate::simulated::simulated;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn contract_j2_a_private_message_waits_even_if_it_is_ahead_of_the_table() -> Result<()> {
+    simulated(|| {
+        let host = Host::start("")?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let leader = cluster.leader()?;
+            let (fast, slow) = ((leader + 1) % 3, (leader + 2) % 3);
+            let mut old = connect(cluster, fast)?;
+            let mut new = connect(cluster, slow)?;
+            let mut users = cluster[fast].connect("users.test")?;
+            users.send(&format!(
+                "<presence from='amy@users.test/r' to='room@{ROOMS}/amy'><x xmlns='{MUC}'/></presence>"
+            ))?;
+            let request = old.receive()?;
+            old.send(&notice(&request, "", ""))?;
+            thread::sleep(5 * SECOND);
+
+            let [from, to] = [leader, slow].map(|node| Machine::named(cluster[node].name()).id());
+            simulation::network().set_latency(from, to, SECOND / 5);
+            old.close()?;
+            users.send(&format!(
+                "<message from='amy@users.test/r' to='bob@{ROOMS}'><body>hello</body></message>"
+            ))?;
+            let request = new.receive()?;
+            ensure!(request.name == "presence", "{request:?}");
+            let early = new.receive_within(SECOND)?;
+            ensure!(early.is_none(), "{early:?}");
+            new.send(&notice(&request, "", ""))?;
+            new.receive_message("hello").map(drop)
+        })
+    })
+}
