@@ -160,7 +160,10 @@ impl Plan {
                 _ => setup.nodes > 1,
             };
             if has_spare && steps.iter().all(|step| step.lasts.is_some()) && percent(rng, 40) {
-                step.lasts = None;
+                // Nothing replaces a hung gateway that has never replied to a ping (contract B6).
+                let is_unnoticed = (step.action, step.target, gateway.behaviour)
+                    == (Action::Freeze, Target::ActiveCopy, Behaviour::DeafToPings);
+                step.lasts = step.lasts.filter(|_| is_unnoticed);
             }
             steps.push(step);
         }
@@ -175,6 +178,8 @@ impl Plan {
             .iter()
             .map(|step| step.at + step.lasts.unwrap_or_default());
         let last_change = changes.chain(burst).chain(poison).fold(at, Duration::max);
+        // A batching gateway needs this long to catch up, and only then can status be judged.
+        let catch_up = 30 * SECOND * u32::from(gateway.behaviour == Behaviour::Batching);
         let traffic = Traffic {
             seed: rng.u64(..),
             crowd: if setup.has_small_budgets {
@@ -184,7 +189,7 @@ impl Plan {
             },
             burst,
             poison,
-            end: last_change + SERVICE_LIMIT + 8 * SECOND,
+            end: last_change + SERVICE_LIMIT + catch_up + 8 * SECOND,
         };
         Self {
             setup,
