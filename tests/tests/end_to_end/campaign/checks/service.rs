@@ -1,37 +1,82 @@
 //! Check 4: while a quorum of healthy nodes, the server and one copy can reach each other, users are
-//! served within 30 seconds, even if the fault never heals. Each new fault restarts that time.
+//! served within 30 seconds, even if the fault never heals. Only a time in which they cannot
+//! restarts the count.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::report::{Anomaly, Report};
-use super::timeline::{Span, Timeline};
+use super::timeline::{STEP, Span, Timeline};
 use crate::campaign::plan::SERVICE_LIMIT;
-use crate::campaign::record::{Belief, Event, Session};
+use crate::campaign::record::{Belief, Event, Host, Session};
+
+const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let mut verified = 0;
     for (session, wait) in waits(timeline) {
-        let calm = timeline.longest_calm(wait);
-        if calm.length() <= SERVICE_LIMIT {
+        let chance = longest_chance(timeline, wait);
+        if chance.length() <= SERVICE_LIMIT {
             verified += usize::from(timeline.can_serve(wait.1));
             continue;
         }
 
         report.judge(
-            Anomaly::new("not served", calm.0, (session, calm)).of(session),
+            Anomaly::new("not served", chance.0, (session, chance)).of(session),
             &[
                 (
-                    timeline.time_not_busy(calm) <= SERVICE_LIMIT,
+                    timeline.time_not_busy(chance) <= SERVICE_LIMIT,
                     "B6: the gateway itself took the time",
                 ),
                 (
-                    timeline.has_undetectable_hang(calm),
+                    timeline.has_undetectable_hang(chance),
                     "B6: a gateway that ignores pings never counts as hung",
+                ),
+                (
+                    waited_for_longer_hold(timeline, chance),
+                    "C1, C7: the standby waited for a `hold` above the default",
                 ),
             ],
         );
     }
     report.verified("waits", verified, 15);
+}
+
+/// Whether `span` exceeds the limit only by what the file adds to `hold`, and no gateway ran for
+/// all of that `hold`.
+pub(super) fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> bool {
+    let written = timeline.plan.setup.key.strip_prefix("hold = ");
+    let hold = written
+        .and_then(|millis| millis.parse().ok())
+        .map_or(DEFAULT_HOLD, Duration::from_millis);
+    let is_vacant = |time: &Duration| !timeline.runs.values().any(|run| run.span.contains(*time));
+    timeline.time_not_busy(span) + DEFAULT_HOLD <= SERVICE_LIMIT + hold
+        && STEP * span.steps().filter(is_vacant).count() as u32 >= hold
+}
+
+/// The longest part of `span` throughout which service was possible.
+fn longest_chance(timeline: &Timeline<'_>, span: Span) -> Span {
+    let (mut start, mut longest) = (span.0, Span(span.0, span.0));
+    for time in span.steps() {
+        // A gateway that crashes is down for too short a time for a sample to show it.
+        let step = Span::before(time, STEP);
+        let can_serve = |copy| {
+            !timeline.crashed(step, |host| host == copy)
+                && !timeline
+                    .poisonings()
+                    .any(|run| run.host == copy && step.contains(run.span.1))
+                && timeline.quorum_reaches(&[Host::Server, copy], time)
+        };
+        if !(0..timeline.plan.setup.copies)
+            .map(Host::Copy)
+            .any(can_serve)
+        {
+            start = time;
+        } else if time - start > longest.length() {
+            longest = Span(start, time);
+        }
+    }
+    longest
 }
 
 /// The periods from a user's first unserved attempt until a success, for chat and room separately.
