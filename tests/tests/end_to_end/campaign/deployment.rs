@@ -25,6 +25,8 @@ pub(super) struct Deployment {
     /// The latest command of each connector.
     commands: Arc<Mutex<BTreeMap<Host, Process>>>,
     faults: Vec<(Host, Fault)>,
+    /// How much of its log has been read, by process.
+    log_positions: BTreeMap<u32, usize>,
 }
 
 impl Deployment {
@@ -40,6 +42,7 @@ impl Deployment {
             starts: BTreeMap::new(),
             commands: Arc::default(),
             faults: Vec::new(),
+            log_positions: BTreeMap::new(),
         };
         fs::write(deployment.path("secret"), SECRET)?;
         for node in 0..plan.setup.nodes {
@@ -120,8 +123,29 @@ impl Deployment {
         self.services.insert(host, process);
     }
 
+    /// Records the nodes that the connectors have moved to.
+    fn follow_connectors(&mut self) {
+        for (host, process) in &self.services {
+            let Host::Copy(copy) = *host else { continue };
+            let log = process.stderr();
+            let position = self.log_positions.insert(process.id(), log.len());
+            let logins = log[position.unwrap_or(0)..].lines().filter(|line| {
+                line.contains("Instance registered") || line.contains("Component resumed")
+            });
+            for line in logins {
+                let is_named =
+                    |node: &usize| line.contains(&Port::Components.of(*node).to_string());
+                let node = (0..self.plan.setup.nodes)
+                    .find(is_named)
+                    .expect("the line names a node");
+                self.record.add(Event::Attached { copy, node });
+            }
+        }
+    }
+
     /// Restarts the services that have exited, unless a fault keeps them down.
     pub(super) fn supervise(&mut self) {
+        self.follow_connectors();
         for host in self.starts.keys().copied().collect::<Vec<_>>() {
             if self.is_running(host) {
                 continue;

@@ -178,6 +178,11 @@ pub(super) enum Event {
         run: RunId,
         node: Option<usize>,
     },
+    /// The copy's connector has logged in to this node since the last tick.
+    Attached {
+        copy: usize,
+        node: usize,
+    },
     Ended(RunId, Exit),
     /// The gateway begins a batch that takes this long.
     Busy(RunId, Duration),

@@ -3,16 +3,27 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::report::{Anomaly, Exemption, Report};
-use super::timeline::{FAILOVER, Span, TRANSIT, Timeline};
+use super::carriers::Carriers;
+use super::losses::{lost_message, lost_reply};
+use super::report::{Anomaly, Report};
+use super::timeline::{Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Event, Fault, Host, Message, Place, RunId, Uplink};
+use crate::campaign::record::{Event, Fault, Host, Message, Place, RunId};
+
+/// The time until a delivery is acknowledged. A node reads TCP's acknowledgements twice a second.
+const ACKNOWLEDGEMENT: Duration = Duration::from_millis(600);
+/// The longest time from a stanza to the next ping (contract B6).
+const NEXT_PING: Duration = Duration::from_secs(4);
+/// A node that stops waits at least so long for the reply.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Journey {
     /// Its position in the record.
     index: usize,
     sent: Duration,
     origin: Place,
+    /// The gateway that sent or received it.
+    run: Option<RunId>,
     arrivals: Vec<Duration>,
     bounces: Vec<Duration>,
     is_overtaken: bool,
@@ -20,6 +31,7 @@ struct Journey {
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let (journeys, mut verified) = (journeys(timeline, report), 0);
+    let carriers = Carriers::new(timeline);
     for (message, journey) in &journeys {
         let anomaly = |kind| Anomaly::new(kind, journey.sent, message).of(message.session);
         let outcome = journey.arrivals.iter().chain(&journey.bounces).max();
@@ -32,14 +44,16 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         );
         let end = outcome.or_else(|| later.flat_map(|(_, later)| &later.arrivals).min());
         let span = Span(journey.sent, *end.unwrap_or(&timeline.end));
-        let node_failed = has_node_failure(timeline, span);
+        let clients = clients(timeline, journey);
+        let node_failed =
+            || carriers.failed(&clients, unacknowledged(timeline, journey, &journeys));
         match (journey.arrivals.len(), journey.bounces.len()) {
             (0, 0) => report.judge(
                 anomaly("lost"),
                 &match journey.origin {
-                    Place::Server(Some(uplink)) => lost_message(timeline, uplink, span),
+                    Place::Server(Some(uplink)) => lost_message(timeline, &carriers, uplink, span),
                     Place::Server(None) => Vec::new(),
-                    Place::Gateway(run) => lost_reply(timeline, message, run, span),
+                    Place::Gateway(run) => lost_reply(timeline, &carriers, message, run, span),
                 },
             ),
             (0, 1) if is_undisturbed(timeline, span.1) => {
@@ -49,9 +63,14 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             (1, 1) => report.judge(
                 anomaly("arrived and bounced"),
                 &[
-                    (node_failed, "C5: a node failed before the acknowledgement"),
                     (
-                        !message.is_reply && has_stream_end(timeline, span),
+                        node_failed(),
+                        "C5: a node failed before the acknowledgement",
+                    ),
+                    (
+                        !message.is_reply
+                            && (has_stream_end(timeline, span)
+                                || moved_unconfirmed(timeline, &carriers, journey)),
                         "B3, B6: the gateway had not confirmed it",
                     ),
                     (
@@ -67,20 +86,17 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             (0 | 1, bounces) => report.judge(
                 anomaly("bounced twice"),
                 &[(
-                    bounces == 2 && message.is_reply && node_failed,
-                    "C5: a failed node had bounced it",
+                    bounces == 2 && node_failed(),
+                    "C5, D1: a node failed before the acknowledgement, and both sides bounced it",
                 )],
             ),
             _ => report.judge(anomaly("duplicated"), &[]),
         }
         if journey.is_overtaken {
-            let was_silent = timeline.any(span, |outage| {
-                !outage.is_crash() && outage.is_failure_of(Host::is_node)
-            });
             report.judge(
                 anomaly("out of order"),
                 &[(
-                    was_silent,
+                    carriers.were_cut_off(&clients, span),
                     "C5: a frozen or partitioned node delivered it late",
                 )],
             );
@@ -100,6 +116,10 @@ fn journeys(timeline: &Timeline<'_>, report: &mut Report) -> BTreeMap<Message, J
                         index,
                         sent: *at,
                         origin: *origin,
+                        run: match origin {
+                            Place::Gateway(run) => Some(*run),
+                            Place::Server(_) => None,
+                        },
                         arrivals: Vec::new(),
                         bounces: Vec::new(),
                         is_overtaken: false,
@@ -113,6 +133,7 @@ fn journeys(timeline: &Timeline<'_>, report: &mut Report) -> BTreeMap<Message, J
                 if let (Place::Gateway(run), _) | (_, Place::Gateway(run)) =
                     (*place, journey.origin)
                 {
+                    journey.run = Some(run);
                     let position = journey.index;
                     let newest = newest
                         .entry((
@@ -141,13 +162,62 @@ fn journeys(timeline: &Timeline<'_>, report: &mut Report) -> BTreeMap<Message, J
     journeys
 }
 
-fn has_node_failure(timeline: &Timeline<'_>, span: Span) -> bool {
-    // A node that has been dead for longer carries nothing.
-    let recent = Span(span.0.saturating_sub(FAILOVER), span.1);
-    timeline.any(span, |outage| {
-        outage.is_failure_of(Host::is_node)
-            && (!outage.is_crash() || recent.contains(outage.span.0))
-    }) || timeline.time_without_quorum(&[], recent) >= FAILOVER / 2
+/// The machines that `journey` passes between. Any copy may get a message that never arrives.
+fn clients(timeline: &Timeline<'_>, journey: &Journey) -> Vec<Host> {
+    let copies = (0..timeline.plan.setup.copies).map(Host::Copy);
+    let is_meant = |copy: &Host| {
+        journey
+            .run
+            .is_none_or(|run| timeline.runs[&run].host == *copy)
+    };
+    copies.filter(is_meant).chain([Host::Server]).collect()
+}
+
+/// The time until the first outcome of `journey` has been acknowledged (contract C5).
+fn unacknowledged(
+    timeline: &Timeline<'_>,
+    journey: &Journey,
+    journeys: &BTreeMap<Message, Journey>,
+) -> Span {
+    let first_outcome = |journey: &Journey| {
+        journey
+            .arrivals
+            .iter()
+            .chain(&journey.bounces)
+            .min()
+            .copied()
+    };
+    // A connector's stanzas are acknowledged in order.
+    let is_resumable =
+        timeline.plan.setup.has_connectors && matches!(journey.origin, Place::Gateway(_));
+    let earlier = journeys.values().filter(|other| {
+        is_resumable && other.origin == journey.origin && other.index < journey.index
+    });
+    let settled = earlier.chain([journey]).filter_map(first_outcome).max();
+    Span(
+        journey.sent,
+        settled.unwrap_or(journey.sent) + ACKNOWLEDGEMENT,
+    )
+}
+
+/// Whether the gateway lost its node before a reply to a ping could confirm the arrival.
+fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: &Journey) -> bool {
+    let Some(copy) = journey.run.map(|run| timeline.runs[&run].host) else {
+        return false;
+    };
+    let (handled, bounced) = (
+        timeline.end_of_backlog(journey.arrivals[0] + NEXT_PING),
+        journey.bounces[0],
+    );
+    let unconfirmed = Span(journey.sent, bounced.min(handled));
+    let has_waited =
+        |node| !timeline.is_healthy(Host::Node(node), bounced.saturating_sub(PING_TIMEOUT));
+    carriers.were_silent(&[copy], unconfirmed)
+        || bounced <= handled + TRANSIT
+            && carriers
+                .nodes(copy, unconfirmed)
+                .into_iter()
+                .any(has_waited)
 }
 
 fn has_stream_end(timeline: &Timeline<'_>, span: Span) -> bool {
@@ -174,88 +244,4 @@ fn is_undisturbed(timeline: &Timeline<'_>, time: Duration) -> bool {
             .outages
             .iter()
             .all(|outage| outage.span.0 > time || timeline.quorum_reaches(&[], outage.span.0))
-}
-
-fn lost_message(timeline: &Timeline<'_>, uplink: Uplink, span: Span) -> Vec<Exemption> {
-    let runs = || timeline.runs.values();
-    // The messages of a hung gateway must bounce (contract B6).
-    let was_unread = runs().any(|run| {
-        // A gateway that has started and is not busy reads its input at once.
-        let reading = Span(
-            run.connected + 5 * SECOND,
-            run.span.1.saturating_sub(2 * SECOND),
-        );
-        let had_time =
-            reading.contains(span.0) && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
-        !had_time
-            && run.connected < run.span.1
-            && span.overlaps(Span(run.span.1, run.span.1 + TRANSIT / 10))
-            && !timeline.has(run.host, Fault::Frozen, span.0)
-    });
-    let was_gated = runs().any(|run| {
-        let replay = Span(
-            run.span.0.max(span.0),
-            (run.connected + 4 * SECOND).min(span.1),
-        );
-        timeline.crashed(replay, Host::is_node)
-    });
-    vec![
-        (
-            timeline.was_dead(uplink, span.0),
-            "U7, B4: the server wrote it to a dead uplink",
-        ),
-        (
-            timeline.crashed(span, |host| host == Host::Node(uplink.node)),
-            "D1: the node that had read it crashed",
-        ),
-        (
-            timeline.crashed(span, |host| host == Host::Server),
-            "D1: the server crashed",
-        ),
-        (
-            was_unread,
-            "D1: the gateway ended after its TCP had acknowledged it",
-        ),
-        (
-            timeline.has_undetectable_hang(span),
-            "D1, B6: a hung gateway that ignores pings acknowledged it",
-        ),
-        (was_gated, "J2: it waited for a join on a node that crashed"),
-    ]
-}
-
-fn lost_reply(timeline: &Timeline<'_>, reply: &Message, run: RunId, span: Span) -> Vec<Exemption> {
-    let run = &timeline.runs[&run];
-    let server_crashed = timeline.any(span, |outage| {
-        outage.host == Host::Server && outage.is_crash()
-    });
-    let is_obstructed = server_crashed
-        || has_node_failure(timeline, span)
-        || timeline.time_without_quorum(&[Host::Server], span) > Duration::ZERO;
-    vec![
-        (
-            reply.is_in_room && has_node_failure(timeline, span),
-            "C6: a room's message is dropped after a node failure",
-        ),
-        (
-            reply.is_in_room && server_crashed,
-            "C6: a room's message is dropped when its uplink has ended",
-        ),
-        (
-            run.node.is_some_and(|node| {
-                timeline.any(span, |outage| {
-                    outage.is_failure_of(|host| host == Host::Node(node))
-                })
-            }) && run.exit.is_some(),
-            "D1: the node of a gateway without a connector failed",
-        ),
-        (
-            run.span.1 <= span.0 + 2 * SECOND,
-            "C7, D1: the gateway wrote it as its stream ended",
-        ),
-        (
-            is_obstructed && span.contains(run.span.1),
-            "D1: the gateway ended before the bounce",
-        ),
-    ]
 }

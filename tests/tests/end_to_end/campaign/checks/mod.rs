@@ -1,8 +1,10 @@
 //! The checks, as pure functions of a plan and its record.
 
+mod carriers;
 mod components;
 mod delivery;
 mod idle;
+mod losses;
 mod report;
 mod rooms;
 mod service;

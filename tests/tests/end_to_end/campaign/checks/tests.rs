@@ -144,6 +144,39 @@ fn a_crash_excuses_only_the_loss_of_what_that_node_had() {
 }
 
 #[test]
+fn a_freeze_excuses_only_what_that_node_had_not_acknowledged() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with_freeze = |second, node| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (second, Event::Fault(Host::Node(node), Fault::Frozen)),
+            (second + 2, Event::Attached { copy: 0, node: 0 }),
+            (60, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    let excused = with_freeze(50, 1);
+    assert!(
+        excused.contains("by C5") && excused.contains("by C6"),
+        "{excused}"
+    );
+    for report in [with_freeze(50, 2), with_freeze(30, 1), with_freeze(56, 1)] {
+        assert_finds(&report, "arrived and bounced");
+        assert_finds(&report, "lost");
+    }
+}
+
+#[test]
+fn a_fault_that_leaves_service_possible_does_not_extend_the_limit() {
+    let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
+    let crash = (80, Event::Fault(Host::Node(2), Fault::Killed));
+    assert_finds(&report(is_missing, &[crash]), "not served");
+}
+
+#[test]
 fn an_outage_counts_unless_the_quorum_is_lost() {
     let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
     let stalls = [0, 1].map(|node| (60, Event::Fault(Host::Node(node), Fault::StalledDisk)));

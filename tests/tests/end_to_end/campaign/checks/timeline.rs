@@ -216,7 +216,21 @@ impl<'a> Timeline<'a> {
     fn can_talk(&self, one: Host, other: Host, time: Duration) -> bool {
         self.is_healthy(one, time)
             && self.is_healthy(other, time)
-            && !self.active(time).any(|outage| outage.separates(one, other))
+            && !self.are_separated(one, other, time)
+    }
+
+    fn are_separated(&self, one: Host, other: Host, time: Duration) -> bool {
+        self.active(time).any(|outage| outage.separates(one, other))
+    }
+
+    /// Whether `node` reaches too few healthy nodes for a quorum, whatever its own state.
+    pub(super) fn is_isolated(&self, node: usize, time: Duration) -> bool {
+        let nodes = self.plan.setup.nodes;
+        let peers = (0..nodes).filter(|peer| *peer != node).map(Host::Node);
+        let is_reached = |peer: &Host| {
+            self.is_healthy(*peer, time) && !self.are_separated(Host::Node(node), *peer, time)
+        };
+        peers.filter(is_reached).count() < nodes / 2
     }
 
     pub(super) fn is_in_quorum(&self, node: usize, time: Duration) -> bool {
@@ -280,6 +294,32 @@ impl<'a> Timeline<'a> {
         longest
     }
 
+    /// When a gateway has handled the input that it had at `time`, and reads again.
+    pub(super) fn end_of_backlog(&self, time: Duration) -> Duration {
+        self.busy
+            .iter()
+            .fold(time, |end, busy| match busy.0 <= end + TRANSIT {
+                true => end.max(busy.1),
+                false => end,
+            })
+    }
+
+    /// Whether the process of `node` is never again part of a quorum after `time`.
+    pub(super) fn never_returns(&self, node: usize, time: Duration) -> bool {
+        let ends = self.outages.iter().filter(|outage| {
+            outage.host == Host::Node(node)
+                && (outage.is_crash() || outage.fault == Fault::Stopped)
+                && time <= outage.span.1
+        });
+        let end = ends
+            .map(|outage| outage.span.0.max(time))
+            .min()
+            .unwrap_or(self.end);
+        Span(time, end)
+            .steps()
+            .all(|time| !self.is_in_quorum(node, time))
+    }
+
     /// The length of `span` without the time that a gateway spent on a backlog.
     pub(super) fn time_not_busy(&self, span: Span) -> Duration {
         let is_free = |time: &Duration| !self.busy.iter().any(|busy| busy.contains(*time));
@@ -318,7 +358,13 @@ impl<'a> Timeline<'a> {
                 || !self.can_talk(node, Host::Server, time)
                     && self.quorum_reaches(&[Host::Server], time)
         });
-        was_silent && may_end
+        // The server may not learn for a long time that the process has ended.
+        let has_ended = self.outages.iter().any(|outage| {
+            outage.host == node
+                && (outage.is_crash() || outage.fault == Fault::Stopped)
+                && open.contains(outage.span.0)
+        });
+        was_silent && (may_end || has_ended)
     }
 
     /// Whether a selected host crashed during `span`.

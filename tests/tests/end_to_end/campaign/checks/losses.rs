@@ -1,0 +1,177 @@
+//! The windows in which the contract allows a message to be lost.
+
+use std::time::Duration;
+
+use super::carriers::Carriers;
+use super::report::Exemption;
+use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
+use crate::campaign::plan::SECOND;
+use crate::campaign::record::{Fault, Host, Message, RunId, Uplink};
+
+/// The default `hold` of an uplink (contract U8).
+const UPLINK_HOLD: Duration = Duration::from_secs(30);
+
+pub(super) fn lost_message(
+    timeline: &Timeline<'_>,
+    carriers: &Carriers<'_>,
+    uplink: Uplink,
+    span: Span,
+) -> Vec<Exemption> {
+    let runs = || timeline.runs.values();
+    let copies = Vec::from_iter((0..timeline.plan.setup.copies).map(Host::Copy));
+    // Later messages pass one that was sent to a failed node, which bounces with its lease (C5).
+    let met_failed_node = carriers.failed(&copies, Span(span.0, span.0 + TRANSIT));
+    let until_bounce = match met_failed_node {
+        true => Span(span.0, span.1.max(span.0 + FAILOVER)),
+        false => span,
+    };
+    let could_bounce = met_failed_node
+        || copies
+            .iter()
+            .any(|copy| !timeline.is_healthy(*copy, span.0))
+        || !runs().any(|run| Span(run.connected, run.span.1).contains(span.0));
+    let lost_its_bounce = could_bounce
+        && timeline.uplinks.iter().any(|(route, _)| {
+            until_bounce
+                .steps()
+                .any(|time| timeline.was_dead(*route, time))
+        });
+    // The messages of a hung gateway must bounce (contract B6).
+    let was_unread = runs().any(|run| {
+        // A gateway that has started and is not busy reads its input at once.
+        let reading = Span(
+            run.connected + 5 * SECOND,
+            run.span.1.saturating_sub(2 * SECOND),
+        );
+        let had_time =
+            reading.contains(span.0) && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
+        !had_time
+            && run.connected < run.span.1
+            && Span(span.0, timeline.end_of_backlog(span.1))
+                .overlaps(Span(run.span.1, run.span.1 + TRANSIT / 10))
+            && !timeline.has(run.host, Fault::Frozen, span.0)
+    });
+    let was_gated = runs().any(|run| {
+        let replay = Span(
+            run.span.0.max(span.0),
+            (run.connected + 4 * SECOND).min(span.1),
+        );
+        let is_lost = |node| {
+            timeline.crashed(replay, |host| host == Host::Node(node))
+                || carriers.were_silent(&[run.host], replay)
+                    && timeline.never_returns(node, replay.1)
+        };
+        carriers.nodes(run.host, replay).into_iter().any(is_lost)
+    });
+    let is_stranded = timeline.uplinks.iter().any(|(other, open)| {
+        let crossed_the_close = open.1 <= span.0 + TRANSIT / 10;
+        let holder = Host::Node(uplink.node);
+        let could_not_write = timeline.any(Span(open.1, open.1), |outage| {
+            (outage.host, outage.fault) == (holder, Fault::Frozen)
+                || outage.separates(holder, Host::Server)
+                || (outage.host, outage.fault) == (Host::Server, Fault::Frozen)
+        });
+        // A node that stops gracefully has its links for the bounces.
+        let is_stopping = timeline.has(holder, Fault::Stopped, open.1)
+            && !timeline.is_isolated(uplink.node, open.1)
+            && timeline.plan.setup.nodes > 1;
+        *other == uplink
+            && until_bounce.contains(open.1)
+            && (crossed_the_close || could_not_write)
+            && !is_stopping
+            && timeline.never_returns(uplink.node, open.1)
+    });
+    vec![
+        (
+            timeline.was_dead(uplink, span.0),
+            "U7, B4: the server wrote it to a dead uplink",
+        ),
+        (
+            timeline.crashed(until_bounce, |host| host == Host::Node(uplink.node)),
+            "D1: the node that had read it crashed",
+        ),
+        (
+            timeline.crashed(until_bounce, |host| host == Host::Server),
+            "D1: the server crashed",
+        ),
+        (
+            was_unread,
+            "D1: the gateway ended after its TCP had acknowledged it",
+        ),
+        (
+            timeline.has_undetectable_hang(span),
+            "D1, B6: a hung gateway that ignores pings acknowledged it",
+        ),
+        (
+            was_gated,
+            "J2: it waited for a join on a node that was lost",
+        ),
+        (
+            is_stranded,
+            "U13, D1: its bounce missed the uplink, and its node never had a quorum again",
+        ),
+        (
+            lost_its_bounce,
+            "U7, V5: its bounce was written to a dead uplink",
+        ),
+    ]
+}
+
+pub(super) fn lost_reply(
+    timeline: &Timeline<'_>,
+    carriers: &Carriers<'_>,
+    reply: &Message,
+    run: RunId,
+    span: Span,
+) -> Vec<Exemption> {
+    let run = &timeline.runs[&run];
+    // A reply waits only while something is in its way.
+    let rest = Span(span.0, timeline.end);
+    let waited = rest
+        .steps()
+        .take_while(|time| !carriers.is_clear(run.host, *time))
+        .last();
+    let under_way = Span(span.0, waited.map_or(span.0, |time| time + STEP) + TRANSIT);
+    let bounced = timeline.end_of_backlog(under_way.1.max(span.0 + FAILOVER));
+    let connections = || timeline.uplinks.iter().map(|(_, open)| *open);
+    let was_unconfirmed = connections().any(|open| {
+        open.1 < NEVER
+            && timeline.any(under_way, |outage| {
+                // The end of a process closes its connections at once.
+                let is_unnoticed = outage.fault == Fault::PoweredOff || span.0 <= open.1 + TRANSIT;
+                outage.host == Host::Server && open.contains(outage.span.0) && is_unnoticed
+            })
+    });
+    let has_expired = under_way.steps().any(|time| {
+        !connections().any(|open| open.overlaps(Span::before(time, UPLINK_HOLD - SECOND)))
+    });
+    vec![
+        (
+            reply.is_in_room && carriers.failed(&[run.host, Host::Server], under_way),
+            "C6: a room's message is dropped after a failure of its node",
+        ),
+        (
+            reply.is_in_room && (was_unconfirmed || has_expired),
+            "C6: a room's message is dropped when its wait for the server ends",
+        ),
+        (
+            run.node.is_some() && run.exit.is_some() && carriers.failed(&[run.host], under_way),
+            "D1: the node of a gateway without a connector failed",
+        ),
+        (
+            run.span.1 <= span.0 + 2 * SECOND,
+            "C7, D1: the gateway wrote it as its stream ended",
+        ),
+        (
+            waited.is_some() && run.span.1 <= bounced,
+            "D1: the gateway ended before the bounce",
+        ),
+        (
+            waited.is_some()
+                && Span(bounced.min(timeline.end), timeline.end)
+                    .steps()
+                    .all(|time| !timeline.quorum_reaches(&[run.host], time)),
+            "D1, C5: the gateway is still frozen or cut off from its bounce",
+        ),
+    ]
+}
