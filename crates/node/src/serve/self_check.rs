@@ -30,9 +30,13 @@ impl SelfCheck {
         loop {
             sleep(SAMPLE_INTERVAL).await;
             let before = state.fault().cloned();
+            // Joining needs a write, so this node could not return even if no other can serve.
+            let waits_for_disk = state.is_withdrawn()
+                && self.registry.incarnation().borrow().is_none()
+                && self.registry.disk_stall() >= SAMPLE_INTERVAL;
             let has_successor = match before {
-                Some(_) => self.registry.has_successor().await,
-                None => None,
+                Some(_) if !waits_for_disk => self.registry.has_successor().await,
+                _ => None,
             };
             state.observe(self.sample(has_successor));
             self.registry.fitness().set_fault(state.fault().cloned());

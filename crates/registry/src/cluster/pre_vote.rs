@@ -15,7 +15,10 @@ use super::core::Core;
 pub(crate) async fn run_pre_vote(core: Core) {
     let timings = core.config.timings;
     loop {
-        let needs_election = !core.hears_leader().await && core.majority_lacks_leader().await;
+        // A node whose Raft waits for its disk cannot stand, so it asks nobody.
+        let is_blocked = core.quorum.is_blocked(&core.raft.metrics().borrow());
+        let needs_election =
+            !is_blocked && !core.hears_leader().await && core.majority_lacks_leader().await;
         let may_stand = core.may_campaign.load(Ordering::Relaxed);
         core.raft
             .runtime_config()

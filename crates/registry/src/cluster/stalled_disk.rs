@@ -27,6 +27,8 @@ pub(crate) async fn fetch_while_stalled(core: Core) {
             // Raft learns of no election meanwhile.
             let _ = timeout(timings.heartbeat * 2, find_leader(&core)).await;
             sleep(timings.heartbeat).await;
+        } else if core.has_left_for_stall() {
+            sleep(timings.election_min).await;
         }
     }
 }
@@ -81,6 +83,15 @@ impl Core {
         let leads_alone = metrics.state.is_leader() && is_sole_voter(&metrics);
         let applied = self.replica.read(|state| state.applied)?;
         (leads_alone && applied.leader_id.term == metrics.current_term).then_some(applied.index)
+    }
+
+    /// Whether this node has withdrawn and lost its incarnation while its disk still stalls. Joining
+    /// needs a write, so nothing that it could learn from its peers is urgent.
+    pub(crate) fn has_left_for_stall(&self) -> bool {
+        let incarnation = self
+            .replica
+            .read(|state| state.table.node(self.id())?.incarnation);
+        self.fitness.is_withdrawn() && incarnation.is_none() && self.check_disk().is_err()
     }
 
     /// Refuses a call that needs Raft during a long stall, because openraft would queue it without

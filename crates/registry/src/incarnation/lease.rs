@@ -189,7 +189,8 @@ impl LeaseKeeper {
             // A node that has withdrawn lets its lease expire, although the leader responds.
             let knows_leader = has_response && self.core.fitness.is_withdrawn();
             is_lost = !self.own.is_valid() && !knows_leader;
-            let pause = if renewed {
+            let is_settled = renewed || has_response && self.core.has_left_for_stall();
+            let pause = if is_settled {
                 renewal_interval(lease)
             } else {
                 renewal_retry(lease)

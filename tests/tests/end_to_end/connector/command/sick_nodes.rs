@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use switchyard_tests::os::{Instant, thread};
+use switchyard_tests::simulation::{self, Machine};
 use switchyard_tests::{
     Cluster, Component, Cut, Host, Node, SECRET, SHORT_LEASE, StalledDisk, TIMEOUT, eventually,
     http, skipped,
@@ -168,6 +169,45 @@ fn contract_r8_a_follower_with_a_stalled_disk_hands_over_its_work_and_can_be_sto
         drop(disk);
         ensure!(node.wait_exit()?.success());
         Ok(())
+    })
+}
+
+/// The bytes that `node` exchanges with the other nodes in ten simulated seconds.
+fn traffic_of(cluster: &Cluster, node: usize) -> u64 {
+    let machine = |index: usize| Machine::named(cluster[index].name()).id();
+    let sent = |from, to| simulation::network().bytes_sent(machine(from), machine(to));
+    let peers = || (0..cluster.len()).filter(|peer| *peer != node);
+    let total = || -> u64 {
+        peers()
+            .map(|peer| sent(node, peer) + sent(peer, node))
+            .sum()
+    };
+    let before = total();
+    thread::sleep(Duration::from_secs(10));
+    total() - before
+}
+
+#[test]
+fn contract_r8_a_node_that_waits_for_its_disk_causes_little_traffic() -> Result<()> {
+    crate::simulated_seeds(1, || {
+        Cluster::start(3)?.run(|cluster| {
+            for is_leader in [true, false] {
+                thread::sleep(Duration::from_secs(5));
+                let leader = cluster.leader()?;
+                let sick = (leader + usize::from(!is_leader)) % 3;
+                let idle = traffic_of(cluster, (leader + 1) % 3);
+                let disk = StalledDisk::of(&cluster[sick])?;
+                let _writer = cluster[(sick + 1) % 3].connect(&format!("{is_leader}.test"));
+                thread::sleep(Duration::from_secs(30));
+                ensure!(readiness(&cluster[sick])?.contains(NOT_JOINED));
+                let stalled = traffic_of(cluster, sick);
+                println!("{stalled} bytes, and {idle} when idle");
+                ensure!(stalled < 2 * idle);
+                drop(disk);
+                cluster[sick].wait_ready()?;
+            }
+            Ok(())
+        })
     })
 }
 
