@@ -154,6 +154,7 @@ impl Rooms {
             if it.lost_at.is_none() || is_connected {
                 it.is_lost_in_outage = !is_connected && is_outage;
             }
+            it.is_lost_in_outage |= instance.is_some_and(RoomInstance::has_lost_its_node);
             it.lost_at = since(it.lost_at, !is_connected);
             it.orphaned_since = since(it.orphaned_since, is_overdue);
             it.withheld.take_if(|(at, _)| *at <= now && !is_connected);

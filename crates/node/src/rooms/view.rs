@@ -62,6 +62,14 @@ pub(crate) struct RoomInstance {
 }
 
 impl RoomInstance {
+    /// Whether its node has ended its stream or is out of reach. The table awaits a plain connection
+    /// for no other reason (contract C1), whereas a resumable one may have died.
+    pub(super) fn has_lost_its_node(&self) -> bool {
+        let (node, registration) = self.connection;
+        let is_plain = self.stream == InstanceStreamId(node.0, registration.0);
+        is_plain && !self.is_connected && !self.is_local
+    }
+
     /// Below cluster version 4, other nodes know a resumable stream only by its connection.
     pub(super) fn is_at(&self, location: &JoinLocation) -> bool {
         self.stream == location.stream || self.connection == location.connection

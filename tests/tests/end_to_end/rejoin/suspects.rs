@@ -71,6 +71,33 @@ fn contract_j7_the_other_users_return_together_after_a_crashing_join() -> Result
 }
 
 #[test]
+fn contract_j7_a_node_that_ends_the_gateways_connection_counts_no_crash() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(3, &host, "standby", 600_000)?.run(|cluster| {
+        let mut gateway = connect(cluster, 0)?;
+        request_join(&host, &mut gateway, "amy", "room/amy")?;
+        for round in 0..6 {
+            let node = &cluster[round % 3];
+            let drain = thread::scope(|scope| {
+                let closing =
+                    scope.spawn(move || gateway.receive_stream_error("system-shutdown").is_ok());
+                let drain = node.cluster(&["drain", node.name()]);
+                ensure!(matches!(closing.join(), Ok(true)), "{drain:?}");
+                drain
+            })?;
+            gateway = connect(cluster, (round + 1) % 3)?;
+            ensure!(
+                gateway.receive()?.attribute("from") == "amy@host.test/r",
+                "{drain:?}"
+            );
+            node.cluster(&["undrain", node.name()])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_j7_many_suspects_do_not_wait_for_each_others_logins() -> Result<()> {
     simulate!();
     let host = Host::start("")?;
