@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use switchyard_listener::Domain;
 use tokio::time::Instant;
 
 use super::departures::DELAY;
 use super::guards::sessions::CheckSender;
 use super::join::{Join, JoinPhase};
-use super::presence::{Occupant, RoomNotice};
+use super::presence::{Occupant, Presence, RoomNotice};
 use super::state::Rooms;
 
 impl Rooms {
@@ -26,16 +27,31 @@ impl Rooms {
         match notice.bounces {
             _ if !notice.is_exit() => {}
             Some(bounces) => {
+                let bounces = bounces.saturating_add(1);
                 self.notices
-                    .keep(self.own, occupant, &notice, bounces.saturating_add(1), now)
+                    .keep(self.own, occupant, notice.removal(bounces), bounces, now);
             }
             None if !rejoins && !is_known => {}
             None if !self.is_in_room(&occupant) => return Some(notice.removal(0)),
             // The room's node may have yet to report the end.
-            None if !rejoins => self.notices.keep(self.own, occupant, &notice, 0, now),
+            None if !rejoins => self
+                .notices
+                .keep(self.own, occupant, notice.removal(0), 0, now),
             None => {}
         }
         None
+    }
+
+    /// Whether `domain` has joins, or has had some lately. Its instances then have `rejoin`.
+    pub(super) fn has_recorded(&self, domain: &Domain) -> bool {
+        self.domains.contains_key(domain) || self.notices.has_ended_at(domain)
+    }
+
+    /// No room gets this join. Its user is told once the record has had time to catch up, unless it
+    /// then shows a later join.
+    pub(super) fn join_dropped(&mut self, occupant: Arc<Occupant>, join: &Presence, now: Instant) {
+        self.notices
+            .keep(self.own, occupant, join.removal(), 0, now);
     }
 
     /// Sends the removals that are due, unless their users are back. Returns when the next is.

@@ -20,6 +20,7 @@ mod join;
 #[cfg(test)]
 mod model_test;
 mod notices;
+mod overtaken;
 mod placement;
 mod presence;
 mod proto;

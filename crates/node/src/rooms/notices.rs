@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::departures::Departures;
 use super::join::{Join, JoinId, JoinLocation, JoinPhase};
-use super::presence::{Occupant, RoomNotice};
+use super::presence::Occupant;
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
 
@@ -110,12 +111,16 @@ impl Notices {
         self.ended.contains_key(occupant)
     }
 
-    /// Keeps the removal for `notice`, which has bounced that often. `node` is this node.
+    pub(super) fn has_ended_at(&self, domain: &Domain) -> bool {
+        self.ended.keys().any(|occupant| occupant.domain == *domain)
+    }
+
+    /// Keeps `removal`, which has bounced that often. `node` is this node.
     pub(super) fn keep(
         &mut self,
         node: NodeId,
         occupant: Arc<Occupant>,
-        notice: &RoomNotice,
+        removal: Bytes,
         bounces: u32,
         now: Instant,
     ) {
@@ -123,7 +128,7 @@ impl Notices {
             return;
         };
         self.count += 1;
-        let (time, removal) = (self.count, notice.removal(bounces));
+        let time = self.count;
         let (id, size) = (JoinId { time, node }, 2 * removal.len() + KEPT_OVERHEAD);
         self.usage.add(id, &occupant, size);
         self.due.insert((now + delay, id));

@@ -72,6 +72,8 @@ pub(crate) struct Rejoin {
     len: AtomicUsize,
     /// Whether a replayed join is under way here.
     pub(super) is_replaying: AtomicBool,
+    /// When this node last joined the cluster again, after it had been declared dead.
+    pub(super) returned_at: Mutex<Option<Instant>>,
     pub(super) changes: Signal,
     log: LogLimit,
     /// Joins sent to a new instance (contract J2).
@@ -103,6 +105,7 @@ impl Rejoin {
             cluster,
             len: AtomicUsize::new(0),
             is_replaying: AtomicBool::new(false),
+            returned_at: Mutex::new(None),
             changes: Signal::default(),
             log: LogLimit::default(),
             replayed: Count::default(),

@@ -68,9 +68,14 @@ impl Replication {
         let mut events = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
         let mut senders = HashMap::default();
+        let mut has_joined = false;
         while let Some(event) = events.recv().await {
             match event {
-                NodeEvent::Joined { id, .. } if id == self.registry.node_id() => {}
+                NodeEvent::Joined { id, .. } if id == self.registry.node_id() => {
+                    if std::mem::replace(&mut has_joined, true) {
+                        *self.rejoin.returned_at.lock() = Some(Instant::now());
+                    }
+                }
                 NodeEvent::Joined { id, info } => {
                     let (incarnation, mut task) = (info.incarnation, JoinSet::new());
                     self.copied.send_modify(|it| _ = it.insert(id, 0));

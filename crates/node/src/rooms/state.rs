@@ -45,6 +45,8 @@ pub(crate) struct Rooms {
     /// The `unavailable` presence sent to this node's streams for joins that have moved away.
     pub(super) injected_leaves: HashMap<(InstanceStreamId, Arc<Occupant>), InjectedLeave>,
     injected_order: VecDeque<(Instant, (InstanceStreamId, Arc<Occupant>))>,
+    /// Until the record is filled after a start: the leaves so far, each with its wall-clock time.
+    pub(super) early_leaves: Option<Vec<(Arc<Occupant>, u64)>>,
     /// The size of the presence stanzas in `progress`.
     waiting: JoinUsage,
     /// Counts the calls of [`Self::check_soon`].
@@ -105,7 +107,7 @@ pub(super) struct JoinProgress {
     pub(super) orphaned_since: Option<Instant>,
     /// When this node first wanted to move it, but had no newer revision.
     pub(super) deferred_since: Option<Instant>,
-    /// The cluster had no quorum or no uplink at `lost_at`.
+    /// The cluster had no quorum or no uplink at `lost_at`, or its node ended the stream.
     pub(super) is_lost_in_outage: bool,
     /// When to ask its room for its features.
     pub(super) query_at: Option<Instant>,
@@ -136,6 +138,7 @@ impl Rooms {
             domains: HashMap::default(),
             injected_leaves: HashMap::default(),
             injected_order: VecDeque::new(),
+            early_leaves: None,
             waiting: JoinUsage::default(),
             wakeups: 0,
             to_instances: Vec::new(),

@@ -22,6 +22,7 @@ use crate::instances::InstanceStreamId;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// A private message looks at so many of its user's joins. The others move when the table says so.
 const MAX_LOGIN_JOINS: usize = 64;
+const MAX_EARLY_LEAVES: usize = 4096;
 
 impl Rooms {
     /// Ends the join of a user who has sent `unavailable`. Every node on the stanza's path calls
@@ -29,6 +30,16 @@ impl Rooms {
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant).cloned() {
             self.end(&join, now);
+        }
+    }
+
+    /// Ends the joins whose users left before this node had filled its record.
+    pub(super) fn apply_early_leaves(&mut self, now: Instant) {
+        for (occupant, time) in self.early_leaves.take().unwrap_or_default() {
+            let id = self.record.find(&occupant).map(|join| join.id);
+            if let Some(id) = id.filter(|id| id.time < time) {
+                self.merge(JoinChange::End(id, NO_STREAM), now);
+            }
         }
     }
 
@@ -121,6 +132,11 @@ impl Rooms {
             (UserRequest::Leave, _) => {
                 self.leave(&occupant, now);
                 self.notices.left(&occupant, Some(location.stream));
+                if let Some(leaves) = &mut self.early_leaves
+                    && leaves.len() < MAX_EARLY_LEAVES
+                {
+                    leaves.push((occupant, time));
+                }
             }
             (UserRequest::Gone, Some(join)) => self.merge(JoinChange::End(join.id, NO_STREAM), now),
             // The attempts continue, with the new nickname and password.

@@ -80,6 +80,11 @@ impl Rejoin {
                 });
             }
         }
+        if source.outbox.is_none() && !self.cluster.topology.has_lease() {
+            let mut kept = stanzas.to_vec();
+            kept.retain(|stanza| !self.drop_join_for_link(router, bytes, stanza));
+            return Some(kept);
+        }
         source.rejoining()?;
         let notices = stanzas.iter().map(|it| self.notice_of(source, bytes, it));
         let (notices, now): (Vec<_>, _) = (notices.collect(), Instant::now());

@@ -121,11 +121,16 @@ impl Worker {
     fn step(
         &mut self,
         envelope: &Envelope,
-        delivery: Delivery,
+        mut delivery: Delivery,
         seen: DispatchGeneration,
     ) -> StepResult {
         if delivery.is_fenced() {
             self.dispatcher.bounce(&delivery, Undeliverable::Uncertain);
+            return Ok(());
+        }
+        let rejoin = &self.dispatcher.rejoin;
+        rejoin.drop_overtaken_joins(&self.dispatcher, &envelope.to, &mut delivery);
+        if delivery.count == 0 {
             return Ok(());
         }
         let now = Instant::now();

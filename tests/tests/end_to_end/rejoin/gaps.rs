@@ -1,12 +1,15 @@
 //! Sessions are checked after a gap of the uplink (contract J3).
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Host, SecondConnection, TIMEOUT, eventually};
 
 use super::restarts::wait_for_uplink;
 use super::{
-    ROOMS, connect, expect_replay, join, presence, resumable_room, start, start_nodes,
-    wait_for_record,
+    MUC, ROOMS, connect, expect_replay, is_removal, join, presence, resumable_room, start,
+    start_nodes, wait_for_record,
 };
 use crate::events;
 
@@ -106,5 +109,75 @@ fn contract_j1_a_leave_that_stopping_nodes_bounce_reaches_the_resumed_instance()
         let found = ["type", "from"].map(|name| leave.attribute(name));
         ensure!(found == ["unavailable", "amy@host.test/r"], "{leave:?}");
         wait_for_record(cluster, 0)
+    })
+}
+
+#[test]
+fn contract_j1_a_thawed_node_delivers_no_join_that_a_leave_may_have_overtaken() -> Result<()> {
+    simulate!();
+    for policy in ["standby", "sender", "local"] {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, policy, 600_000)?.run(|cluster| {
+            let frozen = holder(cluster, 1)?;
+            let mut service = connect(cluster, (frozen + 1) % 3)?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            cluster[frozen].pause()?;
+            for user in ["back", "left"] {
+                let rest = format!("><x xmlns='{MUC}'/></presence>");
+                host.send(ROOMS, &presence(user, &format!("room/{user}"), &rest))?;
+            }
+            host.send_message("amy@host.test/r", ROOMS, "late")?;
+            host.wait_for(ROOMS, 2)?;
+            join(&host, &mut service, "back", "room/back")?;
+            host.send(
+                ROOMS,
+                &presence("left", "room/left", "type='unavailable'/>"),
+            )?;
+            service.receive()?;
+            cluster[frozen].resume()?;
+            let first = service.receive()?;
+            ensure!(first.body() == "late", "{policy}: {first:?}");
+            let notice = host.receive()?;
+            ensure!(is_removal(&notice, "left"), "{policy}: {notice:?}");
+            wait_for_record(cluster, 2)
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_j1_a_leave_that_precedes_the_restored_record_ends_its_join() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let (leader, holder) = (cluster.leader()?, holder(cluster, 1)?);
+        let silent = (0..3)
+            .find(|node| ![leader, holder].contains(node))
+            .context("no third node")?;
+        let mut service = connect(cluster, holder)?;
+        for user in ["amy", "left"] {
+            join(&host, &mut service, user, &format!("room/{user}"))?;
+        }
+        // The nodes save their records once a second.
+        thread::sleep(Duration::from_secs(2));
+        // A member that does not respond delays the choice of a file.
+        cluster[silent].pause()?;
+        let others = [(silent + 1) % 3, (silent + 2) % 3];
+        for node in others {
+            cluster[node].kill();
+        }
+        for node in others {
+            cluster[node].start()?;
+        }
+        let mut service = eventually("a quorum", TIMEOUT, || connect(cluster, holder))?;
+        host.wait_for(ROOMS, 2)?;
+        host.send(
+            ROOMS,
+            &presence("left", "room/left", "type='unavailable'/>"),
+        )?;
+        while service.receive()?.attribute("type") != "unavailable" {}
+        cluster[silent].kill();
+        wait_for_record(cluster, 1)
     })
 }

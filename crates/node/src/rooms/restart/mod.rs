@@ -33,7 +33,7 @@ use super::state::Rooms;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node that has joined waits for other members' files. Meanwhile it misses leaves.
+/// How long a node that has joined waits for other members' files.
 const MEMBER_WAIT: Duration = Duration::from_secs(3);
 /// The same while a record is expected. A node that gives up outdates all files.
 const RECORD_WAIT: Duration = Duration::from_secs(30);
@@ -72,6 +72,7 @@ impl RecordKeeper {
         registry: Registry,
         data_dir: &Path,
     ) -> Self {
+        replication.rejoin.state.lock().rooms.early_leaves = Some(Vec::new());
         let saver = RecordSaver::new(replication.clone(), registry.clone(), data_dir);
         Self {
             replication,
@@ -272,6 +273,7 @@ impl RecordKeeper {
                     _ => rooms.merge(change, now),
                 }
             }
+            rooms.apply_early_leaves(now);
             rooms.note_start(is_full_restart);
             joins.checked = None;
         });
