@@ -45,7 +45,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             });
             report.judge(
                 Anomaly::new("a process exited", *at, host),
-                &[(is_full, "A3: a node exits if it cannot write its log")],
+                &[(is_full, "R8: a node exits if it cannot write its log")],
             );
         }
     }
