@@ -14,6 +14,9 @@ const OUTAGE: Duration = Duration::from_secs(20);
 const RECOVERY: Duration = Duration::from_secs(10);
 /// Users write at least this often, so they notice a change this much later.
 const PAUSE: Duration = Duration::from_secs(3);
+/// A holder stops writing this long before its connection is replaced, if the first successor cannot
+/// reach the server (contract U14).
+const HANDOVER: Duration = Duration::from_millis(2250);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let (exchanges, mut verified) = (exchanges(timeline), 0);
@@ -48,7 +51,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             && !timeline
                 .uplinks
                 .iter()
-                .any(|(_, open)| moment.contains(open.1));
+                .any(|(_, open)| Span(moment.0, *at + HANDOVER).contains(open.1));
         let is_in_new_batch = timeline
             .busy
             .iter()
