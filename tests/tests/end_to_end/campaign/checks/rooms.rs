@@ -26,6 +26,16 @@ impl Occupant {
         })
     }
 
+    /// Whether a crash can have lost the change behind the belief that began at `since`. A join is
+    /// recorded when it is requested, which can be long before the room's response arrives.
+    fn is_unsaved(&self, timeline: &Timeline<'_>, since: Duration) -> bool {
+        let was_join_lost = self
+            .beliefs
+            .windows(2)
+            .any(|pair| pair[1] == (since, Belief::Inside) && is_unsaved(timeline, pair[0].0));
+        was_join_lost || is_unsaved(timeline, since)
+    }
+
     fn periods(&self, end: Duration) -> impl Iterator<Item = (Span, Belief)> {
         let ends = self.beliefs.iter().skip(1).map(|(at, _)| *at).chain([end]);
         self.beliefs
@@ -49,7 +59,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             };
             let anomaly = |kind| Anomaly::new(kind, wrong.0, (session, belief, wrong)).of(*session);
             let unsaved = (
-                is_unsaved(timeline, period.0),
+                occupant.is_unsaved(timeline, period.0),
                 "J4: a node crashed before it had passed on the change",
             );
             let is_resolved = wrong.1 + SECOND <= timeline.end;
@@ -170,7 +180,7 @@ fn check_discards(
                             "J3: the join had ended, and its user knows",
                         ),
                         (
-                            is_unsaved(timeline, inside.0),
+                            occupants[&message.session].is_unsaved(timeline, inside.0),
                             "J4: a node crashed before it had passed on the change",
                         ),
                     ],
