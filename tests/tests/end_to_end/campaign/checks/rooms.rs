@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::report::{Anomaly, Report};
+use super::service::waited_for_longer_hold;
 use super::timeline::{Span, TRANSIT, Timeline};
 use crate::campaign::plan::{SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Message, RunId, Session};
@@ -69,7 +70,14 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 "B6: the gateway itself took the time",
             );
             if belief == Belief::Inside {
-                report.judge(anomaly("out of the room without knowing"), &[unsaved, busy]);
+                let held = (
+                    is_resolved && waited_for_longer_hold(timeline, timeline.longest_calm(wrong)),
+                    "C1, C7: the standby waited for a `hold` above the default",
+                );
+                report.judge(
+                    anomaly("out of the room without knowing"),
+                    &[unsaved, busy, held],
+                );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));
                 let is_lost = matches!(belief, Belief::Left(uplink) if uplink.is_none_or(|uplink| timeline.was_dead(uplink, period.0)));
