@@ -4,6 +4,7 @@ mod carriers;
 mod components;
 mod delivery;
 mod idle;
+mod journeys;
 mod losses;
 mod report;
 mod rooms;
