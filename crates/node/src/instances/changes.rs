@@ -233,3 +233,58 @@ impl Unread {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use switchyard_registry::internal::UplinkKey;
+
+    use super::*;
+
+    const NAMES: [&str; 3] = ["irc.host", "irc", "sms.test"];
+
+    fn only(names: &[&str]) -> Changed {
+        Changed::Only(names.iter().copied().map(DomainKey::prepared).collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_reaches_exactly_the_domains_that_it_concerns() {
+        let changes = DomainChanges::new([Domain::prepare("host").unwrap()].into());
+        let mut watches = NAMES.map(|name| changes.watch(DomainKey::prepared(name)));
+        drop(changes.watch(DomainKey::prepared("sms.test")));
+        let mut feed = changes.feed();
+        assert_eq!(feed.next().await, Changed::All);
+        let uplink = UplinkKey {
+            server: "server:1",
+            domain: "sms.test",
+        };
+        let of_uplink = |topic| RecordKey::Uplink(topic, uplink).name().domain;
+        for (key, expected) in [
+            (DomainKey::prepared("other.test"), only(&["other.test"])),
+            (DomainKey::prepared("irc.host"), only(&["irc.host", "irc"])),
+            (
+                RecordKey::Lease("sms.test").name().domain,
+                only(&["sms.test"]),
+            ),
+            (of_uplink(UplinkTopic::Offer), only(&["sms.test"])),
+            (of_uplink(UplinkTopic::Privileged), Changed::All),
+            (RecordKey::Stopping.name().domain, Changed::All),
+        ] {
+            changes.raise(&key, &[]);
+            let woken = watches
+                .each_mut()
+                .map(|watch| watch.changed().now_or_never().is_some());
+            assert_eq!(woken, NAMES.map(|name| expected.contains(name)), "{key}");
+            assert_eq!(feed.next().now_or_never(), Some(expected));
+        }
+        let due = Instant::now() + Duration::from_secs(5);
+        feed.remind(&Domain::prepare("sms.test").unwrap(), due);
+        assert_eq!(
+            (feed.next().await, Instant::now()),
+            (only(&["sms.test"]), due)
+        );
+        drop(watches);
+        assert!(changes.watched.is_empty());
+    }
+}
