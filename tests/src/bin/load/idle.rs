@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use switchyard_tests::{Cluster, Host, Listener, SECRET, TIMEOUT, eventually};
+use switchyard_tests::{Cluster, Host, Listener, SECRET, TIMEOUT, eventually, http};
 use tokio::runtime::Runtime;
 
 use super::args::{IdleConnection, Load};
@@ -18,8 +18,9 @@ use super::fleet::{self, VOTERS};
 use super::pids;
 use super::usage::{self, CpuSample};
 
-/// Ample time for the nodes to finish the work of their start.
-const SETTLED: Duration = Duration::from_secs(4);
+/// The nodes have finished their start when they write nothing to the registry for this long.
+const SETTLED: Duration = Duration::from_secs(3);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A pause follows each login and logout, so that the nodes cannot merge the work of several.
 const LOGIN_PAUSE: Duration = Duration::from_millis(25);
 const VISITOR: &str = "visitor.load.example";
@@ -44,7 +45,7 @@ pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<
     );
     fleet::prepare(nodes)?.run(|cluster| {
         let _components = start(load, domains, cluster, runtime)?;
-        thread::sleep(SETTLED);
+        settle(cluster)?;
         let idle = Cost::of(cluster, period, || {
             thread::sleep(period);
             Ok(())
@@ -117,6 +118,17 @@ fn start(
         }
     }
     Ok(Vec::new())
+}
+
+/// Waits until the nodes have published their declarations, which continues after they are ready.
+fn settle(cluster: &Cluster) -> Result<()> {
+    let committed = || http::metric(cluster[0].config().http, "switchyard_raft_commit_index");
+    eventually("the registry to settle", SETTLE_TIMEOUT, || {
+        let before = committed()?;
+        thread::sleep(SETTLED);
+        ensure!(committed()? == before, "the nodes still write to it");
+        Ok(())
+    })
 }
 
 /// Logs in and out.
