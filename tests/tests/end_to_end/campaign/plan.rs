@@ -9,6 +9,8 @@ use fastrand::Rng;
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Users must be served within this time.
 pub(super) const SERVICE_LIMIT: Duration = Duration::from_secs(30);
+/// The extra time that a silent gateway gets for a user's burst (contract B6).
+pub(super) const BURST_TIME: Duration = Duration::from_secs(50);
 /// By now the deployment is complete, and its idle traffic has been measured.
 pub(super) const TRAFFIC_START: Duration = Duration::from_secs(18);
 
@@ -176,7 +178,10 @@ impl Plan {
             .map(|occurs| occurs.then(|| TRAFFIC_START + millis(rng, 4000..30_000)));
         let changes = steps
             .iter()
-            .map(|step| step.at + step.lasts.unwrap_or_default());
+            .map(|step| match (step.action, step.target, step.lasts) {
+                (Action::Freeze, Target::ActiveCopy, None) if has_burst => step.at + BURST_TIME,
+                _ => step.at + step.lasts.unwrap_or_default(),
+            });
         let last_change = changes.chain(burst).chain(poison).fold(at, Duration::max);
         // A batching gateway needs this long to catch up, and only then can status be judged.
         let catch_up = 30 * SECOND * u32::from(gateway.behaviour == Behaviour::Batching);

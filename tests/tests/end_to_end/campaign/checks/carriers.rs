@@ -85,7 +85,7 @@ impl<'a> Carriers<'a> {
                     Fault::Frozen | Fault::FullDisk => outage.host == node,
                     // The others relay for it, or replace it.
                     Fault::CutFrom(peer) if peer.is_node() && outage.host.is_node() => {
-                        [peer, outage.host].contains(&node) && used.0 <= outage.span.0 + FAILOVER
+                        [peer, outage.host].contains(&node) && self.is_adapting(used)
                     }
                     _ => outage.separates(node, carrier.client),
                 };
@@ -95,6 +95,15 @@ impl<'a> Carriers<'a> {
             let recent = Span(used.0.saturating_sub(UNNOTICED + RECOVERY), used.1);
             let mut times = recent.steps().chain([used.1]);
             is_interrupted || times.any(|time| is_isolated(time) && is_isolated(time + UNNOTICED))
+        })
+    }
+
+    /// Whether the nodes may still be looking for a leader and relays that suit their latest change.
+    fn is_adapting(&self, span: Span) -> bool {
+        let recent = Span(span.0.saturating_sub(FAILOVER), span.1);
+        self.timeline.outages.iter().any(|outage| {
+            outage.host.is_node()
+                && (recent.contains(outage.span.0) || recent.contains(outage.span.1))
         })
     }
 
