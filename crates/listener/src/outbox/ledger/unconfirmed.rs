@@ -186,4 +186,22 @@ mod tests {
         assert!(unconfirmed.is_full() && account.held() <= MAX_UNCONFIRMED);
         assert_eq!(numbers(), [7, 8, 9, 10]);
     }
+
+    #[test]
+    fn contract_g3_peers_that_never_confirm_stay_within_the_budget() {
+        const STANZA: [u8; 4096] = [b' '; 4096];
+        for can_pause in [true, false] {
+            let account = Arc::new(OutboxAccount::new(4 << 20));
+            let peers = [(); 20].map(|()| Unconfirmed::new(Arc::clone(&account)));
+            for peer in &peers {
+                peer.set_lossy(!can_pause);
+                let has_room = |count: &u64| !can_pause || peer.has_room(*count, count * 4096);
+                for count in (1..200).take_while(has_room) {
+                    peer.keep(Delivery::reply(STANZA.to_vec().into(), 1), count);
+                }
+                assert!(peer.size() > 0);
+            }
+            assert_eq!(account.excess(), 0);
+        }
+    }
 }

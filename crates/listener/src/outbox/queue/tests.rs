@@ -488,6 +488,16 @@ fn contract_d4_a_full_node_takes_a_flow_in_flight_from_a_peer_and_no_more() {
 }
 
 #[test]
+fn contract_d4_a_full_node_takes_what_peers_have_sent_before_they_learn_of_congestion() {
+    let (first, _others) = outbox_with_full_budget(1);
+    let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
+    let slow = outboxes(&first.account, 8);
+    for outbox in slow.iter().cycle().take(8 * 50) {
+        outbox.push_from_peer(run_of(4096, &sender)).unwrap();
+    }
+}
+
+#[test]
 fn the_budget_counts_the_queue_slots_of_replies() {
     let outbox = Outbox::new(OutboxLimits::default());
     for number in 0..3000 {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use switchyard_listener::{Delivery, Origin, OutboxAccount, OutboxShare, Sender};
+use switchyard_listener::{BlockReason, Delivery, Origin, OutboxAccount, OutboxShare, Sender};
 use tokio::io::AsyncWriteExt;
 
 use super::*;
@@ -57,4 +57,28 @@ async fn contract_d4_bounces_pass_a_window_whose_acknowledgement_waits_behind_th
         }
     };
     tokio::join!(sending, receiving);
+}
+
+#[tokio::test]
+async fn contract_d4_an_acknowledgement_behind_a_few_bounces_is_read_without_an_overdraft() {
+    const COUNT: usize = 30;
+    let (_fixture, mut client, mut full) = with_full_window().await;
+    full.set(2 * BUDGET);
+    let stanzas: String = (0..COUNT)
+        .map(|n| message("a.example", "nowhere.example", n))
+        .collect();
+    client.send(stanzas + &ack(1)).await;
+    assert_eq!(number(&client.significant().await), 0);
+}
+
+#[tokio::test]
+async fn contract_g3_one_read_of_tiny_stanzas_adds_few_replies_to_a_full_budget() {
+    let (fixture, mut client, mut full) = with_full_window().await;
+    full.set(2 * BUDGET);
+    let outbox = fixture.switch.outbox("a.example").unwrap();
+    client.send("<iq/>".repeat(1000)).await;
+    let is_blocked = || outbox.meter().block_reason() == Some(BlockReason::Replies);
+    until("the client is no longer read", is_blocked).await;
+    // The amounts for a stalled sender and receiver in `docs/reference/limits.md`.
+    assert!(outbox.queued_bytes() < (10 + 17) * 1024, "{outbox:?}");
 }

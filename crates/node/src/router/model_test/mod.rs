@@ -6,6 +6,7 @@
 
 mod cluster;
 mod continuity;
+mod full_budgets;
 mod replicas;
 mod world;
 

@@ -116,6 +116,10 @@ pub(super) struct StanzaRecord {
 
 impl World {
     pub(super) fn new() -> Self {
+        Self::with_pending_budget(WaitingLimits::default().node)
+    }
+
+    pub(super) fn with_pending_budget(bytes: usize) -> Self {
         let cluster = Arc::<Cluster>::default();
         let resolver = Resolver::new(Domains {
             cluster: ClusterView::new(Arc::default(), RegistrationId(1), cluster.clone()),
@@ -139,6 +143,7 @@ impl World {
         let dispatcher = worker::start(
             resolver,
             WaitingLimits {
+                node: bytes,
                 sender: SHARE,
                 ..WaitingLimits::default()
             },

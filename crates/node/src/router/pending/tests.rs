@@ -238,6 +238,24 @@ fn contract_d4_g3_greedy_senders_leave_room_for_others() {
 }
 
 #[test]
+fn contract_d4_g3_senders_to_many_absent_domains_leave_room_for_others() {
+    for (greedy, modest) in [(1, 500), (5, 60)] {
+        let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+        for _ in 0..greedy {
+            let sender = new_sender();
+            for number in 0..100 {
+                let to = domain(&format!("absent{number}.example"));
+                while push(&queues, &to, new_delivery(&sender, 0, 1, 16_000)) {}
+            }
+        }
+        let (sender, to) = (new_sender(), domain("restarting.example"));
+        let taken =
+            (0..modest).take_while(|_| push(&queues, &to, new_delivery(&sender, 0, 1, 1000)));
+        assert_eq!(taken.count(), modest, "beside {greedy} greedy ones");
+    }
+}
+
+#[test]
 fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
     let queues = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let mut stalled = Vec::new();
