@@ -93,8 +93,6 @@ pub(crate) const FREE_BYTES: usize = KIB;
 /// After a completed burst, a sender goes before the bursts that begin within this time. Its
 /// receiver has just read, and theirs may not.
 pub(crate) const HEAD_START: Duration = Duration::from_secs(1);
-/// A sender that never pauses completes a burst with this many bytes.
-pub(crate) const BURST_BYTES: usize = 64 * KIB;
 /// A stanza is *long* if it is incomplete after this many bytes.
 pub(crate) const LONG_STANZA: usize = 4 * KIB;
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::flow::{BURST_BYTES, Budget, FREE_BYTES, HEAD_START, TURN_LENGTH, TURNS};
+use crate::flow::{Budget, FREE_BYTES, HEAD_START, TURN_LENGTH, TURNS};
 
 /// The senders of a node that wait for a turn. It is part of an exported type that is unwind safe.
 #[derive(Debug)]
@@ -52,10 +52,8 @@ impl Burst {
 
     pub(crate) fn note_read(&mut self, bytes: usize) {
         let before = self.bytes;
-        self.bytes = before.wrapping_add(bytes);
-        if self.bytes / BURST_BYTES != before / BURST_BYTES {
-            self.rank = Instant::now() + HEAD_START;
-        } else if before < FREE_BYTES && self.bytes >= FREE_BYTES {
+        self.bytes = before.saturating_add(bytes);
+        if before < FREE_BYTES && self.bytes >= FREE_BYTES {
             self.rank = self.rank.max(Instant::now());
         }
     }
