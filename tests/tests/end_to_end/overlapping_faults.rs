@@ -7,6 +7,7 @@ use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::simulation::{self, Disk, Machine};
 use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
 
+use crate::resumable::Resumable;
 use crate::simulated::simulated;
 use crate::uplinks::holder;
 
@@ -93,6 +94,36 @@ fn contract_d1_a_stopping_node_bounces_what_it_has_sent_to_a_dead_one() -> Resul
                 "{bounce:?}"
             );
             Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_c3_a_standby_gets_nothing_while_a_stalled_table_may_await_the_active_copy() -> Result<()>
+{
+    simulated(|| {
+        let mut cluster = Cluster::prepare(1)?;
+        cluster[0].configure(|config| {
+            let (ip, port) = (config.spare.ip(), config.spare.port());
+            config.more = format!(
+                "[[listen.component]]\nip_address = '{ip}'\nport = {port}\npassword = '{SECRET}'\n\
+                 hold = 15000\nconflict_behaviour = 'share'\nbalance = 'standby'\n"
+            );
+        })?;
+        cluster.start_all()?;
+        cluster.run(|cluster| {
+            let (address, machine) = (cluster[0].config().spare, Machine::named(cluster[0].name()));
+            let active = Resumable::connect(address, GATEWAY)?;
+            let mut standby = Component::connect(address, GATEWAY)?;
+            let mut users = cluster[0].connect("users.test")?;
+            machine.set_disk(Disk::Stalled);
+            drop(active);
+            thread::sleep(SECOND / 10);
+            users.send_message(GATEWAY, "waiting")?;
+            let early = standby.receive_within(5 * SECOND)?;
+            machine.set_disk(Disk::Working);
+            ensure!(early.is_none(), "{early:?}");
+            standby.receive_message("waiting").map(drop)
         })
     })
 }

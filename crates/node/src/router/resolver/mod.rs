@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::{Domain, Sender};
-use switchyard_registry::Listing;
+use switchyard_registry::{Listing, Policy};
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
@@ -97,6 +97,13 @@ impl Resolver {
             if let Some(wait) = self.order_barrier(to, &targets, queue) {
                 return Route::Queue(wait);
             }
+            if self.is_promotion_open(&listing, &targets) {
+                let until = request.absent_since.unwrap_or(now) + targets.hold + DEPARTURE_TIMEOUT;
+                return match now < until {
+                    true => Route::Queue(Wait::Absent(until)),
+                    false => Route::Bounce(Undeliverable::Away),
+                };
+            }
             if let Some(until) = head_start.filter(|_| sender.is_some()) {
                 return Route::Queue(Wait::Absent(until));
             }
@@ -131,6 +138,26 @@ impl Resolver {
             Ok(Exit::S2s(route)) => route,
             Err(why) => Route::Bounce(why),
         }
+    }
+
+    /// Whether the table has yet to learn that the active instance has lost its resumable
+    /// connection to this node. That instance may return (contract C3), and a standby whose command
+    /// never starts would then keep the stanzas for ever.
+    fn is_promotion_open(&self, listing: &Listing, targets: &Targets) -> bool {
+        let topology = &self.domains.cluster.topology;
+        if targets.selector.policy != Policy::Standby || !topology.has_lease() {
+            return false;
+        }
+        let oldest = (listing.seats.iter())
+            .filter(|listed| !listed.registration.placement.is_draining)
+            .min_by_key(|listed| listed.registration.rank.order);
+        oldest.is_some_and(|listed| {
+            listed.registration.node == topology.own_node()
+                && listed.seat.token.is_some()
+                && !targets
+                    .components()
+                    .any(|target| (target.node, target.connection.1) == listed.key())
+        })
     }
 
     /// The wait for a component that is away (contract P2). `None` when its `hold` has expired.
