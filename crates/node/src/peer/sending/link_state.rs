@@ -146,6 +146,7 @@ impl LinkState {
             returned.extend(self.on_reject(reject)?);
         }
         self.window.on_resume(welcome)?;
+        returned.push((self.window.drain_fenced(), ReturnReason::PeerGone));
         self.phase = LinkPhase::Open;
         Ok(())
     }

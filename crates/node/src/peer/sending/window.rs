@@ -334,6 +334,21 @@ impl SendWindow {
         drained
     }
 
+    /// Removes the unsent batches whose senders have been told that they failed (contract C5, U13).
+    pub(crate) fn drain_fenced(&mut self) -> Vec<LinkBatch> {
+        let unsent = self.entries.split_off(self.sent);
+        let is_fenced = |entry: &Entry| {
+            entry
+                .as_ref()
+                .is_some_and(|batch| batch.delivery.is_fenced())
+        };
+        let (fenced, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_fenced);
+        self.entries.extend(others);
+        let fenced: Vec<_> = fenced.into_iter().flatten().collect();
+        self.forget_all(&fenced);
+        fenced
+    }
+
     /// Pauses or resumes `to` at the receiver's request.
     pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) {
         self.flows.set_congested(to, congested);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use switchyard_listener::{Delivery, DeliveryPart, Progress, Receipt};
+use switchyard_listener::{Delivery, DeliveryPart, Origin, Progress, Receipt, Sender};
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::time::Instant;
 
@@ -590,4 +590,29 @@ fn contract_d1_a_duplicate_frame_is_delivered_once() {
     assert_eq!(world.repeat(&second), Ok(3));
     assert_eq!(world.repeat(&first), Ok(3));
     assert_eq!(world.delivered, [1, 2, 3]);
+}
+
+#[test]
+fn contract_u13_a_batch_that_has_bounced_is_not_sent_again() {
+    let limits = WindowLimits {
+        bytes: 4096,
+        batches: 8,
+        destination_bytes: 4096,
+    };
+    let mut link = LinkState::new(limits, Instant::now(), Duration::ZERO);
+    let senders = [(); 2].map(|()| Sender::server(Arc::default(), false));
+    for (number, sender) in (1..).zip(&senders) {
+        let mut batch = batch_of(destination(0), number, 8, 1);
+        let sender = Arc::clone(sender);
+        batch.delivery.origin = Some(Origin { sender, number });
+        assert!(link.window.push(batch).is_ok());
+    }
+    assert!(link.window.take_frame(4096).is_some());
+    senders[0].outbox.fence();
+    let mut returned = Vec::new();
+    link.on_welcome(&proto::Welcome::default(), &mut returned)
+        .unwrap();
+    let batches = returned.iter().flat_map(|(batches, _)| batches);
+    assert!(batches.map(|batch| id(&batch.delivery.bytes)).eq([1]));
+    assert_eq!(link.window.size(), (1, 8));
 }
