@@ -511,12 +511,6 @@ impl Budget {
         retained < self.window()
     }
 
-    /// Whether the writer first asks the kernel what TCP has acknowledged.
-    #[inline]
-    pub(crate) fn needs_sample(self, retained: usize) -> bool {
-        retained >= self.part()
-    }
-
     /// Bytes beyond the peer's receive window would stay retained, and in the kernel, for as long
     /// as the peer does not read.
     #[inline]

@@ -247,7 +247,7 @@ impl AckTracker {
         };
         let retained = ledger.retained_size();
         let needs_sample = retained >= active.retained_size + SAMPLE_BYTES
-            || outbox.budget().needs_sample(retained);
+            || !outbox.budget().may_retain(retained);
         !needs_sample
             // The next write reports why it closed.
             || self.sample(socket, ledger) == PeerStatus::Closed
