@@ -10,7 +10,7 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Users must be served within this time.
 pub(super) const SERVICE_LIMIT: Duration = Duration::from_secs(30);
 /// The extra time that a silent gateway gets for a user's burst (contract B6).
-pub(super) const BURST_TIME: Duration = Duration::from_secs(50);
+const BURST_TIME: Duration = Duration::from_secs(50);
 /// By now the deployment is complete, and its idle traffic has been measured.
 pub(super) const TRAFFIC_START: Duration = Duration::from_secs(18);
 
@@ -162,10 +162,7 @@ impl Plan {
                 _ => setup.nodes > 1,
             };
             if has_spare && steps.iter().all(|step| step.lasts.is_some()) && percent(rng, 40) {
-                // Nothing replaces a hung gateway that has never replied to a ping (contract B6).
-                let is_unnoticed = (step.action, step.target, gateway.behaviour)
-                    == (Action::Freeze, Target::ActiveCopy, Behaviour::DeafToPings);
-                step.lasts = step.lasts.filter(|_| is_unnoticed);
+                step.lasts = None;
             }
             steps.push(step);
         }

@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::report::{Anomaly, Report};
-use super::timeline::{STEP, Span, TRANSIT, Timeline};
-use crate::campaign::plan::{BURST_TIME, SERVICE_LIMIT};
-use crate::campaign::record::{Belief, Event, Fault, Host, Session};
+use super::timeline::{STEP, Span, Timeline};
+use crate::campaign::plan::SERVICE_LIMIT;
+use crate::campaign::record::{Belief, Event, Host, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let mut verified = 0;
@@ -37,10 +36,6 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     waited_for_longer_hold(timeline, chance),
                     "C1, C7: the standby waited for a `hold` above the default",
                 ),
-                (
-                    waited_for_burst(timeline, chance),
-                    "B6: a gateway that hung with a burst got time for each stanza",
-                ),
             ],
         );
     }
@@ -57,24 +52,6 @@ pub(super) fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> boo
     let is_vacant = |time: &Duration| !timeline.runs.values().any(|run| run.span.contains(*time));
     timeline.time_not_busy(span) + DEFAULT_HOLD <= SERVICE_LIMIT + hold
         && STEP * span.steps().filter(is_vacant).count() as u32 >= hold
-}
-
-/// Whether `span` exceeds the limit only by the time that a frozen gateway got for its burst.
-pub(super) fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
-    let Some(sent) = timeline.plan.traffic.burst else {
-        return false;
-    };
-    let unhandled = Span(
-        sent.saturating_sub(PING_TIMEOUT),
-        timeline.end_of_backlog(sent + TRANSIT),
-    );
-    timeline.any(span, |outage| {
-        let granted = outage.span.1.min(outage.span.0 + BURST_TIME);
-        matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
-            && unhandled.contains(outage.span.0)
-            && Span(span.0, outage.span.0).length() + timeline.time_not_busy(Span(granted, span.1))
-                <= SERVICE_LIMIT
-    })
 }
 
 /// The longest part of `span` throughout which service was possible.
