@@ -208,13 +208,21 @@ fn read(
     let own = listeners.iter().map(|listener| listener.config.address);
     let mut checks = UplinkChecks::new(hosts, own);
     let mut uplinks = UplinkSection::read_all(&mut root, &mut checks);
-    let components =
-        DeclaredComponent::read_all(&mut root, &rules, node.as_ref(), &listeners, &mut checks, &mut uplinks);
+    let components = DeclaredComponent::read_all(
+        &mut root,
+        &rules,
+        node.as_ref(),
+        &listeners,
+        &mut checks,
+        &mut uplinks,
+    );
     let declared: Vec<_> = components.iter().map(|it| &it.domain).collect();
     if !root.has("component") || !declared.is_empty() {
         ComponentListener::check_secrets(&listeners, &declared, hosts, diagnostics);
     }
-    let sharing = components.iter().filter(|table| !table.has_written_conflict);
+    let sharing = components
+        .iter()
+        .filter(|table| !table.has_written_conflict);
     let sharing: Vec<_> = sharing.map(|table| &table.domain).collect();
     for listener in &listeners {
         listener.check_overridden(&declared, &sharing, hosts, diagnostics);

@@ -16,7 +16,11 @@ impl DeclaredComponent {
         section: &Section<'_>,
     ) {
         let domain = &self.domain;
-        if !listeners.is_empty() && !listeners.iter().any(|listener| listener.allows(domain, hosts)) {
+        if !listeners.is_empty()
+            && !listeners
+                .iter()
+                .any(|listener| listener.allows(domain, hosts))
+        {
             let message =
                 format!("the domains of every listener exclude {domain}, so it cannot connect");
             section.warn_at_key("domain", &message);

@@ -162,7 +162,7 @@ impl DeclaredComponent {
             },
             copies: 1,
             has_written_copies: section.has("copies"),
-has_written_conflict: section.has("conflict_behaviour"),
+            has_written_conflict: section.has("conflict_behaviour"),
             server,
             origin,
             access_description,

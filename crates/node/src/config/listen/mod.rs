@@ -183,13 +183,16 @@ impl ComponentListener {
     ) {
         let kicks = self.config.conflict == ConflictBehaviour::KickOld;
         for (key, at) in &self.overridden {
-let affected = match CONFLICT_KEYS.contains(key) { true => sharing, false => declared };
-        let mut admitted = affected.iter().filter(|name| self.allows(name, hosts));
-        let names = match (admitted.next(), admitted.count()) {
-            (None, _) => continue,
-            (Some(name), 0) => name.to_string(),
-            (Some(name), more) => format!("{name} and {more} more"),
-        };
+            let affected = match CONFLICT_KEYS.contains(key) {
+                true => sharing,
+                false => declared,
+            };
+            let mut admitted = affected.iter().filter(|name| self.allows(name, hosts));
+            let names = match (admitted.next(), admitted.count()) {
+                (None, _) => continue,
+                (Some(name), 0) => name.to_string(),
+                (Some(name), more) => format!("{name} and {more} more"),
+            };
             let why = match *key {
                 "conflict_behaviour" if self.config.share => continue,
                 "conflict_scope" if self.config.conflict_scope == ConflictScope::Node => continue,
