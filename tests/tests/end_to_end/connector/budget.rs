@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_listener::internal::system::SocketOption;
-use switchyard_tests::os::{Instant, TcpStream, thread};
+use switchyard_tests::os::{Instant, TcpStream, mpsc, thread};
+use switchyard_tests::simulation::Machine;
 use switchyard_tests::{Cluster, Component, Host, HostFailure, Node, TIMEOUT, eventually, http};
 
 use super::fixture::{Connector, add_listener};
+use crate::simulated::simulated;
 
 const BUDGET: u64 = 4 << 20;
 const BOT: &str = "bot.host.test";
@@ -200,5 +202,42 @@ fn contract_u7_probes_behind_a_stanza_that_waits_for_memory_are_not_missing() ->
         drop(stalled);
         ensure!(bot.receive()?.body().len() == 100_000);
         host.wait_for(BOT, 1)
+    })
+}
+
+/// Their last TCP windows stay open, so only the budget stops the writers.
+#[test]
+fn contract_g3_receivers_on_a_dead_host_stay_within_the_memory_bound() -> Result<()> {
+    const RECEIVERS: u64 = 100;
+    const STANZA: usize = 4000;
+    simulated(|| {
+        start("")?.run(|cluster| {
+            let (node, machine) = (&cluster[0], Machine::named("receivers"));
+            let names = || (0..RECEIVERS).map(|number| format!("to{number}.test"));
+            let (address, (connected, until_connected)) =
+                (node.config().components[0], mpsc::channel());
+            let _process = machine.spawn("receivers", move || {
+                let all: Result<Vec<_>> = names()
+                    .map(|name| Component::connect(address, &name))
+                    .collect();
+                let _sent = connected.send(all.is_ok());
+                thread::sleep(TIMEOUT);
+                0
+            });
+            ensure!(until_connected.recv_timeout(TIMEOUT)?);
+            machine.power_off();
+            let mut sender = node.connect("from.test")?;
+            for id in 0..30 {
+                for to in names() {
+                    sender.send(&message("from.test", &to, id, STANZA))?;
+                }
+            }
+            sender.send_message("from.test", "last")?;
+            while sender.receive()?.attribute("id") != "last" {}
+            let held = http::metric(node.config().http, "switchyard_outbox_bytes")?;
+            let bound = BUDGET + RECEIVERS * (17 * 1024 + STANZA as u64);
+            ensure!((BUDGET / 4..bound).contains(&held), "{held} bytes are held");
+            Ok(())
+        })
     })
 }

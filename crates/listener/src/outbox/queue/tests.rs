@@ -519,3 +519,14 @@ fn futures_test_waker() -> (Waker, Arc<std::sync::atomic::AtomicUsize>) {
     let count = Arc::default();
     (Waker::from(Arc::new(Count(Arc::clone(&count)))), count)
 }
+
+#[test]
+fn contract_g3_with_a_full_budget_a_stalled_outbox_keeps_no_read_buffer_alive() {
+    let (outbox, _others) = outbox_with_full_budget(1);
+    let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
+    let mut delivery = run_of(4 * WHOLE_READ, &sender);
+    let read_buffer = delivery.bytes.clone();
+    delivery.bytes = read_buffer.slice(..WHOLE_READ);
+    outbox.push(delivery).unwrap();
+    assert!(read_buffer.is_unique());
+}

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::OutboxShare;
+use switchyard_listener::{Domain, OutboxShare};
 use tokio::time::{Instant, sleep};
 
 use super::world::{SHARE, World};
+use crate::rooms::RoomRouter;
 
 /// The sender under test. The other two fill the pending queues.
 const GATEWAY: usize = 1;
@@ -133,4 +134,18 @@ async fn contract_d4_a_large_burst_gets_backpressure_although_its_sender_has_oth
     }
     world.receivers[receiver].is_stalled = false;
     expect_no_bounce(&mut world).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_j5_departures_wait_until_a_slow_receiver_has_caught_up() {
+    let mut world = World::new();
+    let slow = connect_stalled(&mut world, "slow.test");
+    while world.cluster.apply() {}
+    let [room, users] = ["rooms.test", "slow.test"].map(|name| Domain::prepare(name).unwrap());
+    world.send(GATEWAY, PADDING, [(0, "slow.test")]);
+    sleep(Duration::from_secs(1)).await;
+    assert!(!world.dispatcher.is_clear(&room, &users));
+    world.receivers[slow].is_stalled = false;
+    expect_no_bounce(&mut world).await;
+    assert!(world.dispatcher.is_clear(&room, &users));
 }
