@@ -98,11 +98,10 @@ pub(crate) const LONG_STANZA: usize = 4 * KIB;
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Budget {
-    /// Rule 4, reads: input that may have to wait stays in the kernel. The limit grows with the
-    /// `buffered` start of a stanza, so that a long one takes few reads.
+    /// Rule 4, reads: input that may have to wait stays in the kernel.
     #[inline]
-    pub(crate) fn read_limit(self, buffered: usize) -> usize {
-        self.part().max(buffered / 4)
+    pub(crate) fn read_limit(self) -> usize {
+        self.part()
     }
 
     /// The most stanzas that are routed before rule 8 applies again. Each may cause a reply of

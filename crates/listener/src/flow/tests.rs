@@ -61,7 +61,7 @@ fn contract_d4_g3_stalled_outboxes_exceed_the_budget_by_a_loan_and_one_delivery_
         assert!(budget.excess() <= bound, "seed {seed}: {budget:?}");
 
         let drained = OutboxLoad::default();
-        assert!(budget.relieves(drained) && budget.read_limit(0) > 0 && budget.may_retain(0));
+        assert!(budget.relieves(drained) && budget.read_limit() > 0 && budget.may_retain(0));
         assert_eq!(budget.admit_local(drained, LARGE_BYTES), PushVerdict::Take);
     }
 }

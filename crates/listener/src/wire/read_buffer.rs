@@ -11,7 +11,7 @@ use tokio_util::either::Either;
 
 use super::tls_halves::TlsReadHalf;
 use super::transport::ReadHalf;
-use crate::outbox::{OutboxAccount, Share};
+use crate::outbox::Share;
 use crate::system::OwnedReadHalf;
 
 /// The allocation size for a quiet connection.
@@ -84,7 +84,7 @@ impl ReadBuffer {
         share: &mut Share,
     ) -> io::Result<usize> {
         poll_fn(|cx| {
-            let limit = limit.min(self.read_limit(share.account()));
+            let limit = limit.min(share.account().budget().read_limit());
             let polled = self.poll_read_from(cx, socket, limit);
             if polled.is_pending() {
                 share.set(self.allocated);
@@ -92,11 +92,6 @@ impl ReadBuffer {
             polled
         })
         .await
-    }
-
-    /// The budget's limit for the next read.
-    pub(crate) fn read_limit(&self, account: &OutboxAccount) -> usize {
-        account.budget().read_limit(self.bytes.len())
     }
 
     /// Like [`Self::read_from`], but returns `None` instead of waiting.
@@ -198,6 +193,7 @@ impl ReadBuffer {
 #[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
 mod tests {
     use super::*;
+    use crate::outbox::OutboxAccount;
 
     /// Simulates a read that fills the offered room, and returns its length.
     fn fill(buffer: &mut ReadBuffer, limit: usize) -> usize {

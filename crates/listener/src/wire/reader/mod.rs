@@ -285,7 +285,7 @@ impl<H: StreamHandler> Reader<H> {
                     && !stop.is_cancelled()
                     && self.skipper.is_none()
                     && std::mem::take(&mut self.has_fed);
-                let max_read = max_read.min(self.buffer.read_limit(self.outbox.account()));
+                let max_read = max_read.min(self.outbox.budget().read_limit());
                 if may_read
                     && let Some(read) = self.buffer.try_read_from(&mut self.socket, max_read).await
                 {
