@@ -81,15 +81,15 @@ impl PageReporter {
     }
 
     async fn snapshot(&self) -> ClusterSnapshot {
-        let (status, traffic, domains) = tokio::join!(
+        let (status, traffic, ()) = tokio::join!(
             self.status.registry.status(),
             self.status
                 .traffic
                 .cluster_connections(ClusterSnapshot::request()),
-            self.status.survey()
+            self.status.monitor.survey()
         );
         let traffic = traffic.map_err(|it| it.message().to_owned());
-        ClusterSnapshot::new(status, traffic, Ok::<_, Infallible>(domains))
+        ClusterSnapshot::new(status, traffic, Ok::<_, Infallible>(self.status.rows()))
     }
 
     async fn respond(&self, request: ViewerRequest, snapshot: &ClusterSnapshot) {

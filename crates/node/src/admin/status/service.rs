@@ -28,9 +28,9 @@ impl StatusService {
         StatusServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    /// The status of each domain, most severe first.
-    pub(crate) async fn survey(&self) -> Vec<DomainStatus> {
-        self.monitor.survey().await;
+    /// The status of each domain, most severe first. Call it after [`DomainMonitor::survey`] and any
+    /// other wait for a node, so that it is current.
+    pub(crate) fn rows(&self) -> Vec<DomainStatus> {
         let source = self.monitor.source(None);
         let row = |name: &Domain| DomainStatus::new(name.as_str(), &source.facts(name));
         let mut domains: Vec<_> = source.names().iter().map(row).collect();
@@ -51,9 +51,9 @@ impl Status for StatusService {
                 false => self.registry.status().await,
             }
         };
-        let (cluster, domains) = tokio::join!(cluster, self.survey());
+        let (cluster, ()) = tokio::join!(cluster, self.monitor.survey());
         Ok(Response::new(DomainsResponse {
-            domains,
+            domains: self.rows(),
             problems: cluster.problems,
             warnings: cluster.warnings,
             answered_by: self.registry.name().to_owned(),

@@ -1,6 +1,7 @@
 //! All views on all nodes give the same verdict on a domain (contract A7, A9).
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, Signal, getrlimit, setrlimit};
@@ -11,6 +12,7 @@ use switchyard_tests::{
 };
 
 use super::{BOT, Copy};
+use crate::simulated::simulated;
 
 /// Starts nodes of which the first two declare [`BOT`] with `keys`.
 fn start(count: usize, keys: &str) -> Result<Cluster> {
@@ -161,6 +163,26 @@ fn contract_a9_a_frozen_component_and_a_silent_server_are_down_on_every_node() -
         })?;
         expect(cluster, GATEWAY, "down", "the server stopped responding")?;
         expect(cluster, BOT, "down", "does not respond to pings")
+    })
+}
+
+#[test]
+fn contract_a9_the_verdict_does_not_age_while_status_waits_for_a_frozen_member() -> Result<()> {
+    simulated(|| {
+        start(3, "")?.run(|cluster| {
+            cluster[2].pause()?;
+            let node = &cluster[0];
+            node.wait_for_log("Node declared dead")?;
+            thread::scope(|scope| {
+                let query = scope.spawn(|| status(node, BOT));
+                thread::sleep(Duration::from_millis(300));
+                let _bot = node.connect(BOT)?;
+                let (_, row) = query.join().ok().context("the query panicked")??;
+                ensure!(row["state"] == "ok", "{row}");
+                Ok(())
+            })?;
+            cluster[2].resume()
+        })
     })
 }
 
