@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::pings::{PingKey, Pings, responsive_backlog};
+use super::pings::{PingKey, Pings, responsive_report};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -72,10 +72,11 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         element: &Stanza,
     ) -> ControlFlow<ReadEnd> {
         if self.resumable.is_some()
-            && let Some(backlog) = responsive_backlog(buffer, element)
+            && let Some((backlog, stall)) = responsive_report(buffer, element)
         {
             if let Some(pings) = &self.pings {
-                pings.note_responsive(backlog);
+                pings.note_responsive(backlog, stall);
+                self.outbox.meter().set_stall(stall);
             }
             return ControlFlow::Continue(());
         }

@@ -78,7 +78,9 @@ impl ConnectorSession {
         if link.is_resumable
             && let Some(backlog) = self.backlog.backlog(now)
         {
-            let responsive = format!("<responsive xmlns='{RS}' backlog='{backlog}'/>");
+            let stalled = self.backlog.stall(now).as_secs();
+            let responsive =
+                format!("<responsive xmlns='{RS}' backlog='{backlog}' stalled='{stalled}'/>");
             link.unwritten.push(responsive.as_bytes());
         }
         if let Some(command) = &self.command

@@ -96,6 +96,12 @@ impl BacklogTracker {
         Some(u32::try_from(self.workload.excess(before_ping)).unwrap_or(u32::MAX))
     }
 
+    /// For how long the component has been silent over a ping, if it has stanzas to handle.
+    pub(crate) fn stall(&self, now: Instant) -> Duration {
+        let oldest = self.pending.front().filter(|_| self.sent > self.confirmed);
+        oldest.map_or(Duration::ZERO, |ping| now - ping.at.max(self.wrote_at))
+    }
+
     fn sample(&mut self, now: Instant) {
         let (_, before) = std::mem::replace(&mut self.sampled, (now, self.sent));
         let asked_at = self.pending.front().map_or(now, |ping| ping.at);

@@ -135,10 +135,11 @@ impl Pings {
     }
 
     /// The instance has replied on an earlier connection, and may be busy with `backlog` of its
-    /// stanzas.
-    pub(super) fn note_responsive(&self, backlog: u32) {
+    /// stanzas. It has been silent over them for `stall`.
+    pub(super) fn note_responsive(&self, backlog: u32, stall: Duration) {
         self.lock().policy.inherit(backlog);
         self.note_reply(None);
+        self.change(|state| state.policy.inherit_stall(stall));
     }
 
     fn note_reply(&self, number: Option<u64>) {
@@ -444,18 +445,21 @@ impl Pings {
     }
 }
 
-/// If a resumed client says that its component has replied to a ping: the backlog that it reports.
-pub(super) fn responsive_backlog(buffer: &[u8], element: &Stanza) -> Option<u32> {
+/// If a resumed client says that its component has replied to a ping: its backlog and its stall.
+pub(super) fn responsive_report(buffer: &[u8], element: &Stanza) -> Option<(u32, Duration)> {
     let xml = element.span.of(buffer);
     if element.kind != StanzaKind::Other || memmem::find(xml, b"responsive").is_none() {
         return None;
     }
     let tree =
         Tree::read(xml).filter(|tree| tree.is("responsive", "urn:switchyard:resumption:0"))?;
-    let backlog = tree
-        .attribute("backlog")
-        .and_then(|count| count.parse().ok());
-    Some(backlog.unwrap_or(0))
+    let [backlog, stalled] = ["backlog", "stalled"].map(|name| {
+        let number = tree
+            .attribute(name)
+            .and_then(|text| text.parse::<u32>().ok());
+        number.unwrap_or(0)
+    });
+    Some((backlog, Duration::from_secs(stalled.into())))
 }
 
 /// Estimates how many bytes of a resumable client the node has not acknowledged.
@@ -496,7 +500,7 @@ mod tests {
         let (key, outbox) = (PingKey::random(), Outbox::new(OutboxLimits::default()));
         for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
             let pings = Pings::new(&component, &[], key, Duration::MAX, false, &outbox);
-            pings.note_responsive(0);
+            pings.note_responsive(0, Duration::ZERO);
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;
             pings.check_once_more().await;

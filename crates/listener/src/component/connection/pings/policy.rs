@@ -73,6 +73,8 @@ pub(in crate::component) struct PingPolicy {
     sampled: u64,
     /// The part of the scheduler's silence since it last wrote a stanza.
     quiet: Duration,
+    /// Its [stall](Self::stall) on earlier connections, until it writes again.
+    earlier_stall: Duration,
     /// The stanzas that it has written since its last reply or its first ping.
     written: u64,
     /// The scheduler's silence when another instance was first able to take over.
@@ -95,6 +97,7 @@ impl PingPolicy {
             fed_at: now,
             sampled: 0,
             quiet: Duration::ZERO,
+            earlier_stall: Duration::ZERO,
             written: 0,
             replaceable_at: None,
             workload: Workload::new(now),
@@ -241,6 +244,7 @@ impl PingPolicy {
         }
         (self.held_until, self.replaceable_at) = (None, None);
         (self.quiet, self.written) = (Duration::ZERO, 0);
+        self.earlier_stall = Duration::ZERO;
         // The first reply also waited for the component to start, so it does not count.
         let waited = self.waited(now).filter(|_| self.has_replied());
         let asked_at = self.scheduler.pending.front().map(|ping| ping.at);
@@ -260,10 +264,18 @@ impl PingPolicy {
         self.workload.inherited = stanzas;
     }
 
+    /// The instance had stalled for `time` when it resumed. That never ends it, because its connector
+    /// may not have been reading. A ping lets it show that it works.
+    pub(super) const fn inherit_stall(&mut self, time: Duration) {
+        self.earlier_stall = time;
+        self.is_urgent |= !time.is_zero();
+    }
+
     /// The instance has written `stanzas`, other than replies.
     pub(super) const fn note_written(&mut self, stanzas: u64) {
         if stanzas > 0 {
             (self.quiet, self.written) = (Duration::ZERO, self.written + stanzas);
+            self.earlier_stall = Duration::ZERO;
             self.workload.note_written(stanzas);
         }
     }
@@ -294,7 +306,7 @@ impl PingPolicy {
     /// Whether time alone can change anything, once [`Self::add_silence`] has seen `position`.
     pub(super) fn needs_samples(&self, position: Position, now: Instant) -> bool {
         let has_open_ping = !self.scheduler.pending.is_empty();
-        if self.deferred_since.is_some() {
+        if self.deferred_since.is_some() && self.earlier_stall.is_zero() {
             self.surroundings.can_end()
         } else if self.has_replied() {
             has_open_ping || position.since(self.scheduler.confirmed).stanzas > 0
@@ -333,8 +345,9 @@ impl PingPolicy {
 
     /// How long an instance that used to reply has been quiet, if it has stanzas to handle.
     pub(super) fn stall(&self) -> Duration {
-        let has_work = self.sampled > self.scheduler.confirmed.stanzas;
-        self.quiet * u32::from(self.has_replied() && has_work)
+        let has_work =
+            self.sampled > self.scheduler.confirmed.stanzas || !self.earlier_stall.is_zero();
+        (self.earlier_stall + self.quiet) * u32::from(self.has_replied() && has_work)
     }
 
     fn is_suspect(&self) -> bool {
