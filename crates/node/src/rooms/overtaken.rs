@@ -1,5 +1,5 @@
-//! Drops the joins that a node would deliver late, after a freeze (contract J1). Another node has
-//! had the uplink meanwhile, so their users' leaves may have overtaken them.
+//! Drops the joins that a node would deliver late, after a freeze or a partition (contract J1).
+//! The uplink has had another connection meanwhile, so their users' leaves may have overtaken them.
 
 use bytes::Bytes;
 use switchyard_listener::{Delivery, DeliveryPart, Domain, Origin, Progress, Stanza};
@@ -55,23 +55,24 @@ impl Rejoin {
         }
     }
 
-    /// Drops a server's `stanza` if it is a join that would wait on a link, because this node has no
-    /// lease. A link would deliver it after any delay.
-    pub(super) fn drop_join_for_link(
+    /// Drops a server's `stanza` if it is a join and its connection `is_replaced`. Otherwise this node
+    /// has no lease, and drops a join for a link, which would deliver it after any delay.
+    pub(super) fn drop_late_join(
         &self,
         router: &dyn RoomRouter,
         bytes: &Bytes,
         stanza: &Stanza,
+        is_replaced: bool,
     ) -> bool {
         let Some((occupant, UserRequest::Join(presence))) = UserRequest::parse(bytes, stanza)
         else {
             return false;
         };
-        let mut is_for_link = false;
+        let mut is_late = is_replaced;
         router.view(&occupant.domain, &mut |view| {
-            is_for_link = enters_link(view, &occupant)
+            is_late |= enters_link(view, &occupant)
         });
-        if !is_for_link || !self.state.lock().rooms.has_recorded(&occupant.domain) {
+        if !is_late || !self.state.lock().rooms.has_recorded(&occupant.domain) {
             return false;
         }
         self.state

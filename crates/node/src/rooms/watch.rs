@@ -25,6 +25,8 @@ pub(crate) struct PresenceSource {
     /// Present with `rejoin`, because the connection's last input can outlast its registration.
     instance: Option<Arc<LocalInstance>>,
     ends: UncertainEnds,
+    /// An uplink's connection that was replaced. Its remaining input is old.
+    pub(crate) is_replaced: bool,
 }
 
 impl PresenceSource {
@@ -42,6 +44,7 @@ impl Rejoin {
             outbox,
             instance: None,
             ends: UncertainEnds::default(),
+            is_replaced: false,
         };
         source.instance = source
             .rejoining()
@@ -80,9 +83,9 @@ impl Rejoin {
                 });
             }
         }
-        if source.outbox.is_none() && !self.cluster.topology.has_lease() {
+        if source.is_replaced || source.outbox.is_none() && !self.cluster.topology.has_lease() {
             let mut kept = stanzas.to_vec();
-            kept.retain(|stanza| !self.drop_join_for_link(router, bytes, stanza));
+            kept.retain(|stanza| !self.drop_late_join(router, bytes, stanza, source.is_replaced));
             return Some(kept);
         }
         source.rejoining()?;

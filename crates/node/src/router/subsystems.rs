@@ -77,6 +77,10 @@ impl UplinkRouter for Switch {
         self.open_session(Sender::server(meter, false)).tracked()
     }
 
+    fn mark_replaced(&self, session: &mut RouterSession) {
+        session.mark_replaced();
+    }
+
     fn has_outstanding(&self, session: &RouterSession) -> bool {
         session.has_outstanding()
     }

@@ -31,6 +31,9 @@ pub(crate) trait UplinkRouter: Router {
     /// Starts routing for a server's connection.
     fn server_session(&self, meter: Arc<Meter>) -> Self::Session;
 
+    /// The stanzas of a newer connection may have overtaken the remaining input of `session`.
+    fn mark_replaced(&self, session: &mut Self::Session);
+
     /// Whether any stanza of `session` has neither arrived nor bounced.
     fn has_outstanding(&self, session: &Self::Session) -> bool;
 

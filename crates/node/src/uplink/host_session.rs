@@ -444,6 +444,7 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
 
     fn replaced(&mut self) {
         self.is_replaced = true;
+        self.router.mark_replaced(&mut self.session);
         self.announced.values().for_each(|it| it.close());
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::os::thread;
+use switchyard_tests::simulation::{self, Machine};
 use switchyard_tests::{Cluster, Host, SecondConnection, TIMEOUT, eventually};
 
 use super::restarts::wait_for_uplink;
@@ -12,6 +13,7 @@ use super::{
     start_nodes, wait_for_record,
 };
 use crate::events;
+use crate::simulated::simulated;
 
 /// Waits for one session check for each of `users`.
 pub(super) fn expect_checks(host: &Host, users: &[&str]) -> Result<()> {
@@ -179,5 +181,36 @@ fn contract_j1_a_leave_that_precedes_the_restored_record_ends_its_join() -> Resu
         while service.receive()?.attribute("type") != "unavailable" {}
         cluster[silent].kill();
         wait_for_record(cluster, 1)
+    })
+}
+
+#[test]
+fn contract_j1_a_replaced_uplink_delivers_no_join_that_a_leave_may_have_overtaken() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let old = holder(cluster, 1)?;
+            let mut service = connect(cluster, (old + 1) % 3)?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            let (server, node) = (Machine::current(), Machine::named(cluster[old].name()));
+            simulation::network().cut(server.id(), node.id());
+            host.send(ROOMS, &super::join_request("left"))?;
+            host.send_message("amy@host.test/r", ROOMS, "late")?;
+            eventually("a successor", 3 * TIMEOUT, || host.wait_for(ROOMS, 2))?;
+            host.send(
+                ROOMS,
+                &presence("left", "room/left", "type='unavailable'/>"),
+            )?;
+            service.receive()?;
+            simulation::network().heal_all();
+            let first = service
+                .receive_within(3 * TIMEOUT)?
+                .context("no late input")?;
+            ensure!(first.body() == "late", "{first:?}");
+            let notice = host.receive()?;
+            ensure!(is_removal(&notice, "left"), "{notice:?}");
+            wait_for_record(cluster, 1)
+        })
     })
 }

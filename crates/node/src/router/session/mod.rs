@@ -99,6 +99,10 @@ impl RouterSession {
         self
     }
 
+    pub(super) const fn mark_replaced(&mut self) {
+        self.presence.is_replaced = true;
+    }
+
     pub(super) fn has_outstanding(&self) -> bool {
         self.outstanding
             .as_deref()
