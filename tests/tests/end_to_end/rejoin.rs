@@ -5,6 +5,7 @@ mod crashes;
 mod gaps;
 mod impaired;
 mod logins;
+mod moves;
 mod reloads;
 mod restarts;
 mod suspects;

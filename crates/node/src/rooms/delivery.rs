@@ -136,8 +136,13 @@ impl Rejoin {
             let mut gates = requests
                 .iter()
                 .map(|(user, request)| rooms.gate_for(user, request, stream));
+            // A closed outbox returns its stanzas, which then follow their joins.
+            let has_moved = requests.iter().any(|(user, request)| {
+                matches!(request, UserRequest::Other) && rooms.has_moved_from(user, stream)
+            }) && outbox.close_reason().is_none();
             // Replayed joins can fill the outbox, which must not make other stanzas bounce.
             let is_diverted = has_discards
+                || has_moved
                 || gates.any(|gate| gate.is_some())
                 || outbox.is_at_hard_limit() && !is_steady(rooms);
             let result = match domains.first().filter(|_| is_diverted) {
@@ -221,7 +226,8 @@ fn requests_in(
         .collect()
 }
 
-/// Takes `delivery` over, and puts the stanzas that must wait behind their gates.
+/// Takes `delivery` over, and puts the stanzas that must wait behind their gates. Bounces the
+/// messages that a room would discard, because their sender's join has moved away.
 fn hold(
     router: &dyn RoomRouter,
     rooms: &mut Rooms,
@@ -240,12 +246,22 @@ fn hold(
         // Each waits for its own time.
         Some((stanza.span.start, join.clone(), occupant))
     };
+    let has_moved = |stanza: &Stanza| {
+        stanza.type_in(&bytes) == "groupchat"
+            && UserRequest::parse(&bytes, stanza)
+                .is_some_and(|(occupant, _)| rooms.has_moved_from(&occupant, stream))
+    };
     let parts = split(delivery, |stanza| {
-        (gate_of(stanza), is_inconclusive_check(&bytes, stanza))
+        (
+            gate_of(stanza),
+            is_inconclusive_check(&bytes, stanza),
+            has_moved(stanza),
+        )
     });
-    for ((gate, is_discarded), mut delivery) in parts {
+    for ((gate, is_discarded, has_moved), mut delivery) in parts {
         match gate {
             _ if is_discarded => router.discard(&delivery, "the user stays in the room"),
+            _ if has_moved => rooms.gates.refuse(delivery),
             Some((_, join, occupant)) => {
                 // A slice would keep its whole read buffer.
                 delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);

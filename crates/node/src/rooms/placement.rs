@@ -75,6 +75,20 @@ impl Rooms {
         join.is_some_and(|it| it.location.stream != stream && it.phase != JoinPhase::Refused)
     }
 
+    /// Whether this node has just taken `occupant` out of the room at `stream`, because its join is
+    /// now on another.
+    pub(super) fn has_moved_from(
+        &self,
+        occupant: &Arc<Occupant>,
+        stream: InstanceStreamId,
+    ) -> bool {
+        !self.injected_leaves.is_empty()
+            && self
+                .injected_leaves
+                .contains_key(&(stream, Arc::clone(occupant)))
+            && self.is_on_other_stream(occupant, stream)
+    }
+
     /// Replays the join of `occupant` to `member`, which is about to receive one of its stanzas.
     /// This is needed because the sender's node can have a newer table than this one, and under
     /// `local` makes its own choice.

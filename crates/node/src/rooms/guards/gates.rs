@@ -210,6 +210,11 @@ impl Gates {
         self.released.push(released);
     }
 
+    /// Bounces stanzas that can neither wait nor pass.
+    pub(crate) fn refuse(&mut self, delivery: Delivery) {
+        self.rejected.push((delivery, Undeliverable::Away));
+    }
+
     pub(crate) fn take_released(&mut self) -> Vec<ReleasedDelivery> {
         std::mem::take(&mut self.released)
     }
