@@ -73,3 +73,27 @@ fn contract_a9_a_frozen_instance_stays_down_when_it_resumes() -> Result<()> {
         expect_down(false)
     })
 }
+
+#[test]
+fn contract_b6_a_short_surge_does_not_take_away_the_time_for_a_burst() -> Result<()> {
+    simulate!();
+    start(1, &recommended())?.run(|cluster| {
+        let mut users = cluster[0].connect("users.test")?;
+        let connector = Connector::to(cluster, &[0])?;
+        let mut gateway = connector.connect_to_first(GATEWAY)?;
+        let message = format!("<message from='u@users.test' to='{GATEWAY}'/>");
+        for _ in 0..36 {
+            users.send(&message.repeat(4))?;
+            while let Some(stanza) = gateway.receive_within(Duration::from_millis(100))? {
+                if stanza.name == "iq" {
+                    let id = stanza.attribute("id");
+                    gateway.send(&format!("<iq type='result' id='{id}'/>"))?;
+                }
+            }
+        }
+        users.send(&message.repeat(50))?;
+        thread::sleep(Duration::from_secs(20));
+        ensure!(!cluster[0].log().contains("did not reply to pings"));
+        Ok(())
+    })
+}

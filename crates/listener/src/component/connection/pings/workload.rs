@@ -21,6 +21,9 @@ const MIN_RATE: f64 = 64.0 * 1024.0;
 const PERIOD: Duration = Duration::from_secs(1);
 /// The traffic of this many periods earns no extra time, if the instance has kept up with it.
 const ROUTINE_PERIODS: u64 = 4;
+/// A rate is routine once it has lasted this many periods. With fewer than [`ROUTINE_PERIODS`], a short
+/// surge would discount more stanzas than it had.
+const MEASURED_PERIODS: usize = 5;
 /// More stanzas than this at once, beyond the routine traffic, are a burst.
 const BURST: u64 = 8;
 
@@ -41,7 +44,7 @@ pub(super) struct Workload {
     /// The start of the current period, and the stanzas that were confirmed in it.
     period: (Instant, u64),
     /// The stanzas that were confirmed in each of the last periods.
-    rates: [u32; 3],
+    rates: [u32; MEASURED_PERIODS],
 }
 
 impl Workload {
@@ -53,7 +56,7 @@ impl Workload {
             deferred: 0,
             written: 0,
             period: (now, 0),
-            rates: [0; 3],
+            rates: [0; MEASURED_PERIODS],
         }
     }
 
