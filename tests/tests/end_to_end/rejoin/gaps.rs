@@ -214,3 +214,31 @@ fn contract_j1_a_replaced_uplink_delivers_no_join_that_a_leave_may_have_overtake
         })
     })
 }
+
+#[test]
+fn contract_j1_a_leave_that_only_a_restarted_node_knows_reaches_the_instance() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let isolated = holder(cluster, 1)?;
+            let others = [(isolated + 1) % 3, (isolated + 2) % 3];
+            let mut service = connect(cluster, others[0])?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            for other in others {
+                let [from, to] = [isolated, other].map(|node| Machine::named(cluster[node].name()));
+                simulation::network().cut(from.id(), to.id());
+            }
+            host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
+            thread::sleep(Duration::from_secs(2));
+            cluster[isolated].terminate()?;
+            host.wait_for(ROOMS, 2)?;
+            thread::sleep(Duration::from_secs(30));
+            simulation::network().heal_all();
+            cluster.start_all()?;
+            let leave = service.receive().context("no leave")?;
+            ensure!(leave.attribute("type") == "unavailable", "{leave:?}");
+            wait_for_record(cluster, 0)
+        })
+    })
+}

@@ -29,6 +29,7 @@ use super::proto::records_server::{Records, RecordsServer};
 use super::proto::{Change, CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
 use super::replication::{REQUEST_TIMEOUT, Replication, decode};
 use super::state::Rooms;
+use super::undelivered::NO_STREAM;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
@@ -270,6 +271,10 @@ impl RecordKeeper {
                     JoinChange::Put(join, _) if is_too_old => end_saved(rooms, &join, now),
                     // It would displace a more recent end.
                     JoinChange::End(id, _) if is_outdated && rooms.record.get(id).is_none() => {}
+                    // The other nodes have missed this end, so the instance may have too.
+                    JoinChange::End(id, _) if is_outdated => {
+                        rooms.merge(JoinChange::End(id, NO_STREAM), now)
+                    }
                     _ => rooms.merge(change, now),
                 }
             }
