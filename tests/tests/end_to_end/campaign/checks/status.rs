@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::report::{Anomaly, Report};
-use super::timeline::{Span, Timeline};
+use super::timeline::{STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
 use crate::campaign::record::{Event, Host, Message};
 
@@ -43,7 +43,13 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 .all(|(sent, replied)| replied.is_some_and(|time| time < *sent + 2 * SECOND));
         // An interruption can be too short for any user to notice.
         let moment = Span::before(*at, PAUSE);
+        // Users who are out of their rooms send no messages. A report is recorded up to a step late.
+        let asked = at.saturating_sub(STEP);
         let works = works
+            && timeline
+                .runs
+                .values()
+                .any(|run| Span(run.connected, run.span.1).contains(asked))
             && !timeline
                 .runs
                 .values()
