@@ -172,6 +172,12 @@ impl Traffic {
         self.finish(&[]).map(drop)
     }
 
+    /// Whether the stream of this component has ended.
+    #[must_use]
+    pub fn has_ended(&self, domain: &str) -> bool {
+        self.shared.ended.lock().contains_key(domain)
+    }
+
     fn flow(&self, from: &str, to: &str) -> Result<&Mutex<History>> {
         let flow = self.shared.flows.get(&(from.to_owned(), to.to_owned()));
         flow.with_context(|| format!("no traffic from {from} to {to}"))

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result, ensure};
+use anyhow::{Result, ensure};
 use fastrand::Rng;
 use switchyard_tests::{Component, TIMEOUT};
 
@@ -114,7 +114,7 @@ impl Churner {
             return Ok(());
         }
         let new = (domain, node);
-        let outcome = self.send(&key, &new, GREETING, connections)?;
+        let outcome = self.send(&key, &new, GREETING, connections);
         let unknown = Outcome::Bounced("remote-server-not-found".to_owned());
         ensure!(
             outcome != unknown || connections.is_disturbed(node),
@@ -178,52 +178,43 @@ impl Churner {
         to: &Key,
         timeout: Duration,
         connections: &Connections<'_>,
-    ) -> Result<Outcome> {
+    ) -> Outcome {
         self.count += 1;
         let id = format!("{}.{}", self.number, self.count);
         let deadline = Instant::now() + timeout;
         let Some(sender) = self.components.get_mut(from) else {
-            return Ok(Outcome::Open);
+            return Outcome::Open;
         };
         // A stream that has ended is noticed when it is read.
         let _ = sender.send_message(&to.0, &id);
         while Instant::now() < deadline {
             for key in [to, from] {
                 let Some(component) = self.components.get_mut(key) else {
-                    return Ok(Outcome::Open);
+                    return Outcome::Open;
                 };
                 match component.receive_within(MOMENT) {
                     Ok(Some(stanza)) if stanza.attribute("id") == id => {
-                        return Ok(match stanza.stanza_error() {
+                        return match stanza.stanza_error() {
                             None => Outcome::Delivered,
                             Some((condition, _)) => Outcome::Bounced(condition.to_owned()),
-                        });
+                        };
                     }
                     Ok(_) => {}
-                    Err(error) => self.lose(key, error, connections)?,
+                    Err(error) => {
+                        connections.lose(key, error);
+                        self.components.remove(key);
+                    }
                 }
             }
         }
-        Ok(Outcome::Open)
-    }
-
-    /// Handles the end of a stream, which is allowed only if its node was killed or its name is
-    /// exclusive.
-    fn lose(&mut self, key: &Key, error: Error, connections: &Connections<'_>) -> Result<()> {
-        let is_allowed = is_exclusive(&key.0) || connections.has_lost_node(key);
-        connections.remove(key);
-        self.components.remove(key);
-        if is_allowed {
-            return Ok(());
-        }
-        Err(error.context(format!("{key:?} was disconnected")))
+        Outcome::Open
     }
 
     /// The components that are still connected, as proven by a message to themselves.
     ///
     /// # Errors
     ///
-    /// When a connection has ended unexpectedly, or such a message does not arrive.
+    /// When such a message does not arrive.
     pub(super) fn connected(&mut self, connections: &Connections<'_>) -> Result<Vec<Key>> {
         let keys: Vec<_> = self.components.keys().cloned().collect();
         for key in keys {
@@ -233,7 +224,7 @@ impl Churner {
                 continue;
             }
             // The one on the same node is preferred (contract R2).
-            let outcome = self.send(&key, &key, TIMEOUT, connections)?;
+            let outcome = self.send(&key, &key, TIMEOUT, connections);
             let is_gone = !self.components.contains_key(&key);
             ensure!(
                 outcome == Outcome::Delivered || is_gone,
@@ -284,7 +275,7 @@ impl Churner {
         let unreachable = Outcome::Bounced("remote-server-timeout".to_owned());
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let outcome = self.send(from, to, TIMEOUT, connections)?;
+            let outcome = self.send(from, to, TIMEOUT, connections);
             if outcome == Outcome::Delivered || !self.components.contains_key(to) {
                 return Ok(());
             }

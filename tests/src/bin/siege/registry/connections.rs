@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Error, Result, ensure};
 use parking_lot::Mutex;
-use switchyard_tests::{FaultLog, Moment, NodeFault};
+use switchyard_tests::{Cluster, FaultLog, Moment, Node, NodeFault};
 
 /// A connection's domain and node.
 pub(super) type Key = (String, usize);
@@ -19,6 +20,10 @@ pub(super) fn is_exclusive(domain: &str) -> bool {
 pub(super) struct Connections<'a> {
     pub(super) log: &'a FaultLog,
     open: Mutex<BTreeMap<Key, Connection>>,
+    /// The connections that a running node has ended, although nothing competes for their name.
+    ended: Mutex<Vec<(Key, Error)>>,
+    /// How often each node had been left behind before this round.
+    lags_before: Vec<usize>,
 }
 
 struct Connection {
@@ -28,10 +33,12 @@ struct Connection {
 }
 
 impl<'a> Connections<'a> {
-    pub(super) fn new(log: &'a FaultLog) -> Self {
+    pub(super) fn new(log: &'a FaultLog, cluster: &Cluster) -> Self {
         Self {
             log,
             open: Mutex::default(),
+            ended: Mutex::default(),
+            lags_before: cluster.iter().map(lags).collect(),
         }
     }
 
@@ -45,6 +52,33 @@ impl<'a> Connections<'a> {
         let exits = [NodeFault::Kill(node), NodeFault::Terminate(node)];
         let faults = self.log.all().into_iter();
         faults.filter(|fault| exits.contains(fault)).count()
+    }
+
+    /// Whether a one-way cut has kept the leader's log from the node in this round. It then hands
+    /// over its components (contract R8).
+    pub(super) fn was_left_behind(&self, cluster: &Cluster, node: usize) -> bool {
+        let is_inbound_cut = |fault| matches!(fault, NodeFault::Cut(_, to, _) if to == node);
+        self.log.all().into_iter().any(is_inbound_cut)
+            && lags(&cluster[node]) > self.lags_before[node]
+    }
+
+    /// Forgets a connection whose stream has ended with `error`.
+    pub(super) fn lose(&self, key: &Key, error: Error) {
+        if !is_exclusive(&key.0) && !self.has_lost_node(key) {
+            self.ended.lock().push((key.clone(), error));
+        }
+        self.remove(key);
+    }
+
+    /// Fails if a connection was lost without a fault that allows it.
+    pub(super) fn check_losses(&self, cluster: &Cluster) -> Result<()> {
+        for (key, error) in self.ended.lock().iter() {
+            ensure!(
+                self.was_left_behind(cluster, key.1),
+                "{key:?} was disconnected: {error:#}"
+            );
+        }
+        Ok(())
     }
 
     /// Records a handshake with the process that ran the node after `exits` exits.
@@ -73,4 +107,9 @@ impl<'a> Connections<'a> {
             .filter(|(domain, node)| !self.is_disturbed(*node) && !is_exclusive(domain))
             .collect()
     }
+}
+
+fn lags(node: &Node) -> usize {
+    let line = "This node has a fault reason=\"it cannot keep up with the leader's log";
+    node.log().matches(line).count()
 }

@@ -50,12 +50,12 @@ impl RegistryCheck {
         log: &FaultLog,
         inject: impl FnOnce(&mut Stage) -> Result<()>,
     ) -> Result<()> {
-        let connections = &Connections::new(log);
+        let connections = &Connections::new(log, &stage.cluster);
         let before = incarnations(&stage.cluster[0])?;
         let (traffic, senders) = self.start_traffic()?;
         let reads = self.churn_during(stage, connections, inject)?;
         let cluster = &stage.cluster;
-        let after = self.converge(cluster, connections, &senders)?;
+        let after = self.converge(cluster, connections, &traffic, &senders)?;
 
         let (mut ended, mut hung) = (Vec::new(), Vec::new());
         for key @ (domain, node) in &senders {
@@ -65,7 +65,7 @@ impl RegistryCheck {
                 "{} lost its lease without a fault",
                 cluster[*node].name()
             );
-            if has_ended(cluster, connections, key) {
+            if has_ended(cluster, connections, &traffic, key) {
                 ended.push(domain.as_str());
             } else if has_expired {
                 hung.push(domain.as_str());
@@ -77,6 +77,7 @@ impl RegistryCheck {
                 .greet(connections)
                 .context("contract R7, after the faults")?;
         }
+        connections.check_losses(cluster)?;
         traffic.finish_with(&ended, &hung, &[]).map(drop)
     }
 
@@ -133,11 +134,12 @@ impl RegistryCheck {
         &mut self,
         cluster: &Cluster,
         connections: &Connections<'_>,
+        traffic: &Traffic,
         senders: &[Key],
     ) -> Result<Incarnations> {
         eventually("every node to list what is connected", CONVERGENCE, || {
             let mut expected = senders.to_vec();
-            expected.retain(|key| !has_ended(cluster, connections, key));
+            expected.retain(|key| !has_ended(cluster, connections, traffic, key));
             for churner in &mut self.churners {
                 expected.extend(churner.connected(connections)?);
             }
@@ -172,8 +174,15 @@ fn observe(api: SocketAddr, connections: &Connections<'_>, is_over: &AtomicBool)
 
 /// Whether a fault has ended a sender's connection. A node that was frozen in the middle of a
 /// stanza cannot finish it once the sending node has bounced it.
-fn has_ended(cluster: &Cluster, connections: &Connections<'_>, (domain, node): &Key) -> bool {
+fn has_ended(
+    cluster: &Cluster,
+    connections: &Connections<'_>,
+    traffic: &Traffic,
+    (domain, node): &Key,
+) -> bool {
     let line =
         format!("domain={domain} reason=\"another node has bounced a stanza that was half written");
-    connections.exits(*node) > 0 || cluster[*node].log().contains(&line)
+    connections.exits(*node) > 0
+        || cluster[*node].log().contains(&line)
+        || traffic.has_ended(domain) && connections.was_left_behind(cluster, *node)
 }
