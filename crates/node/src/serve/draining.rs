@@ -42,8 +42,12 @@ impl Drainer {
 
     async fn close(&self, fault: &str) {
         (self.switch.meters().events()).record_node(EventKind::NodeDrained, fault);
+        let cause = match fault {
+            "" => "its node was drained",
+            _ => "its node has a fault",
+        };
         for instance in self.switch.locals().all() {
-            instance.outbox.explain("its node was drained");
+            instance.outbox.explain(cause);
         }
         self.registry.transfer_leadership().await;
         self.switch.stop();
