@@ -80,9 +80,16 @@ impl UplinkManager {
             wanted.extend(domains.map(|(domain, spelling)| (settings, domain, spelling)));
         }
         let mut handles = self.handles.lock();
-        let mut former = std::mem::take(&mut *handles);
+        let mut by_domain = HashMap::<_, Vec<_>>::default();
+        for handle in handles.drain(..) {
+            by_domain
+                .entry(handle.uplink.domain.clone())
+                .or_default()
+                .push(handle);
+        }
         for (settings, domain, spelling) in wanted {
-            let matches = |it: &DriverHandle| it.is(settings, domain, spelling);
+            let former = by_domain.entry(domain.clone()).or_default();
+            let matches = |handle: &DriverHandle| handle.is(settings, domain, spelling);
             let same = former.iter().position(matches);
             handles.push(match same {
                 Some(same) => {
@@ -95,7 +102,7 @@ impl UplinkManager {
             });
         }
         self.publish(&handles);
-        for gone in former {
+        for gone in by_domain.values().flatten() {
             gone.stop.cancel();
         }
     }

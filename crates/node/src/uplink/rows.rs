@@ -85,7 +85,7 @@ impl UplinkRows {
         })
     }
 
-    fn at_server(&self) -> Vec<Arc<Uplink>> {
+    fn at_server(&self) -> Arc<[Arc<Uplink>]> {
         self.cx.table.at_server(&self.uplink.server)
     }
 }

@@ -74,6 +74,8 @@ struct UplinkSources {
 #[derive(Default)]
 pub(crate) struct Uplinks {
     groups: ArcSwap<HashMap<Domain, Arc<UplinkGroup>>>,
+    /// The uplinks of `groups`, by their server.
+    by_server: ArcSwap<HashMap<String, Arc<[Arc<Uplink>]>>>,
     sources: Mutex<UplinkSources>,
     /// See `lease.rs`.
     pub(super) is_lease_ending: AtomicBool,
@@ -195,6 +197,7 @@ impl Uplinks {
                 all.push(Arc::new(Uplink::of_other_node(name, domain, all.first())));
             }
         }
+        self.index_servers(by_domain.values().flatten());
         let groups = by_domain.into_iter().map(|(domain, all)| {
             let former = self.group_of(&domain);
             let in_use = Mutex::new(former.as_ref().and_then(|it| *it.in_use.lock()));
@@ -210,6 +213,18 @@ impl Uplinks {
             )
         });
         self.groups.store(Arc::new(groups.collect()));
+    }
+
+    fn index_servers<'a>(&self, uplinks: impl Iterator<Item = &'a Arc<Uplink>>) {
+        let mut by_server = HashMap::<_, Vec<_>>::default();
+        for uplink in uplinks {
+            let siblings = by_server.entry(uplink.server.clone()).or_default();
+            siblings.push(Arc::clone(uplink));
+        }
+        let shared = by_server
+            .into_iter()
+            .map(|(server, all)| (server, all.into()));
+        self.by_server.store(Arc::new(shared.collect()));
     }
 
     pub(crate) fn group_of(&self, domain: &Domain) -> Option<Arc<UplinkGroup>> {
@@ -270,10 +285,12 @@ impl Uplinks {
         ids.filter_map(accept).count() > 0
     }
 
-    pub(crate) fn at_server(&self, server: &str) -> Vec<Arc<Uplink>> {
-        let groups = self.groups.load();
-        let all = groups.values().flat_map(|group| &group.all);
-        all.filter(|it| it.server == server).cloned().collect()
+    pub(crate) fn at_server(&self, server: &str) -> Arc<[Arc<Uplink>]> {
+        self.by_server
+            .load()
+            .get(server)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Receives the next batch that a peer sends to `name`.
