@@ -90,9 +90,10 @@ pub(crate) const TURNS: usize = 16;
 pub(crate) const TURN_LENGTH: Duration = Duration::from_millis(5);
 /// A burst of less than this needs no turn.
 pub(crate) const FREE_BYTES: usize = KIB;
-/// After a completed burst, a sender goes before the bursts that begin within this time. Its
-/// receiver has just read, and theirs may not.
+/// Each completed burst puts its sender this much further ahead of the bursts that begin later.
 pub(crate) const HEAD_START: Duration = Duration::from_secs(1);
+/// Socket buffers take a burst or two even if the receiver does not read, so more than that counts.
+pub(crate) const MAX_HEAD_START: Duration = HEAD_START.saturating_mul(4);
 /// A stanza is *long* if it is incomplete after this many bytes.
 pub(crate) const LONG_STANZA: usize = 4 * KIB;
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);

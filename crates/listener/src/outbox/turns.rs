@@ -1,6 +1,6 @@
 //! Hands out the turns of flow rule 5, in which senders continue their bursts while memory is short.
 //!
-//! The newest burst goes first, and a sender that has just completed one has a head start.
+//! The newest burst goes first, and a sender that has just completed some has a head start.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::flow::{Budget, FREE_BYTES, HEAD_START, TURN_LENGTH, TURNS};
+use crate::flow::{Budget, FREE_BYTES, HEAD_START, MAX_HEAD_START, TURN_LENGTH, TURNS};
 
 /// The senders of a node that wait for a turn. It is part of an exported type that is unwind safe.
 #[derive(Debug)]
@@ -58,11 +58,14 @@ impl Burst {
         }
     }
 
-    /// Notes that no more input has arrived.
-    pub(crate) fn complete(&mut self) {
-        if self.bytes > 0 {
-            *self = Self::new();
+    /// Notes that no more input has arrived. The burst `is_complete` unless it ends within a stanza,
+    /// which says nothing about the receiver.
+    pub(crate) fn end(&mut self, is_complete: bool) {
+        if self.bytes > 0 && is_complete {
+            let now = Instant::now();
+            self.rank = (self.rank.max(now) + HEAD_START).min(now + MAX_HEAD_START);
         }
+        (self.bytes, self.turn) = (0, None);
     }
 
     /// Whether the input must wait for [`Self::take_turn`].
@@ -179,13 +182,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn contract_d4_a_healthy_sender_goes_before_one_that_has_only_filled_socket_buffers() {
+        let (mut healthy, mut stalling) = (Burst::new(), Burst::new());
+        sleep(MAX_HEAD_START).await;
+        for _ in 0..100 {
+            begin(&mut healthy);
+            healthy.end(true);
+        }
+        sleep(HEAD_START / 2).await;
+        // Two long stanzas arrive in pieces.
+        for is_complete in [false, false, false, true].repeat(2) {
+            begin(&mut stalling);
+            stalling.end(is_complete);
+        }
+        assert!(healthy.rank > stalling.rank);
+        sleep(MAX_HEAD_START).await;
+        begin(&mut stalling);
+        assert!(healthy.rank < stalling.rank, "the head start runs out");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn contract_d4_healthy_senders_pass_thousands_that_stall() {
         let turns = Arc::new(Turns::default());
         let mut bursts: Vec<_> = (0..6002).map(|_| Burst::new()).collect();
         let (mut busy, mut quiet) = (bursts.remove(3000), bursts.remove(3000));
         sleep(HEAD_START * 2).await;
         busy.note_read(1);
-        busy.complete();
+        busy.end(true);
         let mut stalled = Vec::new();
         for (index, mut burst) in bursts.into_iter().enumerate() {
             if index == 3000 {

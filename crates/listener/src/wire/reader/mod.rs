@@ -153,7 +153,7 @@ impl<H: StreamHandler> Reader<H> {
     pub(crate) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
         let end = self.read_all(stop).await;
         // A closing stream is read in short runs, until one of them reads nothing.
-        self.burst.complete();
+        self.burst.end(true);
         if let ReadEnd::Xml(error) = &end {
             self.note_fatal(error);
             self.route_rewritten().await;
@@ -332,13 +332,14 @@ impl<H: StreamHandler> Reader<H> {
                 false => ControlFlow::Break(ReadEnd::Xml(too_slow())),
             };
         }
+        let is_between_stanzas = self.buffer.as_slice().is_empty();
         let reading = self
             .buffer
             .read_counted(&mut self.socket, max_read, &mut self.share);
         let idle = poll_fn(|_| {
             self.outbox.set_reader_busy(false);
             self.handler.note_idle();
-            self.burst.complete();
+            self.burst.end(is_between_stanzas);
             Poll::Pending
         });
         let read = tokio::select! {
