@@ -249,6 +249,14 @@ fn share(cluster: &Cluster, domain: &str, instances: [Component; 2]) -> Result<(
         second.receive_message(&format!("{i}"))?;
     }
     let mut far = cluster[2].connect("far.example")?;
+    // An instance is chosen only once the link to its node is open.
+    for (near, name) in [
+        (&mut near_first, "one.example"),
+        (&mut near_second, "two.example"),
+    ] {
+        far.send_message(name, "linked")?;
+        near.receive_message("linked")?;
+    }
     let by_first_and_second = spread(&mut far, domain, &mut first, &mut second)?;
     for (sender, (at_first, at_second)) in by_first_and_second.iter().enumerate() {
         let stable = *at_first == 0 || *at_second == 0;
