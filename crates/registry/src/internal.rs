@@ -3,7 +3,7 @@
 
 pub use crate::cluster::{Fitness, NodeFault};
 pub use crate::event_log::{TableFeed, TableUpdate};
-pub use crate::raft::disk::{RegistryEnvironment, replace_private_file};
+pub use crate::raft::disk::{RegistryEnvironment, replace_private_file, replace_private_file_with};
 pub use crate::record::{Epoch, RecordKey, RecordRow, UplinkKey, UplinkRecord, UplinkTopic};
 pub use crate::registrations::{DeclaredNames, DomainClaims, NameVote, Ruling, Rulings};
 pub use crate::registry::ClusterMember;

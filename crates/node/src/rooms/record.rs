@@ -16,7 +16,7 @@ use crate::instances::InstanceStreamId;
 
 /// At least this many ended joins are remembered, so that a node with an old copy cannot bring them
 /// back.
-pub(super) const MIN_ENDED: usize = 64 * 1024;
+const MIN_ENDED: usize = 64 * 1024;
 /// A record counts as full with less than this part of its limit free.
 const FULL_PART: usize = 100;
 
@@ -39,6 +39,8 @@ pub(super) struct JoinRecord {
     ended_order: VecDeque<JoinId>,
     /// The newest join whose end is no longer remembered.
     forgotten: Option<JoinId>,
+    /// The highest position in `log` that such an end had.
+    forgotten_position: u64,
     by_occupant: HashMap<Arc<Occupant>, JoinId>,
     /// The joins of each room, with their nicknames.
     by_room: HashMap<Box<str>, Nicknames>,
@@ -197,6 +199,11 @@ impl JoinRecord {
         })
     }
 
+    /// False if [`Self::since`] lacks an end after position `seen`, because it is forgotten.
+    pub(super) const fn has_all_after(&self, seen: u64) -> bool {
+        self.forgotten_position <= seen
+    }
+
     /// The join to evict next, while the record is above `limit`.
     pub(super) fn excess(&self, limit: usize) -> Option<&Join> {
         let rest = limit.saturating_sub(self.confirmed.bytes());
@@ -349,7 +356,10 @@ impl JoinRecord {
             && let Some((_, position)) = self.ended.remove(&oldest)
         {
             self.forgotten = self.forgotten.max(Some(oldest));
-            position.and_then(|position| self.log.remove(&position));
+            if let Some(position) = position {
+                self.log.remove(&position);
+                self.forgotten_position = self.forgotten_position.max(position);
+            }
         }
         self.take(id)
     }

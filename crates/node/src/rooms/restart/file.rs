@@ -4,13 +4,15 @@
 //! [`SavedRecord`]. A running node keeps format 2: a format line, and then frames of a marker, a
 //! length, a CRC-32 and a [`SavedRecord`]. Each frame adds changes, and replaces the other fields.
 
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use memchr::memmem;
 use prost::Message;
 use switchyard_listener::internal::system;
-use switchyard_registry::internal::replace_private_file;
+use switchyard_registry::internal::replace_private_file_with;
 
 use crate::rooms::proto::SavedRecord;
 
@@ -19,6 +21,7 @@ const STOPPED_FORMAT: &[u8] = b"switchyard joins 1\n";
 const RUNNING_FORMAT: &[u8] = b"switchyard joins 2\n";
 /// It is not valid UTF-8, so no stanza can imitate a frame.
 const MARKER: &[u8] = b"\xff\xfeJ\xff";
+const FRAME_HEADER_LEN: usize = MARKER.len() + size_of::<u64>() + size_of::<u32>();
 
 /// The name of a file that lacks the end of a join. It is never restored, and only says whom to tell
 /// if the record is lost.
@@ -26,27 +29,72 @@ pub(super) fn outdated(path: &Path) -> PathBuf {
     path.with_extension("outdated")
 }
 
-/// Replaces the file with one of format 1. `body` is an encoded [`SavedRecord`].
-pub(super) fn write_stopped(path: &Path, mut body: Vec<u8>) -> io::Result<()> {
-    let checksum = crc32fast::hash(&body).to_le_bytes();
-    body.splice(..0, [STOPPED_FORMAT, &checksum].concat());
+/// Replaces the file with one of format 1. `body` yields the parts of an encoded [`SavedRecord`].
+pub(super) fn write_stopped(
+    path: &Path,
+    body: impl IntoIterator<Item = Vec<u8>>,
+) -> io::Result<()> {
     system::check_disk()?;
-    replace_private_file(path, &body)
+    replace_private_file_with(path, |file| {
+        let start = STOPPED_FORMAT.len() + size_of::<u32>();
+        let (_, checksum) = write_body(file, start as u64, body)?;
+        file.write_all_at(&[STOPPED_FORMAT, &checksum.to_le_bytes()].concat(), 0)
+    })
 }
 
-/// Replaces the file with one of format 2, to which a [`frame`] can be appended.
-pub(super) fn write_running(path: &Path, body: Vec<u8>) -> io::Result<()> {
-    let mut bytes = frame(body);
-    bytes.splice(..0, RUNNING_FORMAT.iter().copied());
+/// Replaces the file with one of format 2, to which frames can be appended.
+pub(super) fn write_running(
+    path: &Path,
+    body: impl IntoIterator<Item = Vec<u8>>,
+) -> io::Result<()> {
     system::check_disk()?;
-    replace_private_file(path, &bytes)
+    replace_private_file_with(path, |file| {
+        file.write_all_at(RUNNING_FORMAT, 0)?;
+        PendingFrame::append(file, body)?.commit()
+    })
 }
 
-pub(super) fn frame(mut body: Vec<u8>) -> Vec<u8> {
-    let length = (body.len() as u64).to_le_bytes();
-    let checksum = crc32fast::hash(&body).to_le_bytes();
-    body.splice(..0, [MARKER, &length, &checksum].concat());
-    body
+/// A frame whose header is not written yet. Readers ignore it, like one that a crash has cut off.
+pub(super) struct PendingFrame<'a> {
+    file: &'a File,
+    start: u64,
+    header: Vec<u8>,
+}
+
+impl<'a> PendingFrame<'a> {
+    /// `file` must not be in append mode, in which Linux ignores offsets.
+    pub(super) fn append(
+        file: &'a File,
+        body: impl IntoIterator<Item = Vec<u8>>,
+    ) -> io::Result<Self> {
+        let start = file.metadata()?.len();
+        let (length, checksum) = write_body(file, start + FRAME_HEADER_LEN as u64, body)?;
+        let header = [MARKER, &length.to_le_bytes(), &checksum.to_le_bytes()].concat();
+        Ok(Self {
+            file,
+            start,
+            header,
+        })
+    }
+
+    pub(super) fn commit(self) -> io::Result<()> {
+        self.file.write_all_at(&self.header, self.start)
+    }
+}
+
+/// Returns the length and the CRC-32 of `body`.
+fn write_body(
+    file: &File,
+    start: u64,
+    body: impl IntoIterator<Item = Vec<u8>>,
+) -> io::Result<(u64, u32)> {
+    let (mut length, mut checksum) = (0, crc32fast::Hasher::new());
+    for part in body {
+        file.write_all_at(&part, start + length)?;
+        checksum.update(&part);
+        length += part.len() as u64;
+    }
+    Ok((length, checksum.finalize()))
 }
 
 /// `None` if there is no file.
@@ -125,7 +173,7 @@ mod tests {
             ]
         );
         record.changes = changes.into_iter().map(encode).collect();
-        write_stopped(&path, record.encode_to_vec()).unwrap();
+        write_stopped(&path, [record.encode_to_vec()]).unwrap();
         assert_eq!(fs::read(&path).unwrap(), released);
     }
 
@@ -138,7 +186,7 @@ mod tests {
             changes: vec![Default::default()],
             ..SavedRecord::default()
         };
-        write_stopped(&path, record.encode_to_vec()).unwrap();
+        write_stopped(&path, [record.encode_to_vec()]).unwrap();
         let intact = fs::read(&path).unwrap();
         assert_eq!(read(&path).unwrap(), Some(record));
         for at in 0..intact.len() {
@@ -159,13 +207,23 @@ mod tests {
             was_running: true,
             ..SavedRecord::default()
         };
-        let frames = [1, 2, 3].map(|revision| frame(record(revision, 2).encode_to_vec()));
-        let intact = frames.concat();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let contents = || fs::read(&file).unwrap();
+        let append = |revision| {
+            let body = record(revision, 2).encode_to_vec();
+            PendingFrame::append(file.as_file(), body.chunks(3).map(Vec::from)).unwrap()
+        };
+        append(1).commit().unwrap();
+        append(2).commit().unwrap();
+        let (last_start, last) = (contents().len(), append(3));
+        assert_eq!(decode_frames(&contents()), Some(record(2, 4)));
+        last.commit().unwrap();
+        let intact = contents();
         assert_eq!(decode_frames(&intact), Some(record(3, 6)));
         for at in 0..intact.len() {
             let mut flipped = intact.clone();
             flipped[at] ^= 1;
-            if at < intact.len() - frames[2].len() {
+            if at < last_start {
                 assert_eq!(decode_frames(&flipped), None, "{at}");
                 continue;
             }

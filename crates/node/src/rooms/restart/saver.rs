@@ -79,7 +79,7 @@ impl RecordSaver {
 
     async fn renew(&self, body: Vec<u8>) -> io::Result<()> {
         let path = self.path.clone();
-        let writing = self.write(move |_| file::write_running(&path, body));
+        let writing = self.write(move |_| file::write_running(&path, [body]));
         timeout(SAVE_TIMEOUT, writing).await?
     }
 
@@ -235,11 +235,24 @@ impl ChangeSource for SavedRecord {
         let changes = Vec::from_iter(part.cloned());
         (position + changes.len() as u64, changes)
     }
+
+    fn has_all_after(&self, _: u64) -> bool {
+        true
+    }
 }
 
 impl ChangeSource for Replication {
     fn after(&self, position: u64) -> (u64, Vec<Change>) {
         self.changes_since(position, false)
+    }
+
+    fn has_all_after(&self, position: u64) -> bool {
+        self.rejoin
+            .state
+            .lock()
+            .rooms
+            .record
+            .has_all_after(position)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Changes are appended. A rewrite drops the outdated ones, and the passwords of ended joins.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,15 +12,16 @@ use prost::Message;
 use switchyard_listener::internal::system;
 use tokio::time::Instant;
 
-use super::file;
+use super::file::{self, PendingFrame};
 use crate::rooms::proto::{Change, SavedRecord};
-use crate::rooms::record::MIN_ENDED;
 
 /// An ended join stays in the file for a second per so many bytes of it.
 const REWRITE_BYTES_PER_SECOND: usize = 32 * 1024;
 const MAX_REWRITE_DELAY: Duration = Duration::from_secs(600);
 /// The file is also rewritten when it has doubled, and grown by this much.
 const MIN_GROWTH: usize = 1024 * 1024;
+/// Changes are collected for one write until they reach this size.
+const PART_BYTES: usize = 64 * 1024;
 /// The bounds of the pause after a failed rewrite.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -29,6 +30,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub(super) trait ChangeSource {
     /// Some of the changes after `position`, and the position of the last. Empty at the end.
     fn after(&self, position: u64) -> (u64, Vec<Change>);
+
+    /// False if it has forgotten an end after `position`.
+    fn has_all_after(&self, position: u64) -> bool;
 }
 
 pub(super) struct RecordWriter {
@@ -45,10 +49,14 @@ pub(super) struct RecordWriter {
     is_closed: bool,
 }
 
-/// An encoded [`SavedRecord`] with the changes up to `position`.
-struct Encoded {
-    body: Vec<u8>,
+/// Yields an encoded [`SavedRecord`] in parts, so that a large one is never in memory as a whole.
+struct RecordEncoder<'a> {
+    source: &'a dyn ChangeSource,
+    /// The start of the next part. `None` after the last.
+    next: Option<Vec<u8>>,
+    /// These describe the parts so far.
     position: u64,
+    bytes: usize,
     has_ends: bool,
 }
 
@@ -81,19 +89,14 @@ impl RecordWriter {
         if self.is_closed {
             return Ok(());
         }
-        let Encoded {
-            body,
-            position,
-            has_ends,
-        } = encode(header, source, self.position);
-        // After so many changes, the record may have forgotten an end that the file needs.
-        let is_complete = position - self.position <= MIN_ENDED as u64;
-        (self.position, self.appended) = (position, self.appended + body.len());
-        let file = self.file.take().filter(|_| is_complete);
-        self.file = file.and_then(|file| append(file, body));
+        let mut changes = RecordEncoder::new(header, source, self.position);
+        self.file = self.file.take().and_then(|file| append(file, &mut changes));
+        // The changes that were not written may have ends too.
+        changes.by_ref().for_each(drop);
+        (self.position, self.appended) = (changes.position, self.appended + changes.bytes);
         if self.file.is_none() || self.appended > self.rewritten.max(MIN_GROWTH) {
             self.rewrite_at = Some(now);
-        } else if has_ends && self.rewrite_at.is_none() {
+        } else if changes.has_ends && self.rewrite_at.is_none() {
             self.rewrite_at = Some(now + self.rewrite_delay());
         }
         let (had_failed, mut result) = (self.retry_at.is_some(), Ok(()));
@@ -104,7 +107,7 @@ impl RecordWriter {
         }
         // A file that has missed an end would put its user back into the room.
         if self.file.is_none()
-            && has_ends
+            && changes.has_ends
             && fs::rename(&self.path, file::outdated(&self.path)).is_err()
         {
             let _missing = fs::remove_file(&self.path);
@@ -119,7 +122,7 @@ impl RecordWriter {
         source: &dyn ChangeSource,
     ) -> io::Result<()> {
         self.is_closed = true;
-        file::write_stopped(&self.path, encode(header, source, 0).body)?;
+        file::write_stopped(&self.path, RecordEncoder::new(header, source, 0))?;
         self.remove_outdated();
         Ok(())
     }
@@ -137,11 +140,14 @@ impl RecordWriter {
 
     /// Changes that arrive meanwhile are appended again, so that an end causes the next rewrite.
     fn rewrite(&mut self, header: &SavedRecord, source: &dyn ChangeSource) -> io::Result<()> {
-        let body = encode(header, source, 0).body;
-        (self.rewritten, self.appended) = (body.len(), 0);
-        file::write_running(&self.path, body)?;
+        let mut body = RecordEncoder::new(header, source, 0);
+        let written = file::write_running(&self.path, &mut body);
+        // The pause after a failure depends on the full size.
+        body.by_ref().for_each(drop);
+        (self.rewritten, self.appended) = (body.bytes, 0);
+        written?;
         self.remove_outdated();
-        self.file = Some(OpenOptions::new().append(true).open(&self.path)?);
+        self.file = Some(OpenOptions::new().write(true).open(&self.path)?);
         self.rewrite_at = None;
         Ok(())
     }
@@ -152,33 +158,56 @@ impl RecordWriter {
     }
 }
 
-/// `None` after a failure, which may leave part of a frame, and if `file` was deleted or replaced.
-fn append(mut file: File, body: Vec<u8>) -> Option<File> {
+/// `None` after a failure, which may leave part of a frame, if `changes` lacks an end, and if `file`
+/// was deleted or replaced.
+fn append(file: File, changes: &mut RecordEncoder<'_>) -> Option<File> {
     system::check_disk().ok()?;
-    file.write_all(&file::frame(body)).ok()?;
+    let (source, start) = (changes.source, changes.position);
+    let frame = PendingFrame::append(&file, changes).ok()?;
+    if !source.has_all_after(start) {
+        return None;
+    }
+    frame.commit().ok()?;
     file.sync_data().ok()?;
     (file.metadata().ok()?.nlink() > 0).then_some(file)
 }
 
-/// Protobuf reads concatenated messages as one.
-fn encode(header: &SavedRecord, source: &dyn ChangeSource, position: u64) -> Encoded {
-    let mut encoded = Encoded {
-        body: header.encode_to_vec(),
-        position,
-        has_ends: false,
-    };
-    while let (position, changes) = source.after(encoded.position)
-        && !changes.is_empty()
-    {
-        encoded.position = position;
-        encoded.has_ends |= changes.iter().any(|change| change.join.is_none());
-        let part = SavedRecord {
-            changes,
-            ..SavedRecord::default()
-        };
-        encoded.body.append(&mut part.encode_to_vec());
+impl<'a> RecordEncoder<'a> {
+    /// Encodes `header` and the changes after `position`.
+    fn new(header: &SavedRecord, source: &'a dyn ChangeSource, position: u64) -> Self {
+        Self {
+            source,
+            next: Some(header.encode_to_vec()),
+            position,
+            bytes: 0,
+            has_ends: false,
+        }
     }
-    encoded
+}
+
+impl Iterator for RecordEncoder<'_> {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let mut part = self.next.take()?;
+        while part.len() < PART_BYTES
+            && let (position, changes) = self.source.after(self.position)
+            && !changes.is_empty()
+        {
+            self.position = position;
+            self.has_ends |= changes.iter().any(|change| change.join.is_none());
+            // Protobuf reads concatenated messages as one.
+            let record = SavedRecord {
+                changes,
+                ..SavedRecord::default()
+            };
+            part.append(&mut record.encode_to_vec());
+        }
+        // A short part is the last, because a busy record has new changes after every write.
+        self.next = (part.len() >= PART_BYTES).then(Vec::new);
+        self.bytes += part.len();
+        Some(part)
+    }
 }
 
 #[cfg(test)]
@@ -197,6 +226,8 @@ mod tests {
         /// Where each join is in `log`.
         joins: Vec<usize>,
         ended: usize,
+        /// The position of the last end that was dropped from `log`.
+        forgotten: u64,
         now: Instant,
     }
 
@@ -213,6 +244,10 @@ mod tests {
             });
             (self.log.len() as u64, changes.collect())
         }
+
+        fn has_all_after(&self, position: u64) -> bool {
+            self.forgotten <= position
+        }
     }
 
     impl Churn {
@@ -221,6 +256,7 @@ mod tests {
                 log: Vec::new(),
                 joins: Vec::new(),
                 ended: 0,
+                forgotten: 0,
                 now: Instant::now(),
             };
             (churn, RecordWriter::new(dir.join(file::NAME)))
@@ -286,6 +322,21 @@ mod tests {
         assert_eq!(churn.check(&writer), 6000);
         churn.step(&mut writer, 0, 0).unwrap();
         assert_eq!((churn.check(&writer), writer.due()), (0, None));
+    }
+
+    #[test]
+    fn contract_j4_a_burst_of_changes_is_appended_unless_an_end_is_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut churn, mut writer) = Churn::start(dir.path());
+        churn.step(&mut writer, 80_000, 0).unwrap();
+        churn.step(&mut writer, 70_000, 1).unwrap();
+        assert_eq!(churn.check(&writer), 1);
+
+        churn.log[churn.joins[1]] = None;
+        churn.log.push(None);
+        (churn.ended, churn.forgotten) = (2, churn.log.len() as u64);
+        churn.step(&mut writer, 1, 0).unwrap();
+        assert_eq!(churn.check(&writer), 0);
     }
 
     #[test]

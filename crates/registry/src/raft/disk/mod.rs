@@ -21,7 +21,9 @@ pub(crate) use self::environment::{OsEnvironment, run_blocking};
 #[cfg(test)]
 pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;
-pub use self::private_file::replace as replace_private_file;
+pub use self::private_file::{
+    replace as replace_private_file, replace_with as replace_private_file_with,
+};
 pub(crate) use self::snapshot::SnapshotContent;
 #[cfg(test)]
 pub(crate) use self::snapshot::encode as encode_snapshot;

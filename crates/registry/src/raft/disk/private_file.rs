@@ -25,9 +25,21 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 ///
 /// When the disk fails or is full. No partial file remains.
 pub fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+    replace_with(path, |file| file.write_all(contents))
+}
+
+/// Replaces a file atomically and durably with what `write` puts into an empty one.
+///
+/// # Errors
+///
+/// When `write` or the disk fails. No partial file remains.
+pub fn replace_with(
+    path: &Path,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let written = create(&temporary).and_then(|mut file| {
-        file.write_all(contents)?;
+        write(&mut file)?;
         file.sync_all()?;
         fs::rename(&temporary, path)
     });

@@ -79,6 +79,8 @@ fn contract_j4_replication_settles_after_more_ends_than_a_node_remembers() {
         rooms.merge(JoinChange::End(id, InstanceStreamId(1, 0)), now);
     };
     (0..70_000).for_each(|time| end(&mut nodes[0], time));
+    let (first, _) = nodes[0].since(0).next().unwrap();
+    assert!(nodes[0].record.has_all_after(first - 1) && !nodes[0].record.has_all_after(first - 2));
     // The second node has restarted. More joins end while the record is on its way there.
     let (mut copied, mut sent) = ([0; 2], 0);
     for round in 0..6 {
