@@ -14,6 +14,9 @@ use crate::instances::InstanceStreamId;
 const OVERHEAD: usize = 1024;
 
 /// Identifies a join, and orders the joins of the cluster.
+///
+/// A takeover goes through the joins in this order, so ordered maps miss the CPU's cache less often
+/// than hash maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct JoinId {
     /// Microseconds since 1970, but later than every join that the node knew of.

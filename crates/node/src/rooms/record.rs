@@ -240,7 +240,10 @@ impl JoinRecord {
             self.ended.insert(join.id, (stream, Some(position)));
             return MergeResult::Unchanged;
         }
-        let earlier = self.find(&join.occupant).cloned();
+        let same = self
+            .get(join.id)
+            .filter(|known| known.occupant == join.occupant);
+        let earlier = same.or_else(|| self.find(&join.occupant)).cloned();
         match &earlier {
             Some(known) if known.id > join.id => {
                 self.end(join.id, join.location.stream);

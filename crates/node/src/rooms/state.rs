@@ -40,7 +40,7 @@ pub(crate) struct Rooms {
     pub(crate) replays: Replays,
     pub(super) notices: Notices,
     /// Only for the joins that have any.
-    pub(super) progress: HashMap<JoinId, JoinProgress>,
+    pub(super) progress: BTreeMap<JoinId, Box<JoinProgress>>,
     pub(super) domains: HashMap<Domain, DomainState>,
     /// The `unavailable` presence sent to this node's streams for joins that have moved away.
     pub(super) injected_leaves: HashMap<(InstanceStreamId, Arc<Occupant>), InjectedLeave>,
@@ -134,7 +134,7 @@ impl Rooms {
             gates: Gates::default(),
             replays: Replays::default(),
             notices: Notices::default(),
-            progress: HashMap::default(),
+            progress: BTreeMap::new(),
             domains: HashMap::default(),
             injected_leaves: HashMap::default(),
             injected_order: VecDeque::new(),
@@ -231,10 +231,6 @@ impl Rooms {
         while let Some(join) = self.gates.excess().and_then(|id| self.record.get(id)) {
             self.gates.shorten(join);
         }
-        // A takeover needs an entry for each join.
-        if self.progress.capacity() > 1024.max(8 * self.progress.len()) {
-            self.progress.shrink_to_fit();
-        }
     }
 
     /// Applies a change, from this node or another.
@@ -255,7 +251,7 @@ impl Rooms {
             JoinChange::Put(join, _) => (join.id, None),
             JoinChange::End(id, stream) => (*id, Some(*stream)),
         };
-        let was_confirmed = self.record.is_confirmed(id);
+        let was_confirmed = matches!(change, JoinChange::End(..)) && self.record.is_confirmed(id);
         match self.record.merge(change) {
             MergeResult::Unchanged => {}
             MergeResult::Stored(earlier) => self.stored(id, earlier, now),
@@ -389,7 +385,7 @@ impl Rooms {
             }
         }
         self.waiting.remove(join.id);
-        self.progress.remove(&join.id).unwrap_or_default()
+        *self.progress.remove(&join.id).unwrap_or_default()
     }
 
     pub(super) fn send_to_current(&mut self, join: &Join, stanza: Bytes) {
@@ -444,13 +440,13 @@ impl Rooms {
     ) -> T {
         let (mut fresh, known) = (JoinProgress::default(), self.progress.get_mut(&id));
         let is_known = known.is_some();
-        let progress = known.unwrap_or(&mut fresh);
+        let progress = known.map_or(&mut fresh, Box::as_mut);
         let before = progress.waiting_bytes();
         let result = change(progress);
         let bytes = progress.waiting_bytes();
         match (is_known, *progress == JoinProgress::default()) {
             (true, true) => drop(self.progress.remove(&id)),
-            (false, false) => drop(self.progress.insert(id, fresh)),
+            (false, false) => drop(self.progress.insert(id, Box::new(fresh))),
             _ => {}
         }
         if bytes != before {

@@ -4,7 +4,7 @@
 //! Anybody may use free space. Each join is charged to its room's domain, within that to its user's
 //! server, and within that to its user. It is also charged to its user across all domains.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 
 use switchyard_listener::internal::system::{HashMap, RandomState};
@@ -26,7 +26,7 @@ const LARGE_PART: usize = 32;
 #[derive(Default)]
 pub(super) struct JoinUsage {
     hasher: RandomState,
-    joins: HashMap<JoinId, (GroupKeys, usize)>,
+    joins: BTreeMap<JoinId, (GroupKeys, usize)>,
     members: BTreeSet<(GroupKey, JoinId)>,
     totals: HashMap<GroupKey, usize>,
     /// `(parent, total, group)`, which sorts each parent's children by size.

@@ -1,5 +1,6 @@
 //! The state of replayed joins: their attempts, and what the instance has sent meanwhile.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ pub(crate) const MAX_SEEN: usize = 16;
 /// The replays under way at this node's instances.
 #[derive(Default)]
 pub(crate) struct Replays {
-    pub(crate) joins: HashMap<JoinId, Replay>,
+    pub(crate) joins: BTreeMap<JoinId, Box<Replay>>,
     /// What each stream has sent to each bare JID while there were replays.
     pub(crate) addressed: HashMap<(InstanceStreamId, Box<str>), Addressed>,
     /// The streams that have sent anything meanwhile, and how far each has got.
@@ -174,7 +175,7 @@ impl Replays {
             check.or_insert_with(|| RoomCheck::new(protection)).replays += 1;
         }
         self.logins.start(join);
-        self.joins.insert(join.id, replay);
+        self.joins.insert(join.id, Box::new(replay));
     }
 
     pub(crate) fn check_of(

@@ -4,6 +4,7 @@
 //! biboumi discards a message without an error if it arrives while the IRC connection is still
 //! opening.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use memchr::memmem;
@@ -27,7 +28,7 @@ const DELIVERY_OVERHEAD: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct Gates {
-    closed: HashMap<JoinId, Gate>,
+    closed: BTreeMap<JoinId, Gate>,
     held: JoinUsage,
     /// Only for joins that are being replayed, on any node.
     pub(crate) orders: HashMap<JoinId, GateOrder>,
