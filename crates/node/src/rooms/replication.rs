@@ -117,12 +117,14 @@ impl Replication {
 
     pub(super) fn merge_all(&self, changes: Vec<proto::Change>) {
         let orders: Vec<_> = changes.iter().filter_map(decode_order).collect();
-        let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
         self.rejoin.with_rooms(&*self.router, |joins| {
             let now = Instant::now();
-            changes
-                .into_iter()
-                .for_each(|it| joins.rooms.merge(it, now));
+            for change in changes {
+                let known = joins.rooms.record.get(id_of(&change));
+                if let Some(change) = decode_update(change, known) {
+                    joins.rooms.merge(change, now);
+                }
+            }
             for (id, order) in orders {
                 joins.rooms.merge_order(id, order);
             }
@@ -301,6 +303,11 @@ fn decode_order(change: &proto::Change) -> Option<(JoinId, GateOrder)> {
 
 /// `None` for a change that this release does not understand.
 pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
+    decode_update(change, None)
+}
+
+/// Like [`decode`], but does not parse again what the `known` version of the join already has.
+fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChange> {
     let id = id_of(&change);
     let stream = InstanceStreamId(change.stream_high, change.stream_low);
     let Some(it) = change.join else {
@@ -331,13 +338,19 @@ pub(super) fn decode(change: proto::Change) -> Option<JoinChange> {
             join::Phase::Joined => JoinPhase::Joined,
             join::Phase::Refused => JoinPhase::Refused,
         },
-        occupant: Arc::new(Occupant {
-            domain: jid::prepared_domain(it.room.as_bytes()).ok()?,
-            room: it.room.into(),
-            user: it.user.into(),
-        }),
+        occupant: match known.map(|join| &join.occupant) {
+            Some(known) if *known.room == it.room && *known.user == it.user => Arc::clone(known),
+            _ => Arc::new(Occupant {
+                domain: jid::prepared_domain(it.room.as_bytes()).ok()?,
+                room: it.room.into(),
+                user: it.user.into(),
+            }),
+        },
         edit: (it.edits, NodeId(it.editor)),
-        presence: Presence::stored(it.presence.into()),
+        presence: match known.map(|join| &join.presence) {
+            Some(known) if *known.bytes() == it.presence => known.clone(),
+            _ => Presence::stored(it.presence.into()),
+        },
         location: JoinLocation {
             moves: it.moves,
             stream,
