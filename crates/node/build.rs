@@ -39,6 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".switchyard.peer.v1.Parcel.stanzas")
         .bytes(".switchyard.peer.v1.DetourRequest.octets")
         .bytes(".switchyard.peer.v1.DetourResponse.octets")
+        .bytes(".switchyard.peer.v1.rooms.Join.presence")
         .compile_fds(link)?;
     let symptoms = protox::compile([SYMPTOMS], [PROTO_ROOT])?;
     tonic_prost_build::configure()

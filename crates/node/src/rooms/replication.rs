@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid;
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, RegistrationId, Registry};
@@ -246,7 +247,7 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
             JoinPhase::Joined => join::Phase::Joined,
             JoinPhase::Refused => join::Phase::Refused,
         }),
-        presence: it.presence.bytes().to_vec(),
+        presence: it.presence.bytes().clone(),
         moves: it.location.moves,
         node: it.location.connection.0.0,
         registration: it.location.connection.1.0,
@@ -349,7 +350,8 @@ fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChan
         edit: (it.edits, NodeId(it.editor)),
         presence: match known.map(|join| &join.presence) {
             Some(known) if *known.bytes() == it.presence => known.clone(),
-            _ => Presence::stored(it.presence.into()),
+            // A slice would keep its whole request.
+            _ => Presence::stored(Bytes::copy_from_slice(&it.presence)),
         },
         location: JoinLocation {
             moves: it.moves,

@@ -237,7 +237,7 @@ mod tests {
             let changes = entries.map(|(time, is_join)| Change {
                 time: *time,
                 join: is_join.then(|| Join {
-                    presence: vec![b'x'; 200],
+                    presence: vec![b'x'; 200].into(),
                     ..Join::default()
                 }),
                 ..Change::default()
