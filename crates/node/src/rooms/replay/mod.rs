@@ -33,6 +33,8 @@ const SLOW_WAIT: Duration = Duration::from_secs(120);
 /// The longest time between two checks of a join that the instance has not reached. With one at each
 /// tick, a takeover would take quadratic time.
 const MAX_QUEUED_PAUSE: Duration = Duration::from_secs(5);
+/// Up to that limit, the time between its checks is at least this for each join ahead of it.
+const PAUSE_PER_JOIN: Duration = Duration::from_millis(1);
 
 impl Rooms {
     /// Sends `join` to the instance that it has moved to.
@@ -68,7 +70,7 @@ impl Rooms {
         let replay = self.replays.joins.get_mut(&join.id)?;
         let addressed = self.replays.addressed.get_mut(&join.stream_and_user());
         let addressed = addressed.filter(|it| it.at >= Some(replay.started));
-        let pause = ((now - replay.started) / 4).clamp(TICK, MAX_QUEUED_PAUSE);
+        let mut pause = ((now - replay.started) / 4).clamp(TICK, MAX_QUEUED_PAUSE);
         let mut is_progressing = false;
         if let Some(accepted) = self.replays.streams.get(&join.location.stream) {
             let deadline = replay.deadline.get_or_insert(now + RESPONSE_WAIT);
@@ -82,6 +84,9 @@ impl Rooms {
             {
                 *deadline = (accepted.at + PING_EXTENSION).max(*deadline);
                 is_progressing = is_queued && now < accepted.at + 2 * pause;
+                let ahead = replay.position.saturating_sub(accepted.count);
+                let backlog = PAUSE_PER_JOIN * u32::try_from(ahead).unwrap_or(u32::MAX);
+                pause = backlog.clamp(pause, MAX_QUEUED_PAUSE);
             }
         }
         // Another node may have taken the join over, and this one may not have heard.

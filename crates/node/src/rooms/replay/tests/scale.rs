@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 
 use super::{InstanceStreamId, Instant, NodeId, Rooms, Takeover, error, present};
+use crate::rooms::guards::attempts::TICK;
 use crate::rooms::{JoinChange, JoinId};
 
 fn crowd(count: usize) -> (Takeover, Vec<String>) {
@@ -27,6 +28,22 @@ fn contract_j3_joins_wait_for_an_instance_that_responds_after_the_whole_read() {
         users
             .iter()
             .all(|user| ignored.presence(user) == ["removed"])
+    );
+}
+
+#[test]
+fn joins_far_back_in_the_queue_are_not_checked_at_each_tick() {
+    let (mut takeover, users) = crowd(3000);
+    takeover.room_sends(&present(&users[0], ""));
+    takeover.step();
+    let due = takeover
+        .rooms
+        .domains
+        .values()
+        .flat_map(|domain| &domain.due);
+    assert_eq!(
+        due.filter(|(at, _)| *at <= takeover.now + TICK).count(),
+        1001
     );
 }
 
