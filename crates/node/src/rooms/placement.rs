@@ -31,7 +31,8 @@ const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between nodes that report a lost join, so that a user normally gets one notice.
 const STAGGER: Duration = Duration::from_millis(500);
 /// After `hold` and this time, a join that a connected instance has not taken ends. Its node runs
-/// an older release.
+/// an older release. This time restarts with each other join that is taken, because the changes of a
+/// large takeover can take longer to arrive.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Rooms {
@@ -248,11 +249,12 @@ impl Rooms {
             None => {
                 let since = self.update_progress(join.id, |it| it.orphaned_since)?;
                 let has_successor = wanted.is_some_and(|it| it.is_connected);
-                let grace = match has_successor {
-                    true => UNCLAIMED_TIMEOUT,
-                    false => self.stagger(join, view),
+                let held_until = since + join.location.hold;
+                let claimed_at = self.domains.get(&join.occupant.domain)?.claimed_at;
+                let deadline = match has_successor {
+                    true => held_until.max(claimed_at.unwrap_or(since)) + UNCLAIMED_TIMEOUT,
+                    false => held_until + self.stagger(join, view),
                 };
-                let deadline = since + join.location.hold + grace;
                 if deadline <= now {
                     self.end_and_notify(join, now);
                 }

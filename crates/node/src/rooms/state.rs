@@ -79,6 +79,8 @@ pub(super) struct DomainState {
     pub(super) is_cut_off: bool,
     /// While this node is impaired: when to look again, since no route need change when that ends.
     pub(super) impaired_until: Option<Instant>,
+    /// When this node last learnt that an instance has taken a join that had none.
+    pub(super) claimed_at: Option<Instant>,
     pub(super) sessions: SessionChecks,
     /// A stream that has sent status 201 for a room that was not locked.
     pub(super) creates_open_rooms: Option<InstanceStreamId>,
@@ -278,6 +280,15 @@ impl Rooms {
         if earlier.as_ref().map(place) != Some(place(&join)) {
             let domain = domain.or_default();
             domain.joins.insert(id, now);
+            if let Some(earlier) = &earlier
+                && earlier.location.moves < join.location.moves
+                && !domain
+                    .members
+                    .iter()
+                    .any(|member| member.is_at(&earlier.location))
+            {
+                domain.claimed_at = Some(now);
+            }
             // A demoted instance can become active again.
             domain
                 .lost_streams

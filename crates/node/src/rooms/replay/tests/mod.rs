@@ -41,6 +41,8 @@ struct Takeover {
     rooms: Rooms,
     now: Instant,
     stream: Option<u64>,
+    /// The instance is on this node.
+    is_local: bool,
     runs_command: bool,
     uplink: Option<OpenUplink>,
     is_impaired: bool,
@@ -99,6 +101,7 @@ impl Takeover {
             rooms: Rooms::new(NodeId(0)),
             now: Instant::now(),
             stream: Some(1),
+            is_local: true,
             runs_command: false,
             uplink: Some(uplink(0, 1, 1)),
             is_impaired: false,
@@ -194,7 +197,7 @@ impl Takeover {
             connection: self.location().connection,
             is_connected: true,
             is_active: true,
-            is_local: true,
+            is_local: self.is_local,
             runs_command: self.runs_command,
             rejoin: Some(HOLD),
         });

@@ -48,6 +48,22 @@ fn joins_far_back_in_the_queue_are_not_checked_at_each_tick() {
 }
 
 #[test]
+fn contract_j3_joins_do_not_end_while_the_changes_of_their_takeover_still_arrive() {
+    let users = ["amy", "bob", "cy", "dan", "eve", "fay", "gus"];
+    let successor = Takeover::of(&users, "").started();
+    let mut other = Takeover::of(&users, "");
+    (other.stream, other.is_local) = (successor.stream, false);
+    for (_, change) in successor.rooms.since(0).take(6) {
+        other.wait(8);
+        other.rooms.merge(change, other.now);
+    }
+    assert_eq!(other.rooms.len(), 7);
+    other.wait(11);
+    assert_eq!(other.rooms.len(), 6);
+    assert_eq!(other.presence("gus"), ["removed"]);
+}
+
+#[test]
 fn contract_j5_removals_come_first_and_departures_wait_for_their_route() {
     let (mut takeover, users) = crowd(400);
     takeover.is_clear = false;
