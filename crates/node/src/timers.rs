@@ -30,7 +30,18 @@ pub(crate) const REPLY_HOLD: Duration = UPLINK_HOLD.saturating_mul(2);
 /// quorum. They include the bounces that came too late for its last connection (contract U13).
 pub(crate) const UPLINK_REPLY_HOLD: Duration = Duration::from_secs(900);
 
+/// How much of an uplink's `hold` a component waits on a node that may be cut off (contract U8).
+/// Some components never reconnect, so this is as long as their users can wait.
+pub(crate) const fn cut_off_hold(hold: Duration) -> Duration {
+    Duration::from_millis(hold.as_millis() as u64 / 3)
+}
+
 const _: () = {
+    // A component on a node that is cut off has 10 of its users' 30 seconds to come back elsewhere.
+    assert!(fits(
+        &[DEFAULT_TIMINGS.lease, cut_off_hold(UPLINK_HOLD)],
+        Duration::from_secs(20)
+    ));
     // A connector resumes within a listener's hold if its node was the leader and freezes.
     assert!(fits(
         &[listener::NODE_SILENCE, ELECTION, listener::MAX_SEARCH_PAUSE],

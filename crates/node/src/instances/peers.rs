@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use switchyard_listener::internal::PingStanding;
 use switchyard_listener::internal::system::TcpStream;
@@ -28,11 +30,7 @@ pub(super) async fn probe(
     if was_connected && registry.responds(row.node, NODE_PROBE_TIMEOUT).await {
         return NodeHealth::Alive;
     }
-    if let Some(node) = registry.routes().node(row.node)
-        && let Ok(Err(error)) =
-            timeout(NODE_PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await
-        && error.kind() == ErrorKind::ConnectionRefused
-    {
+    if refuses_connections(registry, row.node, NODE_PROBE_TIMEOUT / 2).await {
         return NodeHealth::Dead;
     }
     // If a link that is still connecting opens in time, its node has just joined.
@@ -49,6 +47,36 @@ pub(super) async fn probe(
         }
     });
     (opened.await).map_or(NodeHealth::Silent, |()| NodeHealth::Alive)
+}
+
+/// Whether the peer port of `node` refuses a connection within `limit`. A timeout proves nothing.
+pub(crate) async fn refuses_connections(
+    registry: &Registry,
+    node: NodeId,
+    limit: Duration,
+) -> bool {
+    let Some(node) = registry.routes().node(node) else {
+        return false;
+    };
+    let outcome = timeout(limit, TcpStream::connect(&*node.address)).await;
+    matches!(outcome, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}
+
+/// Whether this node has lost its lease, while enough other voters for a quorum may be running.
+pub(crate) async fn may_be_cut_off(registry: &Registry) -> bool {
+    if registry.has_valid_lease() || !registry.is_isolated() {
+        return false;
+    }
+    let mut voters = registry.members();
+    voters.retain(|member| member.is_voter);
+    let may_run = async |id| {
+        id != registry.node_id()
+            && registry.routes().node(id).is_some()
+            && !refuses_connections(registry, id, NODE_PROBE_TIMEOUT / 2).await
+    };
+    let probes = join_all(voters.iter().map(|voter| may_run(voter.id))).await;
+    probes.into_iter().filter(|may_run| *may_run).count() > voters.len() / 2
+        && !registry.has_valid_lease()
 }
 
 /// Whether one of `nodes` has an instance of its domain with at least the `wanted` standing.

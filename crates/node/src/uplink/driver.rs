@@ -1,7 +1,7 @@
 //! Executes the commands of one uplink's state machine, and feeds it the results.
 
 use std::future::pending;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};
 use super::status::StatusTracker;
 use crate::config::{self, FromFiles};
-use crate::instances::LocalInstance;
+use crate::instances::{LocalInstance, refuses_connections};
 use crate::peer::Destination;
 use crate::task::spawn;
 use crate::telemetry::meters::ConnectionKind;
@@ -467,10 +467,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 async fn until_refused(registry: Registry, node: NodeId) {
     loop {
         sleep(NODE_PROBE_INTERVAL).await;
-        if let Some(node) = registry.routes().node(node)
-            && let Ok(Err(error)) = timeout(CHECK_TIMEOUT, TcpStream::connect(&*node.address)).await
-            && error.kind() == ErrorKind::ConnectionRefused
-        {
+        if refuses_connections(&registry, node, CHECK_TIMEOUT).await {
             return;
         }
     }

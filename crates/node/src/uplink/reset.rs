@@ -13,15 +13,18 @@ use tokio::time::Instant;
 use super::context::{UplinkContext, UplinkRouter};
 use super::machine::Epoch;
 use super::rows;
-use super::table::{Uplink, UplinkGroup};
-use crate::instances::Changed;
+use super::table::Uplink;
+use crate::instances::{Changed, may_be_cut_off};
 use crate::peer::ConnectionRef;
+use crate::timers::cut_off_hold;
 
 const GAP_TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
 /// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
 const BOUNCE_TIME: Duration = Duration::from_millis(250);
 const OUTAGE_TEXT: &str =
     "The uplink to the XMPP server is down, and this domain requires it; please connect again";
+const CUT_OFF_TEXT: &str =
+    "This node is cut off from the cluster and its uplink; please connect to another node";
 
 /// Resets the components of `domains` after each gap, until the channel closes.
 pub(super) async fn watch_gaps(
@@ -112,26 +115,35 @@ impl<T: PartialEq> GapDetector<T> {
 pub(super) async fn watch_outages(cx: UplinkContext) {
     let mut feed = cx.cluster.locals.by_domain.feed();
     loop {
-        for (domain, group) in cx.table.groups_of(&feed.next().await) {
-            if let Some(deadline) = enforce(&cx, &group, Instant::now()) {
-                feed.remind(&domain, deadline);
+        let (changed, mut stranded) = (feed.next().await, Vec::new());
+        for (domain, group) in cx.table.groups_of(&changed) {
+            let now = Instant::now();
+            let outage = cx.observe_uplinks(&group, now);
+            let Some((early, last)) = group.required_hold().and_then(|hold| {
+                Some((
+                    outage.deadline(cut_off_hold(hold))?,
+                    outage.deadline(hold)? + BOUNCE_TIME,
+                ))
+            }) else {
+                continue;
+            };
+            let instances = cx.cluster.locals.all_at(domain.as_str()).into_iter();
+            if now < early {
+                feed.remind(&domain, early);
+            } else if now < last {
+                feed.remind(&domain, last);
+                // A resumable client looks for another node by itself.
+                stranded.extend(instances.filter(|instance| instance.token.is_none()));
+            } else {
+                instances.for_each(|instance| instance.outbox.reset(OUTAGE_TEXT));
+            }
+        }
+        if !stranded.is_empty() && may_be_cut_off(&cx.registry).await {
+            for instance in stranded {
+                instance.outbox.reset(CUT_OFF_TEXT);
             }
         }
     }
-}
-
-/// Resets the components of `group` if its outage has exceeded the hold. Otherwise returns when
-/// that will happen, if it is down.
-fn enforce(cx: &UplinkContext, group: &UplinkGroup, now: Instant) -> Option<Instant> {
-    let outage = cx.observe_uplinks(group, now);
-    let deadline = outage.deadline(group.required_hold()?)? + BOUNCE_TIME;
-    if now < deadline {
-        return Some(deadline);
-    }
-    for instance in cx.cluster.locals.all_at(group.all.first()?.domain.as_str()) {
-        instance.outbox.reset(OUTAGE_TEXT);
-    }
-    None
 }
 
 #[cfg(test)]
