@@ -30,6 +30,8 @@ const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
 /// The pauses after all responses add up to this at most, and the waits for them to the second.
 const TOTAL_PAUSE: Duration = Duration::from_secs(10);
 const TOTAL_WAIT: Duration = Duration::from_secs(120);
+/// Replaces [`TOTAL_PAUSE`] once a join has ended for the crashes. A second cause is unlikely.
+const TOTAL_PAUSE_AFTER_VERDICT: Duration = Duration::from_secs(2);
 /// Replaces [`TOTAL_WAIT`] for the suspects that the instance is known to have read.
 const TOTAL_WAIT_AFTER_READ: Duration = Duration::from_secs(12);
 
@@ -135,6 +137,8 @@ pub(crate) struct SuspectQueue {
     is_read: bool,
     /// When it was sent, was read, or got that response.
     since: Option<Instant>,
+    /// Another join has ended for the crashes that made these suspects.
+    pub(crate) has_verdict: bool,
 }
 
 impl SuspectQueue {
@@ -182,6 +186,7 @@ impl SuspectQueue {
     /// The time before which the next suspect must not be sent.
     pub(crate) fn next_at(&self) -> Option<Instant> {
         let total = match self.unanswered {
+            None if self.has_verdict => TOTAL_PAUSE_AFTER_VERDICT,
             _ if self.sent <= 2 => return Some(self.since? + MAX_SPACING),
             None => TOTAL_PAUSE,
             Some(_) if self.is_read => TOTAL_WAIT_AFTER_READ,
