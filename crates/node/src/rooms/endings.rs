@@ -12,6 +12,7 @@ use super::guards::sessions::CheckSender;
 use super::join::{Join, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice};
 use super::state::Rooms;
+use crate::instances::InstanceStreamId;
 
 impl Rooms {
     /// What the user must get at once in place of a `notice` that may not have arrived. `rejoins`
@@ -52,6 +53,37 @@ impl Rooms {
     pub(super) fn join_dropped(&mut self, occupant: Arc<Occupant>, join: &Presence, now: Instant) {
         self.notices
             .keep(self.own, occupant, join.removal(), 0, now);
+    }
+
+    /// Ends the joins that this node has recorded after `copied_until`, and returns their removals.
+    /// Their instances may reconnect to nodes that could neither replay them nor tell their users.
+    /// A resumable instance keeps its rooms when it moves, so its joins stay.
+    pub(super) fn end_uncopied(
+        &mut self,
+        domain: &Domain,
+        copied_until: u64,
+        now: Instant,
+    ) -> Vec<Bytes> {
+        let ids = self
+            .domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|state| state.joins.keys().rev());
+        let joins = ids
+            .take_while(|id| id.time > copied_until)
+            .filter_map(|id| self.record.get(*id))
+            .filter(|join| {
+                let plain = InstanceStreamId(self.own.0, join.location.connection.1.0);
+                (join.location.stream, join.location.moves) == (plain, 0)
+                    && join.phase != JoinPhase::Refused
+            });
+        let mut removals = Vec::new();
+        for join in Vec::from_iter(joins.cloned()) {
+            self.inject_leave(&join, now);
+            self.end_and_notify(&join, now);
+            removals.append(&mut self.output.to_users);
+        }
+        removals
     }
 
     /// Sends the removals that are due, unless their users are back. Returns when the next is.

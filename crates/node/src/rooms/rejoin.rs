@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::mem::take;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,6 +74,8 @@ pub(crate) struct Rejoin {
     pub(super) is_replaying: AtomicBool,
     /// When this node last joined the cluster again, after it had been declared dead.
     pub(super) returned_at: Mutex<Option<Instant>>,
+    /// The time in the id of the newest join that another node has acknowledged.
+    pub(super) copied_until: AtomicU64,
     pub(super) changes: Signal,
     log: LogLimit,
     /// Joins sent to a new instance (contract J2).
@@ -106,6 +108,7 @@ impl Rejoin {
             len: AtomicUsize::new(0),
             is_replaying: AtomicBool::new(false),
             returned_at: Mutex::new(None),
+            copied_until: AtomicU64::new(0),
             changes: Signal::default(),
             log: LogLimit::default(),
             replayed: Count::default(),
@@ -159,6 +162,21 @@ impl Rejoin {
     /// See [`Rooms::overdue_replays`].
     pub(crate) fn overdue_replays(&self, age: Duration) -> Vec<(Domain, usize)> {
         self.state.lock().rooms.overdue_replays(age, Instant::now())
+    }
+
+    /// See [`Rooms::end_uncopied`].
+    pub(crate) fn end_uncopied(&self, router: &dyn RoomRouter, domain: &Domain) -> Vec<Delivery> {
+        let copied_until = self.copied_until.load(Ordering::Relaxed);
+        let removals = self.with_rooms(router, |joins| {
+            joins
+                .rooms
+                .end_uncopied(domain, copied_until, Instant::now())
+        });
+        Vec::from_iter(
+            removals
+                .into_iter()
+                .map(|removal| Delivery::reply(removal, 1)),
+        )
     }
 
     /// Runs `change` under the lock, and sends its output.

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::num::NonZeroU16;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -146,6 +147,7 @@ impl Replication {
             if !is_live() && !self.is_absent_member(id, &node) && !is_live() {
                 return;
             }
+            let newest = changes.iter().map(|change| change.time).fold(0, u64::max);
             let request = MergeRequest {
                 node: self.registry.node_id().0,
                 changes,
@@ -169,6 +171,9 @@ impl Replication {
                     continue;
                 }
             };
+            self.rejoin
+                .copied_until
+                .fetch_max(newest, Ordering::Relaxed);
             self.copied
                 .send_modify(|it| _ = it.entry(id).and_modify(|it| *it = copied));
         }

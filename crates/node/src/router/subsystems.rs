@@ -91,6 +91,12 @@ impl UplinkRouter for Switch {
         earlier.map(|batch| batch.delivery).chain(bounces).collect()
     }
 
+    fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery> {
+        self.dispatcher
+            .rejoin
+            .end_uncopied(&self.dispatcher, domain)
+    }
+
     fn is_local(&self, domain: &Domain) -> bool {
         self.domains().contains(domain)
     }

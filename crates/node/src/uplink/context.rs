@@ -41,6 +41,9 @@ pub(crate) trait UplinkRouter: Router {
     /// uplink of `domain`.
     fn take_bounces(&self, session: &mut Self::Session, domain: &Domain) -> Vec<Delivery>;
 
+    /// Ends the room joins of `domain` that no other node has, and returns their users' notices.
+    fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery>;
+
     /// Whether `domain` is a served host, or a component has it or is expected to.
     fn is_local(&self, domain: &Domain) -> bool;
 
