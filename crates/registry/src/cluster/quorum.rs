@@ -153,7 +153,7 @@ impl Quorum {
     }
 
     /// Whether the voters that are not known to be unreachable form a majority.
-    fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let voters = || metrics.membership_config.voter_ids();

@@ -32,6 +32,16 @@ impl Registry {
         self.view(|view| view.is_isolated(Instant::now())) && !self.core.quorum.is_cluster_stalled()
     }
 
+    /// Whether this node has its lease, and a quorum or the voters to get one. It keeps routing
+    /// while it waits for a leader that can reach it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_in_majority(&self) -> bool {
+        let quorum = &self.core.quorum;
+        self.has_valid_lease()
+            && (!quorum.is_lost() || quorum.has_majority() && !quorum.is_cluster_stalled())
+    }
+
     /// Whether another node is joined, in service and without a fault. `None` if that is not known,
     /// or the cluster may have no quorum.
     #[doc(hidden)]

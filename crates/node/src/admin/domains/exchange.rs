@@ -36,7 +36,7 @@ const PAUSE_PER_INSTANCE: Duration = Duration::from_micros(25);
 pub(crate) struct Exchange {
     registry: Registry,
     pub(super) observer: Observer,
-    /// Each with the time of its node's last response.
+    /// Each with the time at which its symptoms expire.
     peers: Mutex<BTreeMap<NodeId, (NodeReport, Instant)>>,
     /// When the last survey began, and whether it was completed.
     last_survey: tokio::sync::Mutex<(Instant, bool)>,
@@ -55,9 +55,9 @@ impl Exchange {
     /// The latest reports, without waiting.
     pub(super) fn reports(&self) -> ClusterReports {
         let (own, peers) = (self.observer.report(), self.peers.lock());
-        let peers = peers.iter().map(|(id, (report, received))| {
+        let peers = peers.iter().map(|(id, (report, expiry))| {
             let mut report = report.clone();
-            report.symptoms.take_if(|_| received.elapsed() >= LIFETIME);
+            report.symptoms.take_if(|_| *expiry <= Instant::now());
             (*id, report)
         });
         ClusterReports {
@@ -104,6 +104,12 @@ impl Exchange {
         nodes.retain(|(id, _)| *id != self.registry.node_id());
         let calls = nodes.iter().map(|(id, node)| self.fetch(*id, node, true));
         join_all(calls.map(|call| timeout(PEER_TIMEOUT, call))).await;
+        // A node that has been silent throughout may have frozen since its last report.
+        for (_, expiry) in self.peers.lock().values_mut() {
+            if *expiry < last.0 + LIFETIME {
+                *expiry = last.0;
+            }
+        }
         self.observer.look();
         last.1 = true;
     }
@@ -155,7 +161,7 @@ impl Exchange {
             report.machines = Arc::clone(&earlier.machines);
         }
         if self.registry.routes().node(id).is_some() {
-            peers.insert(id, (report, Instant::now()));
+            peers.insert(id, (report, Instant::now() + LIFETIME));
         }
         Ok(pause)
     }

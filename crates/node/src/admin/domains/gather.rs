@@ -107,7 +107,7 @@ impl<'a> FactSource<'a> {
             .get(name.as_str())
             .map_or(&[][..], Vec::as_slice);
         let mut facts = DomainFacts {
-            has_quorum: registry.has_valid_lease() && !*registry.quorum_lost().borrow(),
+            has_quorum: registry.is_in_majority(),
             copies: configured.as_ref().map(|entry| entry.copies),
             has_written_copies: configured
                 .as_ref()
