@@ -10,7 +10,9 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Users must be served within this time.
 pub(super) const SERVICE_LIMIT: Duration = Duration::from_secs(30);
 /// The extra time that a silent gateway gets for a user's burst (contract B6).
-const BURST_TIME: Duration = Duration::from_secs(50);
+pub(super) const BURST_TIME: Duration = Duration::from_secs(50);
+/// A client repeats a join that has had no response for this long.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// By now the deployment is complete, and its idle traffic has been measured.
 pub(super) const TRAFFIC_START: Duration = Duration::from_secs(18);
 
@@ -161,7 +163,14 @@ impl Plan {
                 Target::ActiveCopy => setup.copies > 1 && step.action != Action::Crash,
                 _ => setup.nodes > 1,
             };
-            if has_spare && steps.iter().all(|step| step.lasts.is_some()) && percent(rng, 40) {
+            // Nothing shows that such a gateway hangs, so its standby never serves (contract B6).
+            let is_undetectable = (step.action, step.target, gateway.behaviour)
+                == (Action::Freeze, Target::ActiveCopy, Behaviour::DeafToPings);
+            if has_spare
+                && steps.iter().all(|step| step.lasts.is_some())
+                && percent(rng, 40)
+                && !is_undetectable
+            {
                 step.lasts = None;
             }
             steps.push(step);

@@ -18,7 +18,7 @@ const ACKNOWLEDGEMENT: Duration = Duration::from_millis(600);
 /// The longest time from a stanza to the next ping (contract B6).
 const NEXT_PING: Duration = Duration::from_secs(4);
 /// A node that stops waits at least so long for the reply.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let conversations = Conversations::new(timeline.entries);

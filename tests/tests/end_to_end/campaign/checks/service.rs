@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::delivery::PING_TIMEOUT;
 use super::report::{Anomaly, Report};
 use super::timeline::{STEP, Span, Timeline};
-use crate::campaign::plan::SERVICE_LIMIT;
-use crate::campaign::record::{Belief, Event, Host, Session};
+use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SERVICE_LIMIT};
+use crate::campaign::record::{Belief, Event, Fault, Host, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 
@@ -33,6 +34,14 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     "B6: a gateway that ignores pings never counts as hung",
                 ),
                 (
+                    waited_for_burst(timeline, chance),
+                    "B6: a gateway that froze with a burst looked like one that handles it",
+                ),
+                (
+                    waited_for_client(timeline, session, chance),
+                    "U7, B4: the client repeated its join on a dead uplink, and then waited",
+                ),
+                (
                     waited_for_longer_hold(timeline, chance),
                     "C1, C7: the standby waited for a `hold` above the default",
                 ),
@@ -52,6 +61,39 @@ pub(super) fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> boo
     let is_vacant = |time: &Duration| !timeline.runs.values().any(|run| run.span.contains(*time));
     timeline.time_not_busy(span) + DEFAULT_HOLD <= SERVICE_LIMIT + hold
         && STEP * span.steps().filter(is_vacant).count() as u32 >= hold
+}
+
+/// Whether `span` exceeds the limit only by the time that a frozen gateway got for a burst. A working
+/// one can be silent for as long, and check 3 forbids ending that.
+fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
+    let Some(burst) = timeline.plan.traffic.burst else {
+        return false;
+    };
+    let unhandled = Span(burst, timeline.end_of_backlog(burst + STEP));
+    timeline.any(unhandled, |outage| {
+        let Span(froze, thawed) = outage.span;
+        let granted = Span(
+            froze.max(span.0),
+            thawed.min(froze + BURST_TIME).min(span.1),
+        );
+        matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
+            && burst <= froze + PING_TIMEOUT
+            && span.length() <= SERVICE_LIMIT + granted.length()
+    })
+}
+
+/// Whether `span` exceeds the limit only by the client's own timeouts, after repetitions of its join
+/// that no node got. The users who chat measure such a gap itself.
+fn waited_for_client(timeline: &Timeline<'_>, session: Session, span: Span) -> bool {
+    let lost = timeline.entries.iter().filter(|(at, event)| {
+        *event == Event::Believes(session, Belief::Joining)
+            && Span(span.0 + STEP, span.1 - JOIN_TIMEOUT).contains(*at)
+            && timeline
+                .uplinks
+                .iter()
+                .any(|(uplink, _)| timeline.was_dead(*uplink, *at))
+    });
+    span.length() <= SERVICE_LIMIT + JOIN_TIMEOUT * lost.count() as u32
 }
 
 /// The longest part of `span` throughout which service was possible.

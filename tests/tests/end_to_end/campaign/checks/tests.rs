@@ -72,6 +72,7 @@ fn report(removed: impl Fn(u32, &Event) -> bool, added: &[(u32, Event)]) -> Stri
     (plan.setup.nodes, plan.setup.has_connectors) = (3, true);
     (plan.setup.key, plan.setup.stale) = ("", None);
     (plan.gateway.behaviour, plan.traffic.end) = (Behaviour::Prompt, 100 * SECOND);
+    (plan.setup.copies, plan.traffic.burst) = (2, Some(52 * SECOND));
     let mut events = flawless();
     events.retain(|(second, event)| !removed(*second, event));
     events.extend_from_slice(added);
@@ -196,5 +197,22 @@ fn activity_after_the_traffic_is_found() {
     let report = report(|second, _| second == 110, &[(110, Event::Idle(busy))]);
     for kind in ["a queue", "idle nodes write", "traffic has not"] {
         assert_finds(&report, kind);
+    }
+}
+
+#[test]
+fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
+    let is_missing =
+        |second, event: &Event| (50..90).contains(&second) && matches!(event, Event::Arrived(..));
+    let with_freeze = |from, until| {
+        let added = [
+            (from, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (until, Event::Healed(Host::Copy(0), Fault::Frozen)),
+        ];
+        report(is_missing, &added)
+    };
+    assert!(!with_freeze(50, 90).contains("violation: not served"));
+    for (from, until) in [(50, 55), (55, 90), (30, 90)] {
+        assert_finds(&with_freeze(from, until), "not served");
     }
 }

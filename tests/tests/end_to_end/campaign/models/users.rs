@@ -8,12 +8,10 @@ use switchyard_tests::{Element, simulation};
 
 use super::stream::{MUC, POISON, reason};
 use crate::campaign::config::DOMAIN;
-use crate::campaign::plan::{Behaviour, Plan, TRAFFIC_START, Traffic, millis};
+use crate::campaign::plan::{Behaviour, JOIN_TIMEOUT, Plan, TRAFFIC_START, Traffic, millis};
 use crate::campaign::record::{Belief, Event, Message, Place, Record, Session, Uplink};
 
 const BURST: usize = 50;
-/// A client repeats a join that has had no response for this long.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
