@@ -1,11 +1,15 @@
 //! The server of an uplink fails, and components and operators learn of it (contract U7, U8, A7).
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
+use switchyard_tests::os::Instant;
 use switchyard_tests::{
     Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SecondConnection, TIMEOUT, cli,
     eventually, http,
 };
 
+use crate::simulated::simulated;
 use crate::uplinks::holder;
 
 pub(crate) const GATEWAY: &str = "gateway.host.test";
@@ -18,6 +22,11 @@ fn start(nodes: usize, uplinks: &str) -> Result<Cluster> {
     }
     cluster.start_all()?;
     Ok(cluster)
+}
+
+fn declaration(host: &Host) -> String {
+    let server = host.address();
+    format!("[[component]]\ndomain = '{GATEWAY}'\npassword = '{SECRET}'\nserver = '{server}'\n")
 }
 
 /// Waits until `health --domain` exits with `code` and prints `words`.
@@ -258,5 +267,115 @@ fn contract_a7_bidirectional_controls_in_a_servers_error_are_escaped() -> Result
             "{status}"
         );
         Ok(())
+    })
+}
+
+/// Takes the peers of a gateway's node away. Returns how long the gateway then stays connected.
+fn time_until_reset(remove: impl Fn(&mut Node) -> Result<()>) -> Result<Duration> {
+    let host = Host::start("")?;
+    let mut cluster = start(3, &(host.uplink(GATEWAY) + "required = true\n"))?;
+    let alone = (holder(&cluster)? + 1) % 3;
+    let mut gateway = cluster[alone].connect(GATEWAY)?;
+    for offset in [1, 2] {
+        remove(&mut cluster[(alone + offset) % 3])?;
+    }
+    let since = Instant::now();
+    let error = gateway.receive_within(2 * TIMEOUT)?;
+    ensure!(
+        error.as_ref().is_some_and(|it| it.child("reset").is_some()),
+        "{error:?}"
+    );
+    Ok(since.elapsed())
+}
+
+#[test]
+fn contract_u8_a_node_that_may_be_cut_off_sends_its_components_to_the_others() -> Result<()> {
+    simulated(|| {
+        let time = time_until_reset(|peer| peer.pause())?;
+        ensure!((15..22).contains(&time.as_secs()), "{time:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u8_components_stay_for_the_whole_hold_if_the_other_nodes_are_down() -> Result<()> {
+    simulated(|| {
+        let time = time_until_reset(|peer| {
+            peer.kill();
+            Ok(())
+        })?;
+        ensure!(time.as_secs() >= 30, "{time:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_j4_a_node_that_is_cut_off_tells_the_users_whose_joins_only_it_has() -> Result<()> {
+    simulated(|| {
+        let host = Host::start("")?;
+        start(3, &declaration(&host))?.run(|cluster| {
+            let alone = holder(cluster)?;
+            let mut gateway = cluster[alone].connect(GATEWAY)?;
+            let mut join = |room: &str| {
+                let (occupant, muc) = (
+                    format!("{room}@{GATEWAY}/romeo"),
+                    "http://jabber.org/protocol/muc",
+                );
+                host.send(
+                    GATEWAY,
+                    &format!(
+                        "<presence from='{USER}/r' to='{occupant}'><x xmlns='{muc}'/></presence>"
+                    ),
+                )?;
+                while gateway.receive()?.name != "presence" {}
+                gateway.send(&format!(
+                    "<presence from='{occupant}' to='{USER}/r'><x xmlns='{muc}#user'>\
+                     <status code='110'/></x></presence>"
+                ))?;
+                while host.receive_within(Duration::from_secs(2)).is_some() {}
+                anyhow::Ok(occupant)
+            };
+            join("copied")?;
+            for offset in [1, 2] {
+                cluster[(alone + offset) % 3].pause()?;
+            }
+            let uncopied = join("uncopied")?;
+            let notice = host.receive()?;
+            ensure!(
+                [notice.attribute("from"), notice.attribute("type")] == [&*uncopied, "unavailable"],
+                "{notice:?}"
+            );
+            let more = host.receive_within(TIMEOUT);
+            ensure!(more.is_none(), "{more:?}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_a9_status_warns_as_soon_as_the_holder_leaves_it_without_a_response() -> Result<()> {
+    simulated(|| {
+        let host = Host::start("")?;
+        start(3, &declaration(&host))?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let asked = &cluster[(holder + 1) % 3];
+            let _gateway = asked.connect(GATEWAY)?;
+            let warns = || {
+                anyhow::Ok(
+                    asked
+                        .switchyard(&["status", "--json"])?
+                        .stdout
+                        .contains("carries its traffic"),
+                )
+            };
+            ensure!(!warns()?);
+            cluster[holder].pause()?;
+            ensure!(warns()?);
+            cluster[holder].resume()?;
+            eventually("the warning to end", TIMEOUT, || {
+                ensure!(!warns()?);
+                Ok(())
+            })
+        })
     })
 }
