@@ -6,7 +6,7 @@ pub use crate::component::{
 };
 pub use crate::connector::{
     COMMAND_NOT_RUNNING, CheckResults, CommandStage, CommandStatus, ConnectorState,
-    ConnectorStatus, ConnectorStep, SteppedConnector, boot_time,
+    ConnectorStatus, ConnectorStep, SteppedConnector, boot_time, is_command_failure,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};

@@ -55,6 +55,9 @@ def handle_join(user, occupant, send):
         crash()
     if occupant.endswith("/slow-poison"):
         threading.Timer(4, crash).start()
+    if occupant.endswith("/irregular-poison"):
+        with open(NOTES) as notes:
+            threading.Timer(2 + 2 * notes.read().count("crashed"), crash).start()
     if occupant.startswith("slow"):
         time.sleep(0.3)
     send(f"<presence from='{occupant}' to='{user}'><x xmlns='{MUC}#user'>"

@@ -94,7 +94,7 @@ async def requests(service, library):
     return await service.outcome(51) | {"takeovers": len(set(service.noted("message"))) - 1}
 
 
-async def crashing_join(service, nick):
+async def crashing_join(service, nick, is_regular=True):
     await service.start("slixmpp", restarts=True)
     user, room, bad = service.user, f"good@{service.domain}", f"bad@{service.domain}/{nick}"
     assert await join(user, room, "romeo")
@@ -113,7 +113,8 @@ async def crashing_join(service, nick):
     await greet(service)
     if service.setup != DIRECT:
         await service.wait(lambda: told(f"{room}/romeo"))
-        expect(told(f"{room}/romeo"), [["110"]])
+        # Without a regular delay, nothing tells two new joins apart.
+        expect(told(f"{room}/romeo"), [["110"] if is_regular else ["110", "333"]])
         assert len(service.noted("crashed")) <= 3, f"{len(service.noted('crashed'))} crashes"
         events = await service.deployment.run(f"switchyard events --api {NODES['sy3']}:7381")
         assert f"{user.jid} joined bad@{service.domain}" in events, "no event names the join"
@@ -164,6 +165,8 @@ SCENARIOS = {
     "slow-joins": (slow_joins, (STANDBY, COMMANDS)),
     "crashing-join": (functools.partial(crashing_join, nick="poison"), (*ALL, COMMANDS)),
     "late-crash": (functools.partial(crashing_join, nick="slow-poison"), (DIRECT, STANDBY, COMMAND)),
+    "irregular-crash": (
+        functools.partial(crashing_join, nick="irregular-poison", is_regular=False), (DIRECT, COMMAND, COMMANDS)),
     **{f"burst-{it}": (functools.partial(burst, library=it), ALL) for it in ("slixmpp", "slixmpp-async", "twisted")},
     **{f"long-handler-{it}": (functools.partial(long_handler, library=it), SOLE) for it in ("slixmpp", "socket")},
     **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},

@@ -31,5 +31,5 @@ pub use secrets::SecretSource;
 pub use server::{Connector, ConnectorConfig};
 pub use session::COMMAND_NOT_RUNNING;
 pub use status::{CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus};
-pub use supervisor::{ConnectorStep, SteppedConnector};
+pub use supervisor::{ConnectorStep, SteppedConnector, is_command_failure};
 pub use suspend::boot_time;

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, maybe_done};
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::{self, HashMap};
-use switchyard_listener::internal::{ConnectorReport, PingStanding};
+use switchyard_listener::internal::{ConnectorReport, PingStanding, is_command_failure};
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConnectionId, Delivery, Outbox, Permit,
     RegisterError, RegisterRequest, Registrar, Resumption, Supervision, Suspension,
@@ -54,6 +54,9 @@ pub(crate) trait InstanceRouter: Send + Sync {
 
     /// Waits for such an uplink, at most for its hold.
     fn await_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, ()>;
+
+    /// Reports that the command of `instance` has failed, before another instance can take over.
+    fn command_failed(&self, instance: &LocalInstance);
 
     /// Tells the remaining instances which requests `instance` has left open (contract B2).
     fn report_open_requests(&self, instance: &LocalInstance);
@@ -202,6 +205,24 @@ impl Instances {
         self.0.lifecycle.lock().conflicts()
     }
 
+    fn find(&self, component: &Component, id: ConnectionId) -> Option<Arc<LocalInstance>> {
+        let present = self.0.cluster.locals.present(&name_of(component));
+        present.into_iter().find(|it| it.connection == id)
+    }
+
+    async fn close(&self, component: &Component, id: ConnectionId, why: Option<Suspension>) {
+        if let Some(instance) = self.find(component, id)
+            && instance
+                .outbox
+                .explanation()
+                .as_deref()
+                .is_some_and(is_command_failure)
+        {
+            self.0.router.command_failed(&instance);
+        }
+        let _departed = self.0.call(id, |it, cx| it.closed(id, why, cx)).await;
+    }
+
     async fn apply(
         &self,
         request: RegisterRequest,
@@ -277,17 +298,16 @@ impl Registrar for Instances {
         self.apply(request, Some(arrival)).await
     }
 
-    async fn suspend(&self, _: &Component, id: ConnectionId, why: Suspension) {
-        let _departed = self.0.call(id, |it, cx| it.closed(id, Some(why), cx)).await;
+    async fn suspend(&self, component: &Component, id: ConnectionId, why: Suspension) {
+        self.close(component, id, Some(why)).await;
     }
 
-    async fn unregister(&self, _: &Component, id: ConnectionId) {
-        let _departed = self.0.call(id, |it, cx| it.closed(id, None, cx)).await;
+    async fn unregister(&self, component: &Component, id: ConnectionId) {
+        self.close(component, id, None).await;
     }
 
     fn supervise(&self, component: &Component, id: ConnectionId) -> Option<Arc<dyn Supervision>> {
-        let present = self.0.cluster.locals.present(&name_of(component));
-        let instance = present.into_iter().find(|it| it.connection == id)?;
+        let instance = self.find(component, id)?;
         Some(Arc::new(SupervisedConnection(
             Arc::clone(&self.0),
             instance,

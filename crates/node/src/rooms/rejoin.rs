@@ -16,7 +16,7 @@ use super::guards::gates::ReleasedDelivery;
 use super::presence::Occupant;
 use super::state::Rooms;
 use super::view::DomainView;
-use crate::instances::{ClusterView, InstanceStreamId, RouteGeneration};
+use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
 use crate::signal::Signal;
 use crate::telemetry::metrics::Count;
 use crate::undeliverable::{Rejections, Undeliverable};
@@ -162,6 +162,16 @@ impl Rejoin {
     /// See [`Rooms::overdue_replays`].
     pub(crate) fn overdue_replays(&self, age: Duration) -> Vec<(Domain, usize)> {
         self.state.lock().rooms.overdue_replays(age, Instant::now())
+    }
+
+    /// Counts the failure of the command of `instance` against its new joins (contract J7).
+    pub(crate) fn count_failure(&self, router: &dyn RoomRouter, instance: &LocalInstance) {
+        let stream = instance.stream().id(self.cluster.topology.own_node());
+        self.with_rooms(router, |joins| {
+            for domain in self.cluster.domains_of(&instance.name) {
+                joins.rooms.count_failure(&domain, stream, Instant::now());
+            }
+        });
     }
 
     /// See [`Rooms::end_uncopied`].

@@ -63,6 +63,12 @@ impl InstanceRouter for Switch {
         self.uplinks.await_uplink(name, is_resuming).boxed()
     }
 
+    fn command_failed(&self, instance: &LocalInstance) {
+        self.dispatcher
+            .rejoin
+            .count_failure(&self.dispatcher, instance);
+    }
+
     fn report_open_requests(&self, instance: &LocalInstance) {
         self.dispatcher.report_open_requests(instance);
     }

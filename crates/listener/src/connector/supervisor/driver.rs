@@ -15,6 +15,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep}
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::exit::describe_exit;
 use super::fitness::Fitness;
 use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
@@ -476,13 +477,5 @@ impl<P: Program> SupervisorDriver<P> {
                 "The command's instance was refused or has ended"
             );
         }
-    }
-}
-
-fn describe_exit(status: ExitStatus) -> String {
-    match status.code() {
-        Some(code) => format!("its command exited with status {code}"),
-        // The standard library adds the name: "signal: 9 (SIGKILL)".
-        None => format!("its command was killed by {status}").replacen("signal:", "signal", 1),
     }
 }

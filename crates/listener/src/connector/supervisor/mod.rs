@@ -3,6 +3,7 @@
 //! `fitness` records whether the command could take over.
 
 mod driver;
+mod exit;
 mod fitness;
 mod machine;
 #[cfg(test)]
@@ -13,5 +14,6 @@ mod stepped;
 mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver};
+pub use exit::is_command_failure;
 pub(super) use role::RoleClient;
 pub use stepped::{ConnectorStep, SteppedConnector};

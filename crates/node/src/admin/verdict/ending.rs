@@ -1,6 +1,6 @@
 //! Classifies the end of an instance's connection.
 //!
-//! Released nodes and connectors send a cause only as text, so this is the one place that reads it.
+//! Released nodes and connectors send a cause only as text.
 
 use crate::events::EventKind;
 use crate::events::proto::Event;

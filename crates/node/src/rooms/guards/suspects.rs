@@ -6,6 +6,8 @@
 //! A crash that comes later looks like a restart, unless it always follows the join after the same
 //! delay. Such a suspect is replayed late and its user gets the response late, so a restart that
 //! follows a timer or waits for the users has another delay the third time.
+//!
+//! A connector knows whether its command has failed, and then the delay does not matter.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -65,7 +67,20 @@ impl CrashCount {
             immediate,
             short_runs,
             delay_ms: before.common_delay(join, age),
+            command_failures: before.command_failures,
         }
+    }
+
+    /// The count of `join` after its instance's command has failed. `None` unless that can be due
+    /// to the join, like the end of every instance that had it before.
+    pub(crate) fn after_failure(join: &Join, age: Duration) -> Option<Self> {
+        let before = join.location.crashes;
+        let is_exposed = join.phase != JoinPhase::Refused
+            && Self::after_loss(join, age).short_runs > before.short_runs;
+        (is_exposed && join.location.moves == u32::from(before.command_failures)).then(|| Self {
+            command_failures: before.command_failures.saturating_add(1),
+            ..before
+        })
     }
 
     /// The delay that the latest end has in common with all earlier ones.
@@ -93,6 +108,9 @@ impl CrashCount {
         let limit = MAX_CRASHES + u8::from(has_excuse);
         if self.immediate >= limit {
             return Some(self.immediate);
+        }
+        if self.command_failures >= MAX_CRASHES {
+            return Some(self.command_failures);
         }
         (self.has_same_delay(limit) || self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use switchyard_listener::{Stanza, StanzaKind, jid};
+use switchyard_listener::{Domain, Stanza, StanzaKind, jid};
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
@@ -54,11 +54,50 @@ impl Rooms {
         let Some(count) = crashes.fatal(has_excuse) else {
             return Some(crashes);
         };
+        self.end_for_crashes(join, count, now);
+        None
+    }
+
+    /// The command of `stream`, an instance of this node, has failed.
+    pub(in crate::rooms) fn count_failure(
+        &mut self,
+        domain: &Domain,
+        stream: InstanceStreamId,
+        now: Instant,
+    ) {
+        let state = self.domains.get(domain);
+        let Some(state) = state.filter(|state| !state.is_cut_off && state.impaired_until.is_none())
+        else {
+            return;
+        };
+        let (joins, mut counted) = (
+            state.joins.keys().filter_map(|id| self.record.get(*id)),
+            Vec::new(),
+        );
+        for join in joins.filter(|join| join.location.stream == stream) {
+            let age = self.age_of_phase(join, now);
+            // The timing singles out a join, which spares the others.
+            if CrashCount::after_loss(join, age).fatal(false).is_some() {
+                return;
+            }
+            counted.extend(
+                CrashCount::after_failure(join, age).map(|crashes| (join.clone(), crashes)),
+            );
+        }
+        for (mut join, crashes) in counted {
+            join.location.crashes = crashes;
+            match crashes.fatal(false) {
+                Some(count) => self.end_for_crashes(&join, count, now),
+                None => self.put(join, now),
+            }
+        }
+    }
+
+    fn end_for_crashes(&mut self, join: &Join, count: u8, now: Instant) {
         self.end_with_reason(join, CRASHED, now);
         self.output
             .crashing
             .push((Arc::clone(&join.occupant), count));
-        None
     }
 
     fn count_after_loss(&self, join: &Join, now: Instant) -> CrashCount {

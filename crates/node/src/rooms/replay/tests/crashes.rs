@@ -1,10 +1,11 @@
 //! Joins that make the instance crash.
 
 use fastrand::Rng;
+use switchyard_listener::Domain;
 use switchyard_listener::internal::COMMAND_NOT_RUNNING;
 use switchyard_registry::Policy;
 
-use super::{HOLD, Takeover, Tree, error, join, present};
+use super::{HOLD, STEP, Takeover, Tree, error, join, present};
 use crate::rooms::{DomainView, JoinChange, RoomInstance};
 
 /// When a gateway crashes on a join.
@@ -17,6 +18,8 @@ enum Crash {
     After(u32),
     /// Each takes two seconds longer than the last.
     EverLater,
+    /// After so many steps each, in turn.
+    Varying([u32; 3]),
 }
 
 /// Runs gateways that crash on the joins of users named `bad…`, and returns how many have.
@@ -36,6 +39,9 @@ fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
                 Crash::AtOnce => drop(responses.pop()),
                 Crash::BeforeWriting => responses.clear(),
                 Crash::After(steps) => drop(dies_at.get_or_insert(step + steps)),
+                Crash::Varying(steps) => {
+                    drop(dies_at.get_or_insert(step + steps[crashes as usize % 3]))
+                }
                 Crash::EverLater => drop(dies_at.get_or_insert(step + 8 * (crashes + 1))),
             }
             dies_at.get_or_insert(step);
@@ -43,6 +49,15 @@ fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
         responses.iter().for_each(|xml| takeover.room_sends(xml));
         let dies = dies_at.take_if(|at| *at == step).is_some();
         crashes += u32::from(dies);
+        if dies && takeover.reports_failures {
+            let (domain, stream) = (
+                Domain::prepare("muc.test").unwrap(),
+                takeover.location().stream,
+            );
+            takeover
+                .rooms
+                .count_failure(&domain, stream, takeover.now + STEP);
+        }
         match (dies, changes_nodes) {
             (false, _) => takeover.step(),
             (true, false) => takeover.replace(),
@@ -255,4 +270,43 @@ fn contract_j7_the_newest_of_many_suspects_takes_no_other_with_it() {
     assert_eq!(run(&mut takeover, Crash::After(2), false), 2);
     assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
     assert_eq!(takeover.rooms.len(), others.len());
+}
+
+#[test]
+fn contract_j7_a_join_ends_after_three_failures_of_a_command_whatever_their_delays() {
+    for seed in 0..200 {
+        let mut random = Rng::with_seed(seed);
+        let longest = [12, 40, 200][seed as usize % 3];
+        let steps = [(); 3].map(|()| random.u32(..longest));
+        let mut takeover = Takeover::of(&["amy"], "").started();
+        takeover.reports_failures = true;
+        takeover.room_sends(&present("amy", ""));
+        takeover.wait(70);
+        takeover.user_sends(&join("bad", ""));
+        assert_eq!(
+            run(&mut takeover, Crash::Varying(steps), false),
+            3,
+            "{steps:?}"
+        );
+        assert_eq!(
+            takeover.presence("bad").last(),
+            Some(&"removed"),
+            "{steps:?}"
+        );
+        assert_eq!(takeover.rooms.len(), 1, "{steps:?}");
+    }
+}
+
+#[test]
+fn contract_j7_failures_of_a_command_spare_a_new_join_if_their_timing_shows_another() {
+    for crash in [Crash::AtOnce, Crash::After(2), Crash::After(16)] {
+        let mut takeover = Takeover::of(&[], "").started();
+        takeover.reports_failures = true;
+        takeover.user_sends(&join("amy", ""));
+        takeover.room_sends(&present("amy", ""));
+        takeover.wait(2);
+        takeover.user_sends(&join("bad", ""));
+        assert_eq!(run(&mut takeover, crash, false), 3, "{crash:?}");
+        assert!(!takeover.presence("amy").contains(&"removed"), "{crash:?}");
+    }
 }

@@ -44,6 +44,8 @@ struct Takeover {
     /// The instance is on this node.
     is_local: bool,
     runs_command: bool,
+    /// A connector reports each crash as a failure of its command.
+    reports_failures: bool,
     uplink: Option<OpenUplink>,
     is_impaired: bool,
     /// Each instance ends with its node.
@@ -103,6 +105,7 @@ impl Takeover {
             stream: Some(1),
             is_local: true,
             runs_command: false,
+            reports_failures: false,
             uplink: Some(uplink(0, 1, 1)),
             is_impaired: false,
             loses_nodes: false,
