@@ -102,10 +102,10 @@ impl fmt::Debug for Setting {
     }
 }
 
-/// Whether a digest can stand for `setting`. Those of listeners carry ports, which may differ
-/// between nodes.
-pub(crate) const fn is_shared(setting: &pb::Setting) -> bool {
-    setting.position == 0
+/// Whether a digest can stand for `setting`. The digests of a healthy cluster should be equal, but
+/// listeners have their own ports, and only the initial members list the members.
+pub(crate) fn is_shared(setting: &pb::Setting) -> bool {
+    setting.position == 0 && setting.key != "cluster.members"
 }
 
 /// A profile whose reports take no longer when it has more shared settings.
@@ -113,22 +113,22 @@ pub(crate) const fn is_shared(setting: &pb::Setting) -> bool {
 pub(crate) struct HashedProfile {
     pub(crate) source: Arc<dyn Profile>,
     shared_hash: [u8; 32],
-    of_listeners: Arc<[Setting]>,
+    unshared: Arc<[Setting]>,
 }
 
 impl HashedProfile {
     pub(crate) fn new(source: Arc<dyn Profile>) -> Self {
-        let (mut hash, mut of_listeners) = (Sha256::new(), Vec::new());
+        let (mut hash, mut unshared) = (Sha256::new(), Vec::new());
         for setting in source.settings() {
             match is_shared(&setting.0) {
                 true => hash.update(setting.0.encode_length_delimited_to_vec()),
-                false => of_listeners.push(setting.clone()),
+                false => unshared.push(setting.clone()),
             }
         }
         Self {
             source,
             shared_hash: hash.finalize().into(),
-            of_listeners: of_listeners.into(),
+            unshared: unshared.into(),
         }
     }
 }
@@ -161,7 +161,7 @@ impl KeyedSettings {
         };
         let digest = self.digest();
         let settings = match &digest {
-            Some(digest) if known.contains(digest) => &profile.of_listeners[..],
+            Some(digest) if known.contains(digest) => &profile.unshared[..],
             _ => profile.source.settings(),
         };
         pb::ReportResponse {

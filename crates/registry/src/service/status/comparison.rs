@@ -91,7 +91,7 @@ mod tests {
 
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-    struct File([Setting; 3]);
+    struct File(Vec<Setting>);
 
     impl Profile for File {
         fn version(&self) -> &'static str {
@@ -109,7 +109,7 @@ mod tests {
 
     /// Each of a node's flags selects one of two values.
     fn settings([text, secret, listener, key, _]: [bool; 5]) -> KeyedSettings {
-        let file = File([
+        let file = File(vec![
             Setting::shown("text", text),
             Setting::hidden("secret", &secret.to_string()),
             Setting::shown("hold", listener).of_listener("listen", 1, 1),
@@ -128,6 +128,27 @@ mod tests {
                 settings_digest: Vec::new(),
                 ..settings(flags).report(&[])
             },
+        }
+    }
+
+    #[test]
+    fn initial_members_and_joined_nodes_do_not_send_each_other_their_tables() {
+        let table = Setting::shown("component.balance (a.test)", "standby");
+        let members = Setting::shown("cluster.members", "n1=a");
+        let [initial, joined] =
+            [vec![table.clone(), members], vec![table]].map(|file| KeyedSettings {
+                profile: Some(HashedProfile::new(Arc::new(File(file)))),
+                key: NodeSecret::new(&[1]),
+            });
+        for (sender, receiver, expected) in [
+            (&initial, &joined, "cluster.members"),
+            (&joined, &initial, ""),
+        ] {
+            let report = sender.report(&Comparison::default().known(receiver));
+            assert_eq!(
+                String::from_iter(report.settings.into_iter().map(|setting| setting.key)),
+                expected
+            );
         }
     }
 
