@@ -140,15 +140,21 @@ impl LeaseKeeper {
             publish(alive, state, self.own.is_valid().then_some(incarnation));
         };
         let (mut is_lost, mut must_apply, mut behind_since) = (false, 0, None);
-        let mut drains = self.core.drain.changes();
+        let (mut drains, mut leader) = (self.core.drain.changes(), None);
         while state.borrow_and_update().incarnation == Some(incarnation) {
             publish_lease(state);
             if self.core.is_removed(self.core.id()) {
                 self.end_as_removed(state, alive).await;
             }
-            if is_lost || self.core.leader().is_none() {
+            // Commands run on this lease, so it must not wait for a leader that has been replaced.
+            let known = std::mem::replace(&mut leader, self.elected_leader());
+            if is_lost && leader == known || self.core.leader().is_none() {
                 // No peer contacts a node that was removed during a partition.
-                let _ = timeout(renewal_timeout(lease), find_leader(&self.core)).await;
+                tokio::select! {
+                    biased;
+                    _ = timeout(renewal_timeout(lease), find_leader(&self.core)) => {}
+                    () = self.until_replaced(leader) => continue,
+                }
             }
             let sent_at = Instant::now();
             let mut renewed = false;
@@ -161,7 +167,11 @@ impl LeaseKeeper {
             } else {
                 NO_INCARNATION
             };
-            let outcome = timeout(renewal_timeout(lease), self.renew_with_leader(named)).await;
+            let outcome = tokio::select! {
+                biased;
+                outcome = timeout(renewal_timeout(lease), self.renew_with_leader(named)) => outcome,
+                () = self.until_replaced(leader) => continue,
+            };
             let has_response = matches!(outcome, Ok(Ok(_)));
             let is_behind = !is_current && has_response;
             behind_since = is_behind.then(|| behind_since.unwrap_or(sent_at));
@@ -201,7 +211,22 @@ impl LeaseKeeper {
                 // Renew early, because the renewal carries the drain state.
                 _ = drains.next() => {}
                 () = self.core.quorum.until_restored(), if !has_quorum => {}
+                () = self.until_replaced(leader), if !is_settled => {}
                 () = sleep(pause) => {}
+            }
+        }
+    }
+
+    fn elected_leader(&self) -> Option<u64> {
+        self.core.raft.metrics().borrow().current_leader
+    }
+
+    /// Waits until a node other than `leader` is elected.
+    async fn until_replaced(&self, leader: Option<u64>) {
+        let mut metrics = self.core.raft.metrics();
+        while self.elected_leader().is_none_or(|id| Some(id) == leader) {
+            if metrics.changed().await.is_err() {
+                return std::future::pending().await;
             }
         }
     }
