@@ -583,7 +583,8 @@ impl Driver {
                 this.update(|it, cx| it.probed(connection, &nodes, cx));
             })),
             Action::FindReplacement(name, wanted, nodes) => drop(spawn(async move {
-                let query = peers::is_any_responsive(&this.registry, &nodes, wanted);
+                let query =
+                    peers::is_any_responsive(&this.registry, &this.cluster, &name, &nodes, wanted);
                 if timeout(QUERY_TIMEOUT, query).await == Ok(true) {
                     this.lifecycle
                         .lock()

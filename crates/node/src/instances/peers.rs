@@ -9,8 +9,9 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use switchyard_listener::internal::PingStanding;
 use switchyard_listener::internal::system::TcpStream;
-use switchyard_registry::{DomainKey, NodeId, Registration, Registry};
+use switchyard_registry::{DomainKey, Name, NodeId, Registration, Registry};
 use tokio::time::timeout;
+use tonic::transport::Channel;
 use tonic::{Code, Response};
 
 use super::lifecycle::NodeHealth;
@@ -82,12 +83,19 @@ pub(crate) async fn may_be_cut_off(registry: &Registry) -> bool {
 /// Whether one of `nodes` has an instance of its domain with at least the `wanted` standing.
 pub(super) async fn is_any_responsive(
     registry: &Registry,
+    cluster: &ClusterView,
+    name: &Name,
     nodes: &BTreeMap<NodeId, DomainKey>,
     wanted: PingStanding,
 ) -> bool {
-    let queries = nodes
-        .iter()
-        .map(|(node, domain)| best_standing(registry, *node, domain));
+    let rows = registry.view(|table| table.rows(name));
+    let queries = nodes.iter().filter_map(|(node, domain)| {
+        let mut rows = rows.iter().filter(|row| row.registration.node == *node);
+        let relayed =
+            rows.find_map(|row| cluster.topology.link(&row.registration)?.relayed_channel());
+        let channel = relayed.or_else(|| registry.channel(&registry.routes().node(*node)?).ok())?;
+        Some(best_standing(registry, channel, domain))
+    });
     let responses: FuturesUnordered<_> = queries.collect();
     responses
         .any(|best| std::future::ready(best >= Some(wanted)))
@@ -98,11 +106,10 @@ pub(super) async fn is_any_responsive(
 /// count as responsive.
 async fn best_standing(
     registry: &Registry,
-    node: NodeId,
+    channel: Channel,
     domain: &DomainKey,
 ) -> Option<PingStanding> {
-    let node = registry.routes().node(node)?;
-    let mut client = TrafficClient::new(registry.channel(&node).ok()?);
+    let mut client = TrafficClient::new(channel);
     let request = ConnectionsRequest {
         domain: Some(domain.to_string()),
         node: registry.node_id().0,

@@ -48,8 +48,7 @@ pub(crate) struct LinkDriver {
 
 /// A stream that has completed the handshake.
 struct LinkConnection {
-    /// Keeps the channel open.
-    _client: LinkClient<Channel>,
+    channel: Channel,
     responses: Streaming<LinkResponse>,
     /// The incarnation of this node that opened it.
     own: Incarnation,
@@ -63,6 +62,7 @@ impl LinkDriver {
             () = retired.cancelled() => {}
             () = self.keep_connected() => {}
         }
+        *self.link.relayed.lock() = None;
     }
 
     async fn keep_connected(&mut self) {
@@ -83,10 +83,12 @@ impl LinkDriver {
             let (error, was_open) = match self.connect_within_grace(via.clone()).await {
                 Ok(connection) => {
                     self.note_contact(None);
+                    *self.link.relayed.lock() = via.as_ref().map(|_| connection.channel.clone());
                     (self.serve(connection, via.as_deref()).await, true)
                 }
                 Err(error) => (error, false),
             };
+            *self.link.relayed.lock() = None;
             // A keepalive timeout looks like a reset. The next attempt tells them apart.
             if was_open {
                 let (interval, timeout) = timings.keepalive;
@@ -247,7 +249,7 @@ impl LinkDriver {
         let hello = hello::build(&self.config, own, self.process, attempt, position, receiver);
         let link = Arc::clone(&self.link);
         let requests = LinkRequests::new(link, attempt, self.config.frame_bytes, hello);
-        let mut client = LinkClient::new(channel)
+        let mut client = LinkClient::new(channel.clone())
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
         let mut responses = client.open(requests).await?.into_inner();
@@ -257,7 +259,7 @@ impl LinkDriver {
         };
         self.welcome(&welcome)?;
         Ok(LinkConnection {
-            _client: client,
+            channel,
             responses,
             own: own.incarnation,
         })

@@ -14,6 +14,7 @@ use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 use super::link_state::{LinkPhase, LinkState, Returned};
 use super::window::SequenceViolation;
@@ -54,6 +55,7 @@ pub(crate) struct PeerLink {
     /// Also counts the traffic that arrives from this peer.
     meter: Arc<Meter>,
     tls: Option<&'static str>,
+    pub(super) relayed: Mutex<Option<Channel>>,
 }
 
 /// Why a link refused a batch. Contains the batch.
@@ -106,6 +108,7 @@ impl PeerLink {
         let mut state = LinkState::new(config.window, until, grace);
         state.window.charge_to(Arc::clone(&config.outboxes));
         Self {
+            relayed: Mutex::default(),
             peer,
             address: Mutex::new(address),
             state: Mutex::new(state),
@@ -175,6 +178,11 @@ impl PeerLink {
     /// Whether the link is connected.
     pub(crate) fn is_open(&self) -> bool {
         self.state.lock().phase == LinkPhase::Open
+    }
+
+    /// The link's connection while it goes through a relay. A direct call would not arrive then.
+    pub(crate) fn relayed_channel(&self) -> Option<Channel> {
+        self.relayed.lock().clone()
     }
 
     /// Whether the link has ended, or has been disconnected for longer than the grace period.
