@@ -264,8 +264,8 @@ impl PingPolicy {
         self.workload.inherited = stanzas;
     }
 
-    /// The instance had stalled for `time` when it resumed. That never ends it, because its connector
-    /// may not have been reading. A ping lets it show that it works.
+    /// The instance had stalled for `time` when it resumed. It still gets a whole timeout, because
+    /// its connector may not have been reading. A ping lets it show that it works.
     pub(super) const fn inherit_stall(&mut self, time: Duration) {
         self.earlier_stall = time;
         self.is_urgent |= !time.is_zero();
@@ -397,6 +397,8 @@ impl PingPolicy {
         let before_ping = self.scheduler.backlog().unwrap_or_default().stanzas;
         let batch = self.workload.time_for_batch(before_ping, self.timeout);
         let batch = batch.min(self.timeout.saturating_mul(BATCH_TIMEOUTS));
+        // A read that began on an earlier connection has had part of its time.
+        let batch = batch.saturating_sub(self.earlier_stall);
         let limit = self.timeout.max(self.time_to_ping()).max(batch);
         let while_writing = limit.max(self.timeout.saturating_mul(WRITING_TIMEOUTS));
         self.quiet >= limit || self.scheduler.silence >= while_writing
