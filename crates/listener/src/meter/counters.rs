@@ -43,6 +43,8 @@ struct FaultStats {
     is_command_starting: Option<bool>,
     command: CommandProgress,
     stall: Duration,
+    /// The stall that TCP shows, also for a component that ignores pings.
+    tcp_stall: Duration,
 }
 
 /// What one connection has shown about its connector's command.
@@ -189,6 +191,13 @@ impl Meter {
         }
     }
 
+    pub(crate) fn set_tcp_stall(&self, stall: Duration) {
+        let mut faults = self.faults.lock();
+        if faults.is_some() || stall > Duration::from_secs(1) {
+            faults.get_or_insert_default().tcp_stall = stall;
+        }
+    }
+
     pub(crate) fn set_ping_standing(&self, standing: PingStanding) {
         *self.ping_standing.lock() = standing;
     }
@@ -286,7 +295,7 @@ impl Meter {
         self.faults
             .lock()
             .as_ref()
-            .map_or(Duration::ZERO, |faults| faults.stall)
+            .map_or(Duration::ZERO, |faults| faults.stall.max(faults.tcp_stall))
     }
 
     /// What pings show about the component.

@@ -56,7 +56,14 @@ pub(super) async fn monitor(
             }
         }
         let is_overdue = is_overdue || stall.duration >= MAX_SERVER_STALL;
-        outbox.meter().set_stall(waited.max(stall.duration));
+        // Input alone does not end the warning, because the server may still receive nothing.
+        let is_late = outbox.meter().stall() >= REPORTED_SILENCE
+            && probes.is_overdue()
+            && !*probes.is_ignored().borrow();
+        let floor = REPORTED_SILENCE * u32::from(is_late);
+        outbox
+            .meter()
+            .set_stall(waited.max(stall.duration).max(floor));
         let report = (waited.max(stall.duration) >= REPORTED_SILENCE).then(|| Silence {
             is_overdue,
             unacknowledged: info

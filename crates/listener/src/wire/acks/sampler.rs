@@ -14,6 +14,8 @@ pub(super) struct TcpSampler {
     /// `None` without TLS.
     pub(super) records: Option<TlsRecords>,
     silence: SilenceDetector,
+    /// While packets are in flight: the acknowledged bytes, and since when.
+    position: Option<(u64, Instant)>,
 }
 
 /// What a sample says about the peer.
@@ -32,6 +34,7 @@ impl TcpSampler {
         Self {
             records: has_tls.then(|| TlsRecords::new(written)),
             silence: SilenceDetector::default(),
+            position: None,
         }
     }
 
@@ -39,6 +42,8 @@ impl TcpSampler {
     /// the writer's.
     pub(super) fn apply(&mut self, info: &TcpInfo, offset: u64, now: Instant) -> (u64, PeerStatus) {
         let wire = info.acknowledged.saturating_sub(offset);
+        let unchanged = self.position.filter(|(bytes, _)| *bytes == wire);
+        self.position = info.has_in_flight.then(|| unchanged.unwrap_or((wire, now)));
         let plain = self
             .records
             .as_mut()
@@ -53,6 +58,13 @@ impl TcpSampler {
             PeerStatus::Behind
         };
         (plain, peer)
+    }
+
+    /// How long no packet has got through. A host that receives nothing need not be silent, because it
+    /// retransmits its own.
+    pub(super) fn stalled_for(&self, now: Instant) -> Duration {
+        self.position
+            .map_or(Duration::ZERO, |(_, since)| now - since)
     }
 
     /// How long the peer's host has owed an acknowledgement.

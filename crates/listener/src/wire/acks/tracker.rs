@@ -329,6 +329,11 @@ impl AckTracker {
             let Some(active) = &mut self.active else {
                 break;
             };
+            if self.is_replaceable.is_some() {
+                outbox
+                    .meter()
+                    .set_tcp_stall(active.sampler.stalled_for(now));
+            }
             let mut pause = TCP_SAMPLE_INTERVAL;
             if self.counted.is_none() && ledger.awaits_receipts() {
                 pause = ((now - active.last_progress) / 4).clamp(RECEIPT_INTERVAL, pause);
