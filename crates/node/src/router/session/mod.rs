@@ -183,7 +183,10 @@ impl RouterSession {
         self.sent += Origin::STEP;
         let origin = Some(Origin {
             sender: match &mut self.outstanding {
-                Some(outstanding) => outstanding.track(&self.sender, &bytes, count),
+                Some(outstanding) => {
+                    outstanding.observe_queues(self.context.dispatcher.pending.generation());
+                    outstanding.track(&self.sender, &bytes, count)
+                }
                 None => Arc::clone(&self.sender),
             },
             number: self.sent,

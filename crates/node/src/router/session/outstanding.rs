@@ -22,6 +22,8 @@ pub(super) struct Outstanding {
     until_sweep: usize,
     /// The newest delivery has entered a pending queue.
     pub(super) is_queueing: bool,
+    /// The generation of the pending queues at that delivery.
+    generation: u64,
 }
 
 struct StanzaCopy {
@@ -38,6 +40,12 @@ impl StanzaCopy {
 }
 
 impl Outstanding {
+    /// A delivery whose queue has ended can be stuck elsewhere. If the next shared its copy, it would
+    /// bounce although it has arrived.
+    pub(super) const fn observe_queues(&mut self, generation: u64) {
+        self.is_queueing &= std::mem::replace(&mut self.generation, generation) == generation;
+    }
+
     /// Copies `count` stanzas of `sender`. Returns the sender that their delivery must hold.
     pub(super) fn track(&mut self, sender: &Arc<Sender>, bytes: &[u8], count: u32) -> Arc<Sender> {
         self.forget_settled();
@@ -107,6 +115,19 @@ mod tests {
         let stanza = vec![0; MAX_BYTES / 4];
         let _open = [(); 20].map(|()| outstanding.track(&sender, &stanza, 1));
         assert_eq!(outstanding.take().len(), 5);
+    }
+
+    #[test]
+    fn contract_u13_deliveries_share_a_copy_only_while_their_queue_lasts() {
+        let sender = Sender::server(Arc::default(), false);
+        for (generation, bounced) in [(0, 2), (1, 1)] {
+            let mut outstanding = Outstanding::default();
+            let _stuck = outstanding.track(&sender, b"a", 1);
+            outstanding.is_queueing = true;
+            outstanding.observe_queues(generation);
+            drop(outstanding.track(&sender, b"b", 1));
+            assert_eq!(outstanding.take()[0].1, bounced);
+        }
     }
 
     #[test]
