@@ -132,6 +132,9 @@ impl Rejoin {
             }
             self.send_to_instances(router, joins);
             let rooms = &mut joins.rooms;
+            rooms.gates.forget_stranded(now);
+            let is_stranded =
+                |stanza: &Stanza| rooms.gates.is_stranded(stanza.span.of(&delivery.bytes));
             let (outbox, stream) = (&instance.outbox, location.stream);
             let mut gates = requests
                 .iter()
@@ -143,6 +146,7 @@ impl Rejoin {
             // Replayed joins can fill the outbox, which must not make other stanzas bounce.
             let is_diverted = has_discards
                 || has_moved
+                || delivery.stanzas().iter().any(is_stranded)
                 || gates.any(|gate| gate.is_some())
                 || outbox.is_at_hard_limit() && !is_steady(rooms);
             let result = match domains.first().filter(|_| is_diverted) {
@@ -227,7 +231,7 @@ fn requests_in(
 }
 
 /// Takes `delivery` over, and puts the stanzas that must wait behind their gates. Bounces the
-/// messages that a room would discard, because their sender's join has moved away.
+/// messages that a room would discard, because their sender's join has moved away or failed.
 fn hold(
     router: &dyn RoomRouter,
     rooms: &mut Rooms,
@@ -255,13 +259,13 @@ fn hold(
         (
             gate_of(stanza),
             is_inconclusive_check(&bytes, stanza),
-            has_moved(stanza),
+            has_moved(stanza) || rooms.gates.is_stranded(stanza.span.of(&bytes)),
         )
     });
-    for ((gate, is_discarded, has_moved), mut delivery) in parts {
+    for ((gate, is_discarded, is_refused), mut delivery) in parts {
         match gate {
             _ if is_discarded => router.discard(&delivery, "the user stays in the room"),
-            _ if has_moved => rooms.gates.refuse(delivery),
+            _ if is_refused => rooms.gates.refuse(delivery),
             Some((_, join, occupant)) => {
                 // A slice would keep its whole read buffer.
                 delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);

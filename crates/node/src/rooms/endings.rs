@@ -109,6 +109,19 @@ impl Rooms {
         }
     }
 
+    /// The bounces of the session checks for `occupants` have not reached their instance. They may be
+    /// outdated, so the checks are repeated.
+    pub(super) fn repeat_session_checks(&mut self, occupants: &[Arc<Occupant>], now: Instant) {
+        for same in occupants.chunk_by(|a, b| a.domain == b.domain) {
+            if let Some(domain) = self.domains.get_mut(&same[0].domain) {
+                let joins = same
+                    .iter()
+                    .filter_map(|occupant| self.record.find(occupant));
+                domain.sessions.request(joins.map(|join| join.id), now);
+            }
+        }
+    }
+
     /// Sends some of the session checks that are due, and returns when to continue. `is_clear` is as
     /// for [`Self::tell_departures`].
     pub(crate) fn check_sessions(

@@ -11,6 +11,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
+use super::guards::attempts::TICK;
 use super::join::{Exposure, Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
@@ -234,6 +235,7 @@ impl Rooms {
                 None
             }
             Some(_) if self.awaits_uplink(join, view, now) || join.awaits_verdict(view) => None,
+            Some(_) if self.is_on_probation(join, view, now) => Some(now + TICK),
             Some(member) => {
                 let (since, placed) = (deferred.unwrap_or(now), join.location.revision);
                 if view.revision > placed

@@ -29,7 +29,11 @@ impl Rooms {
     /// this, so that the leave takes effect even while it is queued.
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant).cloned() {
-            self.end(&join, now);
+            // The leave goes to the instance that has the share.
+            match self.may_lag_behind_share(&join, now) {
+                true => self.merge(JoinChange::End(join.id, NO_STREAM), now),
+                false => self.end(&join, now),
+            }
         }
     }
 
@@ -112,8 +116,10 @@ impl Rooms {
     ) {
         self.gates
             .hold(join, delivery, *join.occupant != *occupant, now);
+        let suspects = self.replays.suspects.get_mut(&join.location.stream);
+        let is_sooner = suspects.is_some_and(|queue| queue.prefer(join.id));
         // The checks of the join also expire its stanzas.
-        if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
+        if is_sooner || self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
             self.check_soon(join, now);
         }
     }

@@ -209,8 +209,26 @@ impl Rejoin {
             // Wakes [`Self::run`], which sends any output.
             self.changes.raise();
         }
+        if why.is_temporary() && self.recorded_joins() > 0 {
+            self.watch_lost_checks(bytes, stanzas, now);
+        }
         let (bytes, count) = concat(removals.iter());
         (count > 0).then(|| Delivery::reply(bytes, count))
+    }
+
+    fn watch_lost_checks(&self, bytes: &[u8], stanzas: &[Stanza], now: Instant) {
+        let errors = stanzas
+            .iter()
+            .filter(|it| it.kind == StanzaKind::Message && UserRequest::may_change_join(bytes, it));
+        let gone = errors.filter_map(|it| match UserRequest::parse(bytes, it)? {
+            (occupant, UserRequest::Gone) => Some(occupant),
+            _ => None,
+        });
+        let gone = Vec::from_iter(gone);
+        if !gone.is_empty() {
+            self.state.lock().rooms.repeat_session_checks(&gone, now);
+            self.changes.raise();
+        }
     }
 
     /// Whether a room's presence or groupchat message must be dropped, because its bounce could

@@ -24,7 +24,8 @@ impl GateOrder {
         let new = stanzas
             .iter()
             .filter(|stanza| take_position(&mut unmatched, stanza).is_none());
-        self.checksums.extend(new.map(checksum));
+        self.checksums
+            .extend(new.map(|stanza| checksum(&stanza.bytes)));
         self.checksums.truncate(MAX_STANZAS);
     }
 
@@ -53,12 +54,12 @@ impl GateOrder {
 
 /// Each entry matches once, because a user can send the same stanza again.
 fn take_position(unmatched: &mut [Option<u32>], stanza: &Delivery) -> Option<usize> {
-    let wanted = checksum(stanza);
+    let wanted = checksum(&stanza.bytes);
     unmatched
         .iter_mut()
         .position(|entry| entry.take_if(|known| *known == wanted).is_some())
 }
 
-fn checksum(stanza: &Delivery) -> u32 {
-    crc32fast::hash(&stanza.bytes)
+pub(super) fn checksum(stanza: &[u8]) -> u32 {
+    crc32fast::hash(stanza)
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use memchr::memmem;
 use switchyard_listener::internal::flow::GATE_BYTES;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
 
-use super::gate_order::GateOrder;
+use super::gate_order::{GateOrder, checksum};
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};
 use crate::rooms::usage::JoinUsage;
@@ -24,6 +24,8 @@ use crate::undeliverable::{Rejections, Undeliverable};
 const PING_WAIT: Duration = Duration::from_secs(5);
 const REQUEST_WAIT: Duration = Duration::from_secs(75);
 const MESSAGE_WAIT: Duration = Duration::from_secs(300);
+/// How long the stanzas of an abandoned gate take to reach the next instance.
+const REROUTE_TIME: Duration = Duration::from_secs(3);
 const DELIVERY_OVERHEAD: usize = 128;
 
 #[derive(Default)]
@@ -32,6 +34,8 @@ pub(crate) struct Gates {
     held: JoinUsage,
     /// Only for joins that are being replayed, on any node.
     pub(crate) orders: HashMap<JoinId, GateOrder>,
+    /// The checksums of the stanzas whose join has ended between two gates, and until when they count.
+    stranded: Option<(HashSet<u32>, Instant)>,
     released: Vec<ReleasedDelivery>,
     rejected: Rejections,
 }
@@ -119,6 +123,28 @@ impl Gates {
         self.orders.remove(&id);
         let stanzas = self.remove(id).map(|it| (it, Undeliverable::Away));
         self.rejected.extend(stanzas);
+    }
+
+    /// Marks the stanzas that are on their way from an earlier gate of a join that fails. No gate
+    /// would restore their order.
+    pub(crate) fn reject_rerouted(&mut self, id: JoinId, now: Instant) {
+        if let Some(order) = self.orders.remove(&id) {
+            self.forget_stranded(now);
+            let mut checksums = self.stranded.take().unzip().0.unwrap_or_default();
+            checksums.extend(order.checksums);
+            self.stranded = Some((checksums, now + REROUTE_TIME));
+        }
+    }
+
+    pub(crate) fn forget_stranded(&mut self, now: Instant) {
+        self.stranded.take_if(|(_, until)| *until <= now);
+    }
+
+    /// Whether `stanza` must bounce because of [`Self::reject_rerouted`].
+    pub(crate) fn is_stranded(&self, stanza: &[u8]) -> bool {
+        self.stranded
+            .as_ref()
+            .is_some_and(|(checksums, _)| checksums.contains(&checksum(stanza)))
     }
 
     fn remove(&mut self, id: JoinId) -> impl Iterator<Item = Delivery> + use<> {

@@ -31,6 +31,8 @@ pub(crate) struct SessionChecks {
     sender: CheckSender,
     /// The joins that need a check, the longest waiting first.
     waiting: VecDeque<JoinId>,
+    /// The same joins.
+    listed: HashSet<JoinId>,
     next_step: Option<Instant>,
     is_new_pass: bool,
     /// Each pass moves this on by [`PASS_INTERVAL`].
@@ -92,9 +94,8 @@ impl SessionChecks {
 
     /// Schedules a check of `joins`.
     pub(crate) fn request(&mut self, joins: impl Iterator<Item = JoinId>, now: Instant) {
-        let waiting: HashSet<_> = self.waiting.iter().copied().collect();
         self.waiting
-            .extend(joins.filter(|id| !waiting.contains(id)));
+            .extend(joins.filter(|id| self.listed.insert(*id)));
         let debt = self.busy_until.map_or(Duration::ZERO, |until| until - now);
         let pause = debt.saturating_sub(EXTRA_PASSES * PASS_INTERVAL);
         (self.next_step, self.is_new_pass) = (Some(now + pause.max(SETTLE_TIME)), true);
@@ -119,15 +120,14 @@ impl SessionChecks {
                 Some(self.busy_until.map_or(now, |until| until.max(now)) + PASS_INTERVAL);
         }
         for _ in 0..self.waiting.len().min(STEP_SIZE) {
-            let postponed = self
-                .waiting
-                .pop_front()
-                .filter(|id| !check(*id, self.sender));
-            self.waiting.extend(postponed);
+            match self.waiting.pop_front() {
+                Some(id) if check(id, self.sender) => drop(self.listed.remove(&id)),
+                postponed => self.waiting.extend(postponed),
+            }
         }
         self.next_step = Some(now + STEP_INTERVAL);
         if self.waiting.is_empty() {
-            (self.waiting, self.next_step) = (VecDeque::new(), None);
+            (self.waiting, self.listed, self.next_step) = Default::default();
         }
         self.next_step
     }

@@ -32,8 +32,10 @@ const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
 /// The pauses after all responses add up to this at most, and the waits for them to the second.
 const TOTAL_PAUSE: Duration = Duration::from_secs(10);
 const TOTAL_WAIT: Duration = Duration::from_secs(120);
-/// Replaces [`TOTAL_PAUSE`] once a join has ended for the crashes. A second cause is unlikely.
+/// These replace the pauses and [`TOTAL_WAIT_AFTER_READ`] once a join has ended for the crashes.
+/// A second cause is unlikely.
 const TOTAL_PAUSE_AFTER_VERDICT: Duration = Duration::from_secs(2);
+const TOTAL_WAIT_AFTER_VERDICT: Duration = Duration::from_secs(8);
 /// Replaces [`TOTAL_WAIT`] for the suspects that the instance is known to have read.
 const TOTAL_WAIT_AFTER_READ: Duration = Duration::from_secs(12);
 
@@ -140,13 +142,15 @@ impl LostSuspects {
     }
 }
 
-/// The suspects that one stream has yet to get, oldest first.
+/// The suspects that one stream has yet to get: first those whose users wait, then the oldest.
 ///
 /// In a long queue their probations overlap, and a crash ends several. So the newest, which is the
 /// most likely cause, goes second, with the full spacing on both sides.
 #[derive(Default)]
 pub(crate) struct SuspectQueue {
     waiting: BTreeSet<JoinId>,
+    /// Those of them that have stanzas at their gate.
+    urgent: BTreeSet<JoinId>,
     total: u32,
     sent: u32,
     /// The last one that was sent, until the instance responds to it.
@@ -166,18 +170,29 @@ impl SuspectQueue {
 
     pub(super) fn remove(&mut self, id: JoinId) {
         self.waiting.remove(&id);
+        self.urgent.remove(&id);
         self.unanswered.take_if(|last| *last == id);
+    }
+
+    /// The user of `id` waits for it. True if that changes the order.
+    pub(crate) fn prefer(&mut self, id: JoinId) -> bool {
+        self.waiting.contains(&id) && self.urgent.insert(id)
     }
 
     pub(crate) fn first(&self) -> Option<JoinId> {
         match self.sent == 1 && MAX_SPACING * self.total > TOTAL_PAUSE {
             true => self.waiting.last().copied(),
-            false => self.waiting.first().copied(),
+            false => self
+                .urgent
+                .first()
+                .or_else(|| self.waiting.first())
+                .copied(),
         }
     }
 
     pub(crate) fn sent(&mut self, id: JoinId, now: Instant) {
         self.waiting.remove(&id);
+        self.urgent.remove(&id);
         (self.unanswered, self.since) = (Some(id), Some(now));
         (self.is_read, self.sent) = (false, self.sent + 1);
     }
@@ -205,6 +220,7 @@ impl SuspectQueue {
     pub(crate) fn next_at(&self) -> Option<Instant> {
         let total = match self.unanswered {
             None if self.has_verdict => TOTAL_PAUSE_AFTER_VERDICT,
+            Some(_) if self.has_verdict && self.is_read => TOTAL_WAIT_AFTER_VERDICT,
             _ if self.sent <= 2 => return Some(self.since? + MAX_SPACING),
             None => TOTAL_PAUSE,
             Some(_) if self.is_read => TOTAL_WAIT_AFTER_READ,

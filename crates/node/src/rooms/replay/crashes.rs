@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::instances::InstanceStreamId;
 use crate::rooms::guards::attempts::TICK;
-use crate::rooms::guards::suspects::LostSuspects;
+use crate::rooms::guards::suspects::{LostSuspects, PROBATION};
 use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase};
 use crate::rooms::state::Rooms;
 use crate::rooms::view::DomainView;
@@ -94,6 +94,7 @@ impl Rooms {
     }
 
     fn end_for_crashes(&mut self, join: &Join, count: u8, now: Instant) {
+        self.gates.reject_rerouted(join.id, now);
         self.end_with_reason(join, CRASHED, now);
         self.output
             .crashing
@@ -122,6 +123,36 @@ impl Rooms {
         view.is_cut_off()
             && self.is_lost_in_outage(join)
             && self.count_after_loss(join, now).immediate > 0
+    }
+
+    /// Whether `join` may just have crashed its second instance, which the table still lists. A move
+    /// of its share would hide that crash.
+    pub(in crate::rooms) fn is_on_probation(
+        &self,
+        join: &Join,
+        view: &DomainView<'_>,
+        now: Instant,
+    ) -> bool {
+        let crashes = join.location.crashes.immediate;
+        crashes > 0
+            && join.location.moves == u32::from(crashes)
+            && join.exposure == Exposure::Sent
+            && (join.phase == JoinPhase::Replayed || self.age_of_phase(join, now) < PROBATION)
+            && is_rebalanced(join, view)
+    }
+
+    /// Whether a probation can be keeping `join` at an instance that no longer takes its traffic.
+    pub(in crate::rooms) fn may_lag_behind_share(&self, join: &Join, now: Instant) -> bool {
+        let (crashes, state) = (
+            join.location.crashes,
+            self.domains.get(&join.occupant.domain),
+        );
+        let members = state.into_iter().flat_map(|state| &state.members);
+        (crashes.immediate > 0 || crashes.is_suspect())
+            && join.exposure != Exposure::Unsent
+            && (join.phase == JoinPhase::Replayed
+                || self.age_of_phase(join, now) <= PROBATION + TICK)
+            && members.filter(|member| member.is_active).count() > 1
     }
 
     /// The suspects that the stream of `join` had when it ended.

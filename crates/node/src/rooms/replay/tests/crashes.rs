@@ -40,7 +40,7 @@ fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
                 Crash::BeforeWriting => responses.clear(),
                 Crash::After(steps) => drop(dies_at.get_or_insert(step + steps)),
                 Crash::Varying(steps) => {
-                    drop(dies_at.get_or_insert(step + steps[crashes as usize % 3]))
+                    dies_at.get_or_insert(step + steps[crashes as usize % 3]);
                 }
                 Crash::EverLater => drop(dies_at.get_or_insert(step + 8 * (crashes + 1))),
             }
