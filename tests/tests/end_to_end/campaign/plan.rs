@@ -190,7 +190,13 @@ impl Plan {
             });
         let last_change = changes.chain(burst).chain(poison).fold(at, Duration::max);
         // A batching gateway needs this long to catch up, and only then can status be judged.
-        let catch_up = 30 * SECOND * u32::from(gateway.behaviour == Behaviour::Batching);
+        // Its backlog grows with the outage.
+        let outage = steps
+            .iter()
+            .filter_map(|step| step.lasts)
+            .max()
+            .unwrap_or_default();
+        let catch_up = (30 * SECOND + outage) * u32::from(gateway.behaviour == Behaviour::Batching);
         let traffic = Traffic {
             seed: rng.u64(..),
             crowd: if setup.has_small_budgets {

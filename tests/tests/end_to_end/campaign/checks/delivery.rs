@@ -9,9 +9,9 @@ use super::carriers::Carriers;
 use super::journeys::{Conversations, Journey, gateway, outcomes};
 use super::losses::{lost_message, lost_reply};
 use super::report::{Anomaly, Report};
-use super::timeline::{Span, TRANSIT, Timeline};
+use super::timeline::{NEVER, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Event, Fault, Host, Message, Place};
+use crate::campaign::record::{Event, Fault, Host, Message, Place, Uplink};
 
 /// The time until a delivery is acknowledged. A node reads TCP's acknowledgements twice a second.
 const ACKNOWLEDGEMENT: Duration = Duration::from_millis(600);
@@ -66,10 +66,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     ),
                     (
                         message.is_reply
-                            && timeline
-                                .uplinks
-                                .iter()
-                                .any(|(_, open)| span.contains(open.1)),
+                            && timeline.uplinks.iter().any(|(uplink, open)| {
+                                span.contains(open.1)
+                                    || has_closed_unnoticed(timeline, *uplink, *open, span)
+                            }),
                         "U7: no probe had confirmed it",
                     ),
                 ],
@@ -145,6 +145,17 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
                 .nodes(copy, unconfirmed)
                 .into_iter()
                 .any(has_waited)
+}
+
+/// Whether the node can have closed `uplink` by the end of `span`, and the server learnt that later.
+fn has_closed_unnoticed(timeline: &Timeline<'_>, uplink: Uplink, open: Span, span: Span) -> bool {
+    open.contains(span.1)
+        && open.1 < NEVER
+        && timeline.any(Span(span.1, span.1), |outage| {
+            outage.effect().contains(open.1)
+                && (outage.separates(Host::Node(uplink.node), Host::Server)
+                    || (outage.host, outage.fault) == (Host::Server, Fault::Frozen))
+        })
 }
 
 fn has_stream_end(timeline: &Timeline<'_>, span: Span) -> bool {

@@ -142,6 +142,17 @@ pub(super) fn lost_reply(
                 outage.host == Host::Server && open.contains(outage.span.0) && is_unnoticed
             })
     });
+    // A partition also hides that the server has lost its power.
+    let is_end_hidden = timeline
+        .uplinks
+        .iter()
+        .rfind(|(_, open)| open.0 <= span.0)
+        .is_some_and(|(uplink, open)| {
+            timeline.has(Host::Server, Fault::PoweredOff, open.1)
+                && timeline.any(under_way, |outage| {
+                    outage.separates(Host::Node(uplink.node), Host::Server)
+                })
+        });
     let has_expired = under_way.steps().any(|time| {
         !connections().any(|open| open.overlaps(Span::before(time, UPLINK_HOLD - SECOND)))
     });
@@ -151,7 +162,7 @@ pub(super) fn lost_reply(
             "C6: a room's message is dropped after a failure of its node",
         ),
         (
-            reply.is_in_room && (was_unconfirmed || has_expired),
+            reply.is_in_room && (was_unconfirmed || is_end_hidden || has_expired),
             "C6: a room's message is dropped when its wait for the server ends",
         ),
         (

@@ -22,8 +22,16 @@ impl Occupant {
     fn is_inside(&self, timeline: &Timeline<'_>, time: Duration, ignore_isolated: bool) -> bool {
         self.stays.iter().any(|(run, stay)| {
             let run = &timeline.runs[run];
-            // Nobody can tell a frozen copy that a user has left.
-            stay.contains(time) && !(ignore_isolated && timeline.has(run.host, Fault::Frozen, time))
+            // Nobody can tell a frozen or unreachable copy that a user has left.
+            let is_cut_off = |node| {
+                timeline.has(Host::Node(node), Fault::CutFrom(run.host), time)
+                    || timeline.has(run.host, Fault::CutFrom(Host::Node(node)), time)
+            };
+            let is_isolated = || {
+                timeline.has(run.host, Fault::Frozen, time)
+                    || (0..timeline.plan.setup.nodes).all(is_cut_off)
+            };
+            stay.contains(time) && !(ignore_isolated && is_isolated())
         })
     }
 
@@ -35,6 +43,19 @@ impl Occupant {
             .windows(2)
             .any(|pair| pair[1] == (since, Belief::Inside) && is_unsaved(timeline, pair[0].0));
         was_join_lost || is_unsaved(timeline, since)
+    }
+
+    /// Whether only a node that stays cut off can have recorded its last join.
+    fn is_unrecorded(&self, timeline: &Timeline<'_>) -> bool {
+        let joined = self
+            .beliefs
+            .iter()
+            .rfind(|(_, belief)| *belief == Belief::Joining);
+        joined.is_some_and(|(at, _)| {
+            timeline.uplinks.iter().any(|(uplink, open)| {
+                open.contains(*at) && timeline.never_returns(uplink.node, *at)
+            })
+        })
     }
 
     fn periods(&self, end: Duration) -> impl Iterator<Item = (Span, Belief)> {
@@ -88,6 +109,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         (
                             is_isolated,
                             "J1, U13: only an isolated node knows of the leave",
+                        ),
+                        (
+                            belief == Belief::Offline && occupant.is_unrecorded(timeline),
+                            "J4: only a lost node had the join of a session that has ended",
                         ),
                         unsaved,
                         busy,

@@ -10,6 +10,8 @@ use crate::campaign::record::{Event, Host, Message};
 
 /// `status` must show an outage after this time.
 const OUTAGE: Duration = Duration::from_secs(20);
+/// The time for the next stanza or probe, and for five seconds without a response.
+const DETECTION: Duration = Duration::from_secs(8);
 /// It must show a recovery after this time.
 const RECOVERY: Duration = Duration::from_secs(10);
 /// Users write at least this often, so they notice a change this much later.
@@ -20,6 +22,11 @@ const HANDOVER: Duration = Duration::from_millis(2250);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let (exchanges, mut verified) = (exchanges(timeline), 0);
+    let moves = timeline
+        .entries
+        .iter()
+        .filter(|(_, event)| matches!(event, Event::Attached { .. }));
+    let moves = Vec::from_iter(moves.map(|(at, _)| *at));
     for (at, event) in timeline.entries {
         let Event::Status { node, state, .. } = event else {
             continue;
@@ -57,7 +64,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             && !timeline
                 .uplinks
                 .iter()
-                .any(|(_, open)| Span(moment.0, *at + HANDOVER).contains(open.1));
+                .any(|(_, open)| Span(moment.0, *at + HANDOVER).contains(open.1))
+            && !moves
+                .iter()
+                .any(|time| Span(asked, *at + SECOND).contains(*time));
         let is_in_new_batch = timeline
             .busy
             .iter()
@@ -74,6 +84,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         is_in_new_batch,
                         "A9: the gateway has been silent for less than 20 seconds",
                     ),
+                    (
+                        has_server_returned(timeline, *at),
+                        "A9: the server has only just returned",
+                    ),
                 ],
             ),
             "down" | "" if works => report.judge(
@@ -89,6 +103,13 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether the server has only just become reachable again. Its users may still be logging in, and a
+/// second fault shows only once there is traffic.
+fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
+    let is_reached = |time| timeline.quorum_reaches(&[Host::Server], time);
+    is_reached(at) && !Span::before(at, DETECTION).steps().all(is_reached)
 }
 
 /// When each message was sent, and when its reply arrived.

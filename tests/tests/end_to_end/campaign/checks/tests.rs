@@ -216,3 +216,23 @@ fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
         assert_finds(&with_freeze(from, until), "not served");
     }
 }
+
+#[test]
+fn the_return_of_the_server_excuses_status_only_briefly() {
+    let with_outage_until = |end| {
+        let freeze = [
+            (50, Event::Fault(Host::Server, Fault::Frozen)),
+            (65, Event::Healed(Host::Server, Fault::Frozen)),
+        ];
+        report(
+            |second, event| (50..end).contains(&second) && matches!(event, Event::Arrived(..)),
+            &freeze,
+        )
+    };
+    let short = with_outage_until(75);
+    assert!(
+        short.contains("just returned") && !short.contains("violation: status"),
+        "{short}"
+    );
+    assert_finds(&with_outage_until(80), "status is ok");
+}

@@ -13,6 +13,8 @@ pub(super) const NEVER: Duration = Duration::from_secs(1_000_000);
 pub(super) const TRANSIT: Duration = Duration::from_millis(100);
 /// The time in which the cluster replaces a silent node (contract B4).
 pub(super) const FAILOVER: Duration = Duration::from_secs(12);
+/// The time that the systemd unit gives a node to stop (contract S12).
+const STOP_TIME: Duration = Duration::from_secs(60);
 /// The interval at which conditions are sampled.
 pub(super) const STEP: Duration = Duration::from_millis(250);
 
@@ -131,7 +133,7 @@ impl<'a> Timeline<'a> {
                     // A node that has failed to write shuts down, even if its disk is freed meanwhile.
                     let cause = timeline.outages.iter_mut().find(|outage| {
                         (outage.host, outage.fault) == (host, Fault::FullDisk)
-                            && outage.span.overlaps(Span::before(*at, FAILOVER))
+                            && outage.span.overlaps(Span::before(*at, STOP_TIME))
                     });
                     if let Some(cause) = cause {
                         cause.span.1 = cause.span.1.max(*at);
@@ -351,6 +353,8 @@ impl<'a> Timeline<'a> {
             open.contains(outage.span.0)
                 && (is_down(outage) || outage.separates(node, Host::Server))
         });
+        // A frozen server does not notice a restart either.
+        let was_silent = was_silent || self.crashed(Span(open.0, time), |host| host == node);
         // A healthy node must keep its connection while no node reaches the server (contract U7).
         let silence = Span(time.min(open.1.saturating_sub(FAILOVER)), open.1);
         let may_end = silence.steps().any(|time| {
