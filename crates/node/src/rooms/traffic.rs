@@ -116,10 +116,8 @@ impl Rooms {
     ) {
         self.gates
             .hold(join, delivery, *join.occupant != *occupant, now);
-        let suspects = self.replays.suspects.get_mut(&join.location.stream);
-        let is_sooner = suspects.is_some_and(|queue| queue.prefer(join.id));
         // The checks of the join also expire its stanzas.
-        if is_sooner || self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
+        if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
             self.check_soon(join, now);
         }
     }

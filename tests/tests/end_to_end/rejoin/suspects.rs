@@ -168,28 +168,3 @@ fn contract_j2_d2_waiting_messages_keep_their_order_when_the_next_gateway_crashe
         Ok(())
     })
 }
-
-#[test]
-fn contract_j7_a_suspect_whose_user_writes_does_not_wait_for_the_silent_ones() -> Result<()> {
-    simulate!();
-    let host = Host::start("")?;
-    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
-        fill_room(&host, cluster)?.close()?;
-        for _ in 0..2 {
-            crash_on(connect(cluster, 0)?, "user0")?;
-        }
-        let mut gateway = connect(cluster, 0)?;
-        host.send_message("user60@host.test/r", &format!("room@{ROOMS}"), "hello")?;
-        for user in ["user0", "user79", "user60", "user1"] {
-            let request = gateway.receive()?;
-            ensure!(
-                request.attribute("from") == format!("{user}@host.test/r"),
-                "{request:?}"
-            );
-            if user != "user60" {
-                gateway.send(&notice(&request, "", ""))?;
-            }
-        }
-        Ok(())
-    })
-}

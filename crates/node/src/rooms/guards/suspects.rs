@@ -142,15 +142,13 @@ impl LostSuspects {
     }
 }
 
-/// The suspects that one stream has yet to get: first those whose users wait, then the oldest.
+/// The suspects that one stream has yet to get, oldest first.
 ///
 /// In a long queue their probations overlap, and a crash ends several. So the newest, which is the
 /// most likely cause, goes second, with the full spacing on both sides.
 #[derive(Default)]
 pub(crate) struct SuspectQueue {
     waiting: BTreeSet<JoinId>,
-    /// Those of them that have stanzas at their gate.
-    urgent: BTreeSet<JoinId>,
     total: u32,
     sent: u32,
     /// The last one that was sent, until the instance responds to it.
@@ -170,29 +168,18 @@ impl SuspectQueue {
 
     pub(super) fn remove(&mut self, id: JoinId) {
         self.waiting.remove(&id);
-        self.urgent.remove(&id);
         self.unanswered.take_if(|last| *last == id);
-    }
-
-    /// The user of `id` waits for it. True if that changes the order.
-    pub(crate) fn prefer(&mut self, id: JoinId) -> bool {
-        self.waiting.contains(&id) && self.urgent.insert(id)
     }
 
     pub(crate) fn first(&self) -> Option<JoinId> {
         match self.sent == 1 && MAX_SPACING * self.total > TOTAL_PAUSE {
             true => self.waiting.last().copied(),
-            false => self
-                .urgent
-                .first()
-                .or_else(|| self.waiting.first())
-                .copied(),
+            false => self.waiting.first().copied(),
         }
     }
 
     pub(crate) fn sent(&mut self, id: JoinId, now: Instant) {
         self.waiting.remove(&id);
-        self.urgent.remove(&id);
         (self.unanswered, self.since) = (Some(id), Some(now));
         (self.is_read, self.sent) = (false, self.sent + 1);
     }
