@@ -199,13 +199,13 @@ impl Peers {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// Closes the links whose peers have not taken everything by `deadline`, so that the bounces can
-    /// leave on the others. True if there were any.
+    /// Closes the links whose peers have not taken everything by `deadline`, or have been lost with
+    /// batches, so that the bounces can leave on the others. True if there were any.
     pub(crate) async fn close_stuck_links(&self, deadline: Instant) -> bool {
         let links: Vec<_> = self.links.read().values().cloned().collect();
         let closing = links.into_iter().map(|link| async move {
             let _may_time_out = timeout_at(deadline, link.flushed()).await;
-            let is_stuck = link.has_untaken();
+            let is_stuck = link.is_stuck();
             if is_stuck {
                 link.close();
             }

@@ -257,9 +257,9 @@ impl PeerLink {
             .await;
     }
 
-    /// Whether the peer has yet to take a batch.
-    pub(crate) fn has_untaken(&self) -> bool {
-        !self.state.lock().window.is_empty()
+    /// Whether [`Self::close`] would return any batch.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.state.lock().is_stuck()
     }
 
     /// Ends the link because the peer's incarnation has ended. Returns all remaining batches.
@@ -267,7 +267,7 @@ impl PeerLink {
         self.end(LinkState::retire);
     }
 
-    /// Ends the link because this node is stopping. Returns the batches that the peer has not
+    /// Ends the link because this node is stopping. Returns the batches that no connected peer has
     /// taken.
     pub(crate) fn close(&self) {
         self.end(LinkState::close);

@@ -199,10 +199,17 @@ impl LinkState {
         (self.window.drain_sent(u64::MAX), ReturnReason::PeerGone)
     }
 
-    /// Ends the link because this node is stopping. The peer is responsible for the batches that it
-    /// has taken.
+    /// Whether [`Self::close`] would return any batch.
+    pub(crate) fn is_stuck(&self) -> bool {
+        !self.window.is_empty() || self.phase != LinkPhase::Open && self.window.held().0 > 0
+    }
+
+    /// Ends the link because this node is stopping. A connected peer is responsible for the batches
+    /// that it has taken. Any other may have died with them.
     pub(crate) fn close(&mut self) -> [Returned; 2] {
-        self.window.forget_held();
+        if self.phase == LinkPhase::Open {
+            self.window.forget_held();
+        }
         self.retire()
     }
 
