@@ -104,6 +104,8 @@ pub(super) async fn stop_connections(
     uplinks: &UplinkManager,
 ) {
     if switch.is_last_node() {
+        // The stanzas that wait for a silent server must bounce while their senders are connected.
+        let _ = timeout(UPLINK_HEAD_START, uplinks.stop_silent()).await;
         components.stop().await;
         switch.drain_queues(ready(())).await;
     } else {

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
@@ -44,6 +45,9 @@ struct DriverHandle {
     uplink: Arc<Uplink>,
     tracker: Arc<StatusTracker>,
     stop: CancellationToken,
+    /// See [`UplinkDriver::draining`].
+    draining: CancellationToken,
+    stopped: CancellationToken,
 }
 
 impl UplinkManager {
@@ -145,11 +149,14 @@ impl UplinkManager {
         spelling: &str,
     ) -> DriverHandle {
         let uplink = Uplink::new(domain.clone(), spelling.to_owned(), &settings.value);
+        let draining = self.stop.lock().child_token();
         let handle = DriverHandle {
             settings: Arc::new(Mutex::new(settings.clone())),
             uplink: Arc::new(uplink),
             tracker: Arc::default(),
-            stop: self.stop.lock().child_token(),
+            stop: draining.child_token(),
+            draining,
+            stopped: CancellationToken::new(),
         };
         let driver = UplinkDriver {
             rows: UplinkRows {
@@ -162,9 +169,10 @@ impl UplinkManager {
             latest: Arc::clone(&handle.settings),
             tracker: Arc::clone(&handle.tracker),
             stop: handle.stop.clone(),
-            draining: self.stop.lock().clone(),
+            draining: handle.draining.clone(),
         };
-        self.tasks.spawn((self.run)(driver));
+        let running = handle.stopped.clone().drop_guard();
+        self.tasks.spawn((self.run)(driver).map(|()| drop(running)));
         handle
     }
 
@@ -203,6 +211,18 @@ impl UplinkManager {
         self.stop.lock().cancel();
         self.tasks.close();
         self.tasks.wait().await;
+    }
+
+    /// Like [`Self::stop`], for the uplinks whose servers do not respond.
+    pub(crate) async fn stop_silent(&self) {
+        let mut stopped = Vec::new();
+        for handle in self.handles.lock().iter() {
+            if handle.tracker.is_silent() {
+                handle.draining.cancel();
+                stopped.push(handle.stopped.clone().cancelled_owned());
+            }
+        }
+        join_all(stopped).await;
     }
 
     /// Restarts the drivers after [`Self::stop`].

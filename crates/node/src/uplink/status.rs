@@ -24,6 +24,8 @@ pub(crate) const UNPROBED_MESSAGE: &str = "the server returns no probes, so its 
     component listener)";
 const SILENT_MESSAGE: &str =
     "the server stopped responding; its silent connection is kept in case it recovers";
+/// A working server rarely takes this long for a probe.
+const LATE_RESPONSE: Duration = Duration::from_secs(2);
 /// How often an unchanged failure is logged.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -66,6 +68,15 @@ impl StatusTracker {
 
     pub(super) fn is_open(&self) -> bool {
         self.0.lock().phase == StreamPhase::Open
+    }
+
+    /// Whether the server owes a response on a connection that this node still has.
+    pub(super) fn is_silent(&self) -> bool {
+        let state = self.0.lock();
+        match &state.outbox {
+            Some(outbox) => outbox.meter().stall() >= LATE_RESPONSE,
+            None => state.failure.as_deref() == Some(SILENT_MESSAGE),
+        }
     }
 
     pub(super) fn opened(&self, uplink: &Uplink, server_type: ServerType, outbox: Arc<Outbox>) {
