@@ -36,12 +36,24 @@ pub(crate) const TCP_SILENCE: Duration = Duration::from_secs(1);
 /// How long a replaceable instance's TCP may acknowledge nothing, from the first sample that awaits
 /// that.
 pub(crate) const TCP_ACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The extra time for a host that sends packets, but acknowledges none although its window is open.
+/// It may only be short of memory.
+pub(crate) const ONE_WAY_GRACE: Duration = Duration::from_secs(5);
 
 const _: () = {
     // B3: a dead instance is disconnected within 5 seconds.
     assert!(fits(
         &[TCP_SAMPLE_INTERVAL, TCP_ACK_TIMEOUT, TCP_SAMPLE_INTERVAL],
         Duration::from_secs(5)
+    ));
+    // B3: that takes 10 seconds if its host still sends.
+    assert!(fits(
+        &[
+            TCP_SAMPLE_INTERVAL.saturating_mul(3),
+            ONE_WAY_GRACE,
+            TCP_ACK_TIMEOUT
+        ],
+        Duration::from_secs(10)
     ));
     // B3: instances that die together count as silent before one of them times out.
     assert!(fits(&[TCP_SILENCE, TCP_SAMPLE_INTERVAL], TCP_ACK_TIMEOUT));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::system::TcpInfo;
-use crate::timers::TCP_ACK_TIMEOUT;
+use crate::timers::{ONE_WAY_GRACE, TCP_ACK_TIMEOUT};
 
 pub(super) struct TcpSampler {
     /// `None` without TLS.
@@ -16,6 +16,8 @@ pub(super) struct TcpSampler {
     silence: SilenceDetector,
     /// While packets are in flight: the acknowledged bytes, and since when.
     position: Option<(u64, Instant)>,
+    /// Since when the peer has also offered room for those packets.
+    lost_since: Option<Instant>,
 }
 
 /// What a sample says about the peer.
@@ -35,6 +37,7 @@ impl TcpSampler {
             records: has_tls.then(|| TlsRecords::new(written)),
             silence: SilenceDetector::default(),
             position: None,
+            lost_since: None,
         }
     }
 
@@ -44,13 +47,15 @@ impl TcpSampler {
         let wire = info.acknowledged.saturating_sub(offset);
         let unchanged = self.position.filter(|(bytes, _)| *bytes == wire);
         self.position = info.has_in_flight.then(|| unchanged.unwrap_or((wire, now)));
+        let is_lost = unchanged.is_some() && info.has_in_flight && info.window > Some(0);
+        self.lost_since = is_lost.then(|| self.lost_since.unwrap_or(now));
         let plain = self
             .records
             .as_mut()
             .map_or(wire, |it| it.acknowledge(wire));
         let peer = if info.is_closed {
             PeerStatus::Closed
-        } else if self.silence.observe(info, now) {
+        } else if self.silence.observe(info, now) || self.silent_for(now) >= TCP_ACK_TIMEOUT {
             PeerStatus::Silent
         } else if info.is_drained && self.records.as_ref().is_none_or(TlsRecords::is_empty) {
             PeerStatus::CaughtUp
@@ -69,7 +74,10 @@ impl TcpSampler {
 
     /// How long the peer's host has owed an acknowledgement.
     pub(super) fn silent_for(&self, now: Instant) -> Duration {
-        self.silence.duration(now)
+        let lost = self.lost_since.map_or(Duration::ZERO, |since| now - since);
+        self.silence
+            .duration(now)
+            .max(lost.saturating_sub(ONE_WAY_GRACE))
     }
 }
 
@@ -195,6 +203,32 @@ mod tests {
             };
             silence.observe(&info, start + Duration::from_secs(*second))
         })
+    }
+
+    #[test]
+    fn contract_b3_a_host_that_only_sends_is_silent_unless_its_window_is_closed() {
+        for (window, rate, expected) in [
+            (Some(1000), 0, Some(9)),
+            (Some(1000), 1, None),
+            (Some(0), 0, None),
+            (None, 0, None),
+        ] {
+            let (mut sampler, start) = (TcpSampler::new(0, false), Instant::now());
+            let detected = (0..30).find(|second| {
+                let info = TcpInfo {
+                    acknowledged: rate * second,
+                    window,
+                    awaits_ack: true,
+                    has_in_flight: true,
+                    ..TcpInfo::default()
+                };
+                sampler
+                    .apply(&info, 0, start + Duration::from_secs(*second))
+                    .1
+                    == PeerStatus::Silent
+            });
+            assert_eq!(detected, expected, "{window:?}, {rate}");
+        }
     }
 
     #[test]
