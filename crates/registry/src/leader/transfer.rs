@@ -28,9 +28,10 @@ pub(crate) async fn rebalance_leadership(membership: MembershipManager) {
             pause = shortest;
             continue;
         }
-        // Back off while the same members are missing: they may be down for days.
+        // Back off while the same members are missing: they may be down for days. One that restarts
+        // behind a partition cannot tell this node, so the pause must stay short.
         pause = match late == before {
-            true => (pause * 2).min(membership.core.config.timings.lease * 3),
+            true => (pause * 2).min(membership.core.config.timings.lease / 2),
             false => shortest,
         };
         membership.transfer_if_better_connected(&late).await;
