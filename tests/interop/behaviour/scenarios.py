@@ -94,10 +94,11 @@ async def requests(service, library):
     return await service.outcome(51) | {"takeovers": len(set(service.noted("message"))) - 1}
 
 
-async def crashing_join(service, nick, is_regular=True):
+async def crashing_join(service, nick, is_regular=True, calm=0):
     await service.start("slixmpp", restarts=True)
     user, room, bad = service.user, f"good@{service.domain}", f"bad@{service.domain}/{nick}"
     assert await join(user, room, "romeo")
+    await asyncio.sleep(calm)
     seen = len(user.received)
     user.post("presence", bad, JOIN)
 
@@ -114,7 +115,7 @@ async def crashing_join(service, nick, is_regular=True):
     if service.setup != DIRECT:
         await service.wait(lambda: told(f"{room}/romeo"))
         # Without a regular delay, nothing tells two new joins apart.
-        expect(told(f"{room}/romeo"), [["110"] if is_regular else ["110", "333"]])
+        expect(told(f"{room}/romeo"), [["110"] if is_regular or calm else ["110", "333"]])
         assert len(service.noted("crashed")) <= 3, f"{len(service.noted('crashed'))} crashes"
         events = await service.deployment.run(f"switchyard events --api {NODES['sy3']}:7381")
         assert f"{user.jid} joined bad@{service.domain}" in events, "no event names the join"
@@ -162,6 +163,8 @@ async def frozen(service, has_worked):
 
 
 SCENARIOS = {
+    "stable-then-crash": (
+        functools.partial(crashing_join, nick="irregular-poison", is_regular=False, calm=60), (*SOLE, STANDBY)),
     "slow-joins": (slow_joins, (STANDBY, COMMANDS)),
     "crashing-join": (functools.partial(crashing_join, nick="poison"), (*ALL, COMMANDS)),
     "late-crash": (functools.partial(crashing_join, nick="slow-poison"), (DIRECT, STANDBY, COMMAND)),

@@ -515,6 +515,29 @@ fn contract_j1_j3_a_rooms_uncertain_presence_counts_and_removed_users_are_told()
 }
 
 #[test]
+fn contract_j2_a_join_is_repeated_if_its_acceptance_was_uncertain() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let (mut service, _) = resumable_room(&host, cluster, &["amy"])?;
+        host.send(ROOMS, &(join_request("eve") + &join_request("bob")))?;
+        let (banned, waiting) = (service.receive()?, service.receive()?);
+        service.wait_for_acknowledgement()?;
+        wait_for_record(cluster, 3)?;
+        let uncertain = [
+            notice(&banned, "", ""),
+            notice(&waiting, "", ""),
+            absent(&banned, 301),
+        ];
+        service.resume(cluster[1].config().spare, &uncertain)?;
+        let repeated = service.receive()?;
+        let seen = ["from", "type"].map(|name| repeated.attribute(name));
+        ensure!(seen == ["bob@host.test/r", ""], "{repeated:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_j1_a_users_uncertain_leave_ends_the_join_unless_a_join_follows() -> Result<()> {
     simulate!();
     let host = Host::start("")?;

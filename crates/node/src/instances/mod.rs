@@ -1,7 +1,7 @@
 //! The component instances on this node: registration, resumption, draining and command leases.
 //!
 //! `Lifecycle` in `lifecycle/` owns each instance's phase and lease, and decides without I/O.
-//! [`Instances`] in `driver.rs` runs it. `InstanceState` owns an instance's open iq requests.
+//! [`Instances`] in `driver/` runs it. `InstanceState` owns an instance's open iq requests.
 //! The registry's table decides the roles; [`ClusterView`] joins it with the index of local
 //! instances ([`LocalComponents`]) for other folders to read, and `changes.rs` tells them when.
 //!
@@ -25,7 +25,7 @@ mod view;
 
 pub(crate) use changes::Changed;
 pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
-pub(crate) use driver::{InstanceRouter, Instances};
+pub(crate) use driver::{Failure, InstanceRouter, Instances};
 pub(crate) use instance::{ActiveSet, Requester};
 pub(crate) use lifecycle::{lease_name, millis};
 pub(crate) use local_components::{LocalComponent, LocalComponents};

@@ -56,9 +56,9 @@ pub(crate) struct CrashCount {
     pub(crate) short_runs: u8,
     /// The milliseconds from the acceptance to the end, if all of those took about the same time.
     pub(crate) delay_ms: Option<NonZeroU16>,
-    /// Those of the join's first instances that were commands and have failed. Only an instance's
-    /// own node knows that, so this can include the current one.
-    pub(crate) command_failures: u8,
+    /// Those of the join's first instances that have failed. Only an instance's own node knows that,
+    /// so this can include the current one.
+    pub(crate) failures: u8,
 }
 
 /// The stream that has a join.

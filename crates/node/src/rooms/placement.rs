@@ -287,11 +287,6 @@ impl Rooms {
             false => Some(join.location.crashes),
         };
         let Some(crashes) = crashes else {
-            self.replays
-                .suspects
-                .entry(member.stream)
-                .or_default()
-                .has_verdict = true;
             return;
         };
         let waits = crashes.is_suspect() && (is_new_stream || join.exposure == Exposure::Unsent);

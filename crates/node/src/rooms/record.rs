@@ -82,6 +82,11 @@ impl JoinRecord {
         self.joins.get(&id).map(|(join, _)| join)
     }
 
+    /// Whether it has neither the join nor its end.
+    pub(super) fn is_unknown(&self, id: JoinId) -> bool {
+        !self.joins.contains_key(&id) && !self.ended.contains_key(&id)
+    }
+
     pub(super) fn find(&self, occupant: &Occupant) -> Option<&Join> {
         self.get(*self.by_occupant.get(occupant)?)
     }

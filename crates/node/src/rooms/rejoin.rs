@@ -16,7 +16,7 @@ use super::guards::gates::ReleasedDelivery;
 use super::presence::Occupant;
 use super::state::Rooms;
 use super::view::DomainView;
-use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
+use crate::instances::{ClusterView, Failure, InstanceStreamId, LocalInstance, RouteGeneration};
 use crate::signal::Signal;
 use crate::telemetry::metrics::Count;
 use crate::undeliverable::{Rejections, Undeliverable};
@@ -164,12 +164,19 @@ impl Rejoin {
         self.state.lock().rooms.overdue_replays(age, Instant::now())
     }
 
-    /// Counts the failure of the command of `instance` against its new joins (contract J7).
-    pub(crate) fn count_failure(&self, router: &dyn RoomRouter, instance: &LocalInstance) {
+    /// Counts the `failure` of `instance` against its new joins (contract J7).
+    pub(crate) fn count_failure(
+        &self,
+        router: &dyn RoomRouter,
+        instance: &LocalInstance,
+        failure: Failure,
+    ) {
         let stream = instance.stream().id(self.cluster.topology.own_node());
         self.with_rooms(router, |joins| {
             for domain in self.cluster.domains_of(&instance.name) {
-                joins.rooms.count_failure(&domain, stream, Instant::now());
+                joins
+                    .rooms
+                    .count_failure(&domain, stream, failure, Instant::now());
             }
         });
     }

@@ -261,7 +261,7 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         crashes: it.location.crashes.immediate.into(),
         short_runs: it.location.crashes.short_runs.into(),
         crash_delay_ms: (it.location.crashes.delay_ms).map_or(0, |delay| delay.get().into()),
-        command_failures: it.location.crashes.command_failures.into(),
+        failures: it.location.crashes.failures.into(),
         waited: Vec::new(),
         waited_moves: 0,
         exposure: i32::from(match it.exposure {
@@ -369,7 +369,7 @@ fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChan
                 immediate: it.crashes.try_into().unwrap_or(u8::MAX),
                 short_runs: it.short_runs.try_into().unwrap_or(u8::MAX),
                 delay_ms: it.crash_delay_ms.try_into().ok().and_then(NonZeroU16::new),
-                command_failures: it.command_failures.try_into().unwrap_or(u8::MAX),
+                failures: it.failures.try_into().unwrap_or(u8::MAX),
             },
         },
     };

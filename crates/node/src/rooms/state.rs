@@ -14,7 +14,7 @@ use super::guards::attempts::Replays;
 use super::guards::gate_order::GateOrder;
 use super::guards::gates::Gates;
 use super::guards::sessions::SessionChecks;
-use super::guards::suspects::LostSuspects;
+use super::guards::suspects::{LostSuspects, Verdict};
 use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
@@ -86,6 +86,7 @@ pub(super) struct DomainState {
     pub(super) creates_open_rooms: Option<InstanceStreamId>,
     /// The last streams that have ended.
     pub(super) lost_streams: Vec<(InstanceStreamId, LostSuspects)>,
+    pub(super) verdict: Option<Verdict>,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -249,6 +250,14 @@ impl Rooms {
             (join.phase, join.exposure) = (known.phase, known.exposure);
             join.edit = (join.edit.0.saturating_add(1), self.own);
         }
+        // A node that was cut off can have a join whose user has since joined again, and left.
+        if let JoinChange::Put(join, _) = &change
+            && self.record.is_unknown(join.id)
+            && let Some((last, _)) = self.notices.last_join(&join.occupant)
+            && join.id < last
+        {
+            change = JoinChange::End(join.id, join.location.stream);
+        }
         let (id, exempt) = match &change {
             JoinChange::Put(join, _) => (join.id, None),
             JoinChange::End(id, stream) => (*id, Some(*stream)),
@@ -259,6 +268,7 @@ impl Rooms {
             MergeResult::Stored(earlier) => self.stored(id, earlier, now),
             MergeResult::Ended(join) => {
                 self.notices.ended(&join, was_confirmed);
+                self.note_verdict(&join, now);
                 // It was replayed here before this node knew of its end.
                 if exempt != Some(join.location.stream) && self.is_local(&join) {
                     self.send_to_current(&join, join.presence.leave());
@@ -279,7 +289,9 @@ impl Rooms {
         let place = |join: &Join| (join.id, join.phase, join.location.stream);
         if earlier.as_ref().map(place) != Some(place(&join)) {
             let domain = domain.or_default();
-            domain.joins.insert(id, now);
+            if domain.joins.insert(id, now).is_none() {
+                domain.sessions.include(id);
+            }
             if let Some(earlier) = &earlier
                 && earlier.location.moves < join.location.moves
                 && !domain

@@ -16,17 +16,21 @@ use crate::instances::InstanceStreamId;
 /// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
 pub(super) const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
 
-/// The joins that a run of uncertain stanzas ends, each with the stream whose room has ended it, or
-/// `None` if the user has left.
+/// What a run of uncertain stanzas leaves to do.
 ///
 /// The previous node may have routed these stanzas, and the user may have joined again. The run
 /// then also has the later presence, so a join ends only with the run.
 #[derive(Default)]
-pub(super) struct UncertainEnds(HashMap<JoinId, Option<InstanceStreamId>>);
+pub(super) struct UncertainEnds {
+    /// The joins to end, each with the stream whose room has ended it, or `None` if the user has left.
+    joins: HashMap<JoinId, Option<InstanceStreamId>>,
+    /// The joins whose users still wait for the room's acceptance, which is dropped (contract C6).
+    accepted: Vec<JoinId>,
+}
 
 impl UncertainEnds {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.joins.is_empty() && self.accepted.is_empty()
     }
 }
 
@@ -53,8 +57,12 @@ impl Rooms {
 
     /// Sends the unsent `leave` if its instance is here, and drops it if that has gone.
     pub(super) fn check_unsent_leave(&mut self, leave: &Join, view: &DomainView<'_>, now: Instant) {
-        let instance = view.current_instance(&leave.location);
-        if instance.is_none_or(|instance| instance.is_local && instance.is_connected) {
+        let is_due = match view.current_instance(&leave.location) {
+            Some(instance) => instance.is_local && instance.is_connected,
+            // An older table may not list the instance yet.
+            None => view.revision >= leave.location.revision,
+        };
+        if is_due {
             self.merge(JoinChange::End(leave.id, NO_STREAM), now);
         }
     }
@@ -66,8 +74,8 @@ impl Rooms {
         ends: &mut UncertainEnds,
     ) {
         match (self.record.find(&occupant), request) {
-            (Some(join), UserRequest::Leave) => drop(ends.0.insert(join.id, None)),
-            (Some(join), UserRequest::Join(_)) => drop(ends.0.remove(&join.id)),
+            (Some(join), UserRequest::Leave) => drop(ends.joins.insert(join.id, None)),
+            (Some(join), UserRequest::Join(_)) => drop(ends.joins.remove(&join.id)),
             _ => {}
         }
     }
@@ -96,11 +104,14 @@ impl Rooms {
                 _ => false,
             };
             if is_end {
-                ends.0.insert(join.id, Some(stream));
+                ends.joins.insert(join.id, Some(stream));
                 return;
             }
             if is_current && notice.kind == RoomNoticeKind::Present {
-                ends.0.remove(&join.id);
+                ends.joins.remove(&join.id);
+                if join.phase == JoinPhase::Requested {
+                    ends.accepted.push(join.id);
+                }
             }
         }
         self.notice(stream, (occupant, notice), now);
@@ -108,7 +119,7 @@ impl Rooms {
 
     /// Ends the joins, and tells the side that the uncertain stanza was meant for.
     pub(super) fn end_uncertain(&mut self, ends: UncertainEnds, now: Instant) {
-        for (id, room) in ends.0 {
+        for (id, room) in ends.joins {
             let Some(join) = self.record.get(id).cloned() else {
                 continue;
             };
@@ -116,6 +127,14 @@ impl Rooms {
             self.merge(JoinChange::End(id, room.unwrap_or(NO_STREAM)), now);
             if room.is_some() && join.phase != JoinPhase::Refused {
                 self.output.to_users.push(join.presence.removal());
+            }
+        }
+        // A room responds to an occupant's join as to the first (XEP-0045 §7.2).
+        for id in ends.accepted {
+            if let Some(join) = self.record.get(id).cloned()
+                && join.phase == JoinPhase::Joined
+            {
+                self.send_to_current(&join, join.presence.bytes().clone());
             }
         }
     }

@@ -17,7 +17,7 @@ use super::route::{ComponentTarget, Route, RouteSink, RouteTarget, Wait};
 use super::session::RouterSession;
 use super::switch::Switch;
 use crate::events::EventKind;
-use crate::instances::{InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
+use crate::instances::{Failure, InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
 use crate::peer::DeliveryOutcome;
 use crate::rooms::{
     DomainView, Occupant, OpenUplink, PushOutcome, ReleasedDelivery, RoomInstance, RoomRouter,
@@ -63,10 +63,10 @@ impl InstanceRouter for Switch {
         self.uplinks.await_uplink(name, is_resuming).boxed()
     }
 
-    fn command_failed(&self, instance: &LocalInstance) {
+    fn failed(&self, instance: &LocalInstance, failure: Failure) {
         self.dispatcher
             .rejoin
-            .count_failure(&self.dispatcher, instance);
+            .count_failure(&self.dispatcher, instance, failure);
     }
 
     fn report_open_requests(&self, instance: &LocalInstance) {

@@ -71,6 +71,34 @@ fn contract_j7_the_other_users_return_together_after_a_crashing_join() -> Result
 }
 
 #[test]
+fn contract_j7_irregular_crashes_of_a_stable_gateway_end_only_the_new_join() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(3, &host, "standby", 600_000)?.run(|cluster| {
+        let mut gateway = connect(cluster, 0)?;
+        join(&host, &mut gateway, "amy", "one/amy")?;
+        thread::sleep(60 * SECOND);
+        join(&host, &mut gateway, "bad", "two/bad")?;
+        for (seconds, node, expected) in [(3, 1, 2), (20, 2, 2), (8, 0, 1)] {
+            thread::sleep(seconds * SECOND);
+            drop(gateway);
+            gateway = connect(cluster, node)?;
+            let mut users = Vec::new();
+            while let Some(request) = gateway.receive_within(SECOND)? {
+                gateway.send(&notice(&request, "", ""))?;
+                users.push(request.attribute("from").to_owned());
+            }
+            ensure!(
+                users == ["amy@host.test/r", "bad@host.test/r"][..expected],
+                "{users:?}"
+            );
+        }
+        while !is_removal(&host.receive()?, "bad") {}
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_j7_a_node_that_ends_the_gateways_connection_counts_no_crash() -> Result<()> {
     simulate!();
     let host = Host::start("")?;

@@ -11,6 +11,7 @@ use switchyard_listener::{Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
 use super::logins::Logins;
+use super::pacing::AttemptPacer;
 use super::room_check::RoomCheck;
 use super::suspects::SuspectQueue;
 use crate::instances::InstanceStreamId;
@@ -52,6 +53,7 @@ pub(crate) struct Replays {
     checks: HashMap<(InstanceStreamId, Box<str>), RoomCheck>,
     pub(crate) logins: Logins,
     pub(crate) suspects: HashMap<InstanceStreamId, SuspectQueue>,
+    pub(crate) pacers: HashMap<InstanceStreamId, AttemptPacer>,
     hasher: RandomState,
 }
 
@@ -249,6 +251,7 @@ impl Replays {
             return true;
         };
         self.streams.entry(stream).or_default();
+        self.note_written(stream);
         let pair = (stream, user.into());
         let limit = MAX_ADDRESSED + self.sent.values().sum::<usize>();
         if self.addressed.len() >= limit && !self.addressed.contains_key(&pair) {
@@ -272,6 +275,12 @@ impl Replays {
         true
     }
 
+    pub(crate) fn note_written(&mut self, stream: InstanceStreamId) {
+        if let Some(pacer) = self.pacers.get_mut(&stream) {
+            pacer.note_written();
+        }
+    }
+
     pub(crate) fn created_by(&self, join: &Join) -> Option<&CreatedRoom> {
         let created = self.created.get(&join.occupant.room);
         created.filter(|it| it.creator == join.id)
@@ -288,7 +297,12 @@ impl Replay {
     }
 
     /// Whether the next attempt is due.
-    pub(crate) fn repeats(&mut self, addressed: Option<&Addressed>, now: Instant) -> bool {
+    pub(crate) fn repeats(
+        &mut self,
+        addressed: Option<&Addressed>,
+        pacer: &mut AttemptPacer,
+        now: Instant,
+    ) -> bool {
         let (messaged, repeated) = addressed.map_or((None, None), |it| (it.messaged, it.repeated));
         let since = |time: Instant, event: Option<Instant>| event.is_some_and(|it| it >= time);
         self.is_repeated |= since(self.started, messaged) || self.deferred.is_some();
@@ -297,7 +311,10 @@ impl Replay {
             0 if since(self.sent, self.deferred) && now < self.started + LOGIN_TIME => TICK,
             _ => (RETRY_INTERVAL * noisy.max(1)).min(MAX_RETRY_INTERVAL),
         };
-        let is_due = self.is_repeated && self.deadline.is_some() && self.sent + interval <= now;
+        let is_due = self.is_repeated
+            && self.deadline.is_some()
+            && self.sent + interval <= now
+            && pacer.admits(now);
         if is_due {
             let is_refused = since(self.sent, repeated) && !since(self.sent, self.deferred);
             self.refusals = (self.refusals + 1) * u32::from(is_refused);

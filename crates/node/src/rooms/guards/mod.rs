@@ -7,6 +7,7 @@
 //! | `gate_order.rs` | the order of the stanzas that have waited at an earlier gate |
 //! | `gates.rs` | the stanzas that wait for a join |
 //! | `logins.rs` | the users whose private messages must wait too |
+//! | `pacing.rs` | the attempts at an instance that has not written since |
 //! | `room_check.rs` | whether a room has kept its password or members-only setting |
 //! | `sessions.rs` | the users who may have gone offline in a gap of the uplink |
 //! | `suspects.rs` | the joins that may be crashing the instance |
@@ -15,6 +16,7 @@ pub(super) mod attempts;
 pub(super) mod gate_order;
 pub(super) mod gates;
 pub(super) mod logins;
+pub(super) mod pacing;
 pub(super) mod room_check;
 pub(super) mod sessions;
 pub(super) mod suspects;

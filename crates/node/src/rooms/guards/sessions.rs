@@ -4,10 +4,9 @@
 //! follows the gaps and goes through the joins, but only the uplink's holder sends the checks, so
 //! that they continue after a handover.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashSet;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
@@ -32,7 +31,9 @@ pub(crate) struct SessionChecks {
     /// The joins that need a check, the longest waiting first.
     waiting: VecDeque<JoinId>,
     /// The same joins.
-    listed: HashSet<JoinId>,
+    listed: BTreeSet<JoinId>,
+    /// The newest join at the last request.
+    requested_until: Option<JoinId>,
     next_step: Option<Instant>,
     is_new_pass: bool,
     /// Each pass moves this on by [`PASS_INTERVAL`].
@@ -96,9 +97,21 @@ impl SessionChecks {
     pub(crate) fn request(&mut self, joins: impl Iterator<Item = JoinId>, now: Instant) {
         self.waiting
             .extend(joins.filter(|id| self.listed.insert(*id)));
+        self.requested_until = self.listed.last().copied();
         let debt = self.busy_until.map_or(Duration::ZERO, |until| until - now);
         let pause = debt.saturating_sub(EXTRA_PASSES * PASS_INTERVAL);
         (self.next_step, self.is_new_pass) = (Some(now + pause.max(SETTLE_TIME)), true);
+    }
+
+    /// Adds a new join to an unfinished pass. It can be from before the gap, and have waited for the
+    /// same instance as the pass.
+    pub(crate) fn include(&mut self, id: JoinId) {
+        let oldest = self.listed.first();
+        if oldest.is_some_and(|oldest| Some(*oldest) <= self.requested_until)
+            && self.listed.insert(id)
+        {
+            self.waiting.push_back(id);
+        }
     }
 
     /// Gives some waiting joins to `check`, which returns false if one must wait longer. Returns

@@ -7,7 +7,8 @@
 //! delay. Such a suspect is replayed late and its user gets the response late, so a restart that
 //! follows a timer or waits for the users has another delay the third time.
 //!
-//! A connector knows whether its command has failed, and then the delay does not matter.
+//! A connector knows whether its command has failed, and then the delay does not matter. Nor does
+//! it if a service was stable until the join came.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -29,15 +30,14 @@ const MAX_SHORT_RUNS: u8 = 10;
 pub(crate) const SHORT_RUN: Duration = Duration::from_secs(60);
 /// The longest time between two suspects.
 const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
-/// The pauses after all responses add up to this at most, and the waits for them to the second.
-const TOTAL_PAUSE: Duration = Duration::from_secs(10);
-const TOTAL_WAIT: Duration = Duration::from_secs(120);
-/// These replace the pauses and [`TOTAL_WAIT_AFTER_READ`] once a join has ended for the crashes.
-/// A second cause is unlikely.
+/// A queue shares this time for the pauses after the suspects that its instance has read.
+const TOTAL_PAUSE: Duration = MAX_SPACING.saturating_mul(5);
+/// The same once a join has ended for the crashes. A second cause is unlikely.
 const TOTAL_PAUSE_AFTER_VERDICT: Duration = Duration::from_secs(2);
-const TOTAL_WAIT_AFTER_VERDICT: Duration = Duration::from_secs(8);
-/// Replaces [`TOTAL_WAIT`] for the suspects that the instance is known to have read.
-const TOTAL_WAIT_AFTER_READ: Duration = Duration::from_secs(12);
+/// The same for the waits until the instance shows that it has read one.
+const TOTAL_WAIT: Duration = Duration::from_secs(120);
+/// How many of the newest suspects pass the others in a long queue.
+const LIKELY_CAUSES: u32 = 8;
 
 impl CrashCount {
     pub(crate) const fn is_suspect(self) -> bool {
@@ -69,18 +69,18 @@ impl CrashCount {
             immediate,
             short_runs,
             delay_ms: before.common_delay(join, age),
-            command_failures: before.command_failures,
+            failures: before.failures,
         }
     }
 
-    /// The count of `join` after its instance's command has failed. `None` unless that can be due
-    /// to the join, like the end of every instance that had it before.
+    /// The count of `join` after its instance has failed. `None` unless that can be due to the join,
+    /// like the end of every instance that had it before.
     pub(crate) fn after_failure(join: &Join, age: Duration) -> Option<Self> {
         let before = join.location.crashes;
         let is_exposed = join.phase != JoinPhase::Refused
             && Self::after_loss(join, age).short_runs > before.short_runs;
-        (is_exposed && join.location.moves == u32::from(before.command_failures)).then(|| Self {
-            command_failures: before.command_failures.saturating_add(1),
+        (is_exposed && join.location.moves == u32::from(before.failures)).then(|| Self {
+            failures: before.failures.saturating_add(1),
             ..before
         })
     }
@@ -111,8 +111,8 @@ impl CrashCount {
         if self.immediate >= limit {
             return Some(self.immediate);
         }
-        if self.command_failures >= MAX_CRASHES {
-            return Some(self.command_failures);
+        if self.failures >= MAX_CRASHES {
+            return Some(self.failures);
         }
         (self.has_same_delay(limit) || self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs)
     }
@@ -142,10 +142,19 @@ impl LostSuspects {
     }
 }
 
+/// The end of a suspect, which explains the crashes before it.
+#[derive(Clone, Copy)]
+pub(crate) struct Verdict {
+    pub(crate) at: Instant,
+    /// The domain's newest join at that time. A later one can be a new cause.
+    pub(crate) newest: JoinId,
+}
+
 /// The suspects that one stream has yet to get, oldest first.
 ///
-/// In a long queue their probations overlap, and a crash ends several. So the newest, which is the
-/// most likely cause, goes second, with the full spacing on both sides.
+/// In a long queue their probations overlap, and a crash ends several and repeats the wait of all.
+/// So the newest, which are the most likely causes, follow the first, and the very newest has the
+/// full spacing on both sides.
 #[derive(Default)]
 pub(crate) struct SuspectQueue {
     waiting: BTreeSet<JoinId>,
@@ -157,13 +166,13 @@ pub(crate) struct SuspectQueue {
     is_read: bool,
     /// When it was sent, was read, or got that response.
     since: Option<Instant>,
-    /// Another join has ended for the crashes that made these suspects.
-    pub(crate) has_verdict: bool,
+    newest: Option<JoinId>,
 }
 
 impl SuspectQueue {
     pub(super) fn add(&mut self, id: JoinId) {
         self.total += u32::from(self.waiting.insert(id));
+        self.newest = self.newest.max(Some(id));
     }
 
     pub(super) fn remove(&mut self, id: JoinId) {
@@ -172,7 +181,7 @@ impl SuspectQueue {
     }
 
     pub(crate) fn first(&self) -> Option<JoinId> {
-        match self.sent == 1 && MAX_SPACING * self.total > TOTAL_PAUSE {
+        match (1..=LIKELY_CAUSES).contains(&self.sent) && MAX_SPACING * self.total > TOTAL_PAUSE {
             true => self.waiting.last().copied(),
             false => self.waiting.first().copied(),
         }
@@ -204,15 +213,17 @@ impl SuspectQueue {
     }
 
     /// The time before which the next suspect must not be sent.
-    pub(crate) fn next_at(&self) -> Option<Instant> {
-        let total = match self.unanswered {
-            None if self.has_verdict => TOTAL_PAUSE_AFTER_VERDICT,
-            Some(_) if self.has_verdict && self.is_read => TOTAL_WAIT_AFTER_VERDICT,
-            _ if self.sent <= 2 => return Some(self.since? + MAX_SPACING),
+    pub(crate) fn next_at(&self, verdict: Option<Verdict>) -> Option<Instant> {
+        let since = self.since?;
+        let has_verdict = verdict.is_some_and(|verdict| {
+            since < verdict.at + SHORT_RUN && self.newest <= Some(verdict.newest)
+        });
+        let total = match self.unread() {
+            None if has_verdict => TOTAL_PAUSE_AFTER_VERDICT,
+            _ if self.sent <= 2 => return Some(since + MAX_SPACING),
             None => TOTAL_PAUSE,
-            Some(_) if self.is_read => TOTAL_WAIT_AFTER_READ,
             Some(_) => TOTAL_WAIT,
         };
-        Some(self.since? + (total / self.total.max(1)).min(MAX_SPACING))
+        Some(since + (total / self.total.max(1)).min(MAX_SPACING))
     }
 }

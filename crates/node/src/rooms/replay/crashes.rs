@@ -6,9 +6,9 @@ use switchyard_listener::{Domain, Stanza, StanzaKind, jid};
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
-use crate::instances::InstanceStreamId;
+use crate::instances::{Failure, InstanceStreamId};
 use crate::rooms::guards::attempts::TICK;
-use crate::rooms::guards::suspects::{LostSuspects, PROBATION};
+use crate::rooms::guards::suspects::{LostSuspects, PROBATION, SHORT_RUN, Verdict};
 use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase};
 use crate::rooms::state::Rooms;
 use crate::rooms::view::DomainView;
@@ -58,11 +58,12 @@ impl Rooms {
         None
     }
 
-    /// The command of `stream`, an instance of this node, has failed.
+    /// `stream`, an instance of this node, has failed.
     pub(in crate::rooms) fn count_failure(
         &mut self,
         domain: &Domain,
         stream: InstanceStreamId,
+        failure: Failure,
         now: Instant,
     ) {
         let state = self.domains.get(domain);
@@ -70,19 +71,27 @@ impl Rooms {
         else {
             return;
         };
-        let (joins, mut counted) = (
-            state.joins.keys().filter_map(|id| self.record.get(*id)),
-            Vec::new(),
-        );
-        for join in joins.filter(|join| join.location.stream == stream) {
+        let joins = state.joins.keys().filter_map(|id| self.record.get(*id));
+        let joins = joins.filter(|join| join.location.stream == stream);
+        let was_stable = joins.clone().any(|join| {
+            join.phase == JoinPhase::Joined && self.age_of_phase(join, now) >= SHORT_RUN
+        });
+        let mut counted = Vec::new();
+        for join in joins {
             let age = self.age_of_phase(join, now);
             // The timing singles out a join, which spares the others.
             if CrashCount::after_loss(join, age).fatal(false).is_some() {
                 return;
             }
-            counted.extend(
-                CrashCount::after_failure(join, age).map(|crashes| (join.clone(), crashes)),
-            );
+            // Restarts look the same. They must not empty the rooms of a service whose joins are all
+            // new, or that has announced its shutdown.
+            let is_plausible = (was_stable || join.location.moves > 0)
+                && (join.phase, join.exposure) != (JoinPhase::Joined, Exposure::Answered);
+            if (failure == Failure::Reported || is_plausible)
+                && let Some(crashes) = CrashCount::after_failure(join, age)
+            {
+                counted.push((join.clone(), crashes));
+            }
         }
         for (mut join, crashes) in counted {
             join.location.crashes = crashes;
@@ -99,6 +108,17 @@ impl Rooms {
         self.output
             .crashing
             .push((Arc::clone(&join.occupant), count));
+    }
+
+    /// `join` has ended. If it was on trial, every node takes that for the verdict, because the other
+    /// suspects can move to any of them.
+    pub(in crate::rooms) fn note_verdict(&mut self, join: &Join, now: Instant) {
+        if join.is_on_trial()
+            && let Some(domain) = self.domains.get_mut(&join.occupant.domain)
+            && let Some((&newest, _)) = domain.joins.last_key_value()
+        {
+            domain.verdict = Some(Verdict { at: now, newest });
+        }
     }
 
     fn count_after_loss(&self, join: &Join, now: Instant) -> CrashCount {
@@ -190,7 +210,9 @@ impl Rooms {
         }
         let replay = self.replays.joins.get(&join.id);
         let earliest = replay.map(|replay| replay.started + join.location.crashes.head_start());
-        if let Some(at) = queue.next_at().max(earliest).filter(|at| now < *at) {
+        let domain = self.domains.get(&join.occupant.domain);
+        let next_at = queue.next_at(domain.and_then(|domain| domain.verdict));
+        if let Some(at) = next_at.max(earliest).filter(|at| now < *at) {
             return at;
         }
         queue.sent(join.id, now);
@@ -255,10 +277,14 @@ impl Rooms {
 impl Join {
     /// Whether a working instance has got this suspect. If its share moved now, it could crash two.
     pub(in crate::rooms) fn awaits_verdict(&self, view: &DomainView<'_>) -> bool {
+        self.is_on_trial() && is_rebalanced(self, view)
+    }
+
+    /// Whether it is a suspect that an instance has got, and has not cleared.
+    fn is_on_trial(&self) -> bool {
         self.location.crashes.is_suspect()
             && self.phase == JoinPhase::Replayed
             && self.exposure != Exposure::Unsent
-            && is_rebalanced(self, view)
     }
 }
 

@@ -103,10 +103,12 @@ impl Rooms {
         }
         // Pings and repetitions would only lengthen the instance's backlog.
         let is_waiting = is_progressing && replay.deferred.is_none();
-        let repeats = !is_waiting && replay.repeats(addressed.as_deref(), now);
+        let pacer = self.replays.pacers.entry(join.location.stream).or_default();
+        let repeats = !is_waiting && replay.repeats(addressed.as_deref(), pacer, now);
         let pings = match replay.deferred {
             None if is_waiting => false,
-            None => repeats || !replay.is_pinged && replay.started + PING_DELAY <= now,
+            None if repeats => true,
+            None => !replay.is_pinged && replay.started + PING_DELAY <= now && pacer.admits(now),
             Some(_) => repeats && replay.refusals > 0,
         };
         replay.is_pinged |= pings;
@@ -157,6 +159,7 @@ impl Rooms {
         (occupant, error): (&Occupant, Option<RoomError>),
         now: Instant,
     ) {
+        self.replays.note_written(stream);
         let join = self.record.find(occupant);
         let join = join.filter(|it| it.location.stream == stream);
         let Some(replay) = join.and_then(|it| self.replays.joins.get_mut(&it.id)) else {

@@ -1,4 +1,4 @@
-//! Runs the real [`Lifecycle`] on a simulated member, as `instances/driver.rs` does on a registry.
+//! Runs the real [`Lifecycle`] on a simulated member, as `instances/driver/` does on a registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use switchyard_listener::internal::COMMAND_NOT_RUNNING;
 use switchyard_registry::Policy;
 
 use super::{HOLD, STEP, Takeover, Tree, error, join, present};
+use crate::instances::Failure;
 use crate::rooms::{DomainView, JoinChange, RoomInstance};
 
 /// When a gateway crashes on a join.
@@ -20,6 +21,16 @@ enum Crash {
     EverLater,
     /// After so many steps each, in turn.
     Varying([u32; 3]),
+}
+
+fn fail(takeover: &mut Takeover) {
+    let (domain, stream) = (
+        Domain::prepare("muc.test").unwrap(),
+        takeover.location().stream,
+    );
+    takeover
+        .rooms
+        .count_failure(&domain, stream, takeover.failure, takeover.now + STEP);
 }
 
 /// Runs gateways that crash on the joins of users named `bad…`, and returns how many have.
@@ -49,14 +60,8 @@ fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
         responses.iter().for_each(|xml| takeover.room_sends(xml));
         let dies = dies_at.take_if(|at| *at == step).is_some();
         crashes += u32::from(dies);
-        if dies && takeover.reports_failures {
-            let (domain, stream) = (
-                Domain::prepare("muc.test").unwrap(),
-                takeover.location().stream,
-            );
-            takeover
-                .rooms
-                .count_failure(&domain, stream, takeover.now + STEP);
+        if dies {
+            fail(takeover);
         }
         match (dies, changes_nodes) {
             (false, _) => takeover.step(),
@@ -273,13 +278,13 @@ fn contract_j7_the_newest_of_many_suspects_takes_no_other_with_it() {
 }
 
 #[test]
-fn contract_j7_a_join_ends_after_three_failures_of_a_command_whatever_their_delays() {
+fn contract_j7_a_join_ends_after_three_failures_whatever_their_delays() {
     for seed in 0..200 {
         let mut random = Rng::with_seed(seed);
         let longest = [12, 40, 200][seed as usize % 3];
         let steps = [(); 3].map(|()| random.u32(..longest));
         let mut takeover = Takeover::of(&["amy"], "").started();
-        takeover.reports_failures = true;
+        takeover.failure = [Failure::Reported, Failure::Presumed][seed as usize % 2];
         takeover.room_sends(&present("amy", ""));
         takeover.wait(70);
         takeover.user_sends(&join("bad", ""));
@@ -301,12 +306,49 @@ fn contract_j7_a_join_ends_after_three_failures_of_a_command_whatever_their_dela
 fn contract_j7_failures_of_a_command_spare_a_new_join_if_their_timing_shows_another() {
     for crash in [Crash::AtOnce, Crash::After(2), Crash::After(16)] {
         let mut takeover = Takeover::of(&[], "").started();
-        takeover.reports_failures = true;
+        takeover.failure = Failure::Reported;
         takeover.user_sends(&join("amy", ""));
         takeover.room_sends(&present("amy", ""));
         takeover.wait(2);
         takeover.user_sends(&join("bad", ""));
         assert_eq!(run(&mut takeover, crash, false), 3, "{crash:?}");
         assert!(!takeover.presence("amy").contains(&"removed"), "{crash:?}");
+    }
+}
+
+#[test]
+fn contract_j7_an_end_with_another_explanation_is_no_failure() {
+    for case in [
+        "none",
+        "all joins are new",
+        "shutdown",
+        "impaired",
+        "no uplink",
+    ] {
+        let mut takeover = Takeover::of(&["amy"], "").started();
+        takeover.room_sends(&present("amy", ""));
+        takeover.wait(if case == "all joins are new" { 30 } else { 70 });
+        takeover.user_sends(&join("bob", ""));
+        for seconds in [3, 20, 8] {
+            for user in ["amy", "bob"] {
+                takeover.room_sends(&present(user, ""));
+            }
+            let uplink = takeover.uplink;
+            takeover.uplink.take_if(|_| case == "no uplink");
+            takeover.is_impaired = case == "impaired";
+            takeover.wait(seconds);
+            if case == "shutdown" {
+                let notice = present("bob", "<status code='332'/>");
+                takeover.room_sends(&notice.replace("<presence", "<presence type='unavailable'"));
+            }
+            fail(&mut takeover);
+            (takeover.uplink, takeover.is_impaired) = (uplink, false);
+            takeover.replace();
+        }
+        assert_eq!(
+            takeover.presence("bob").contains(&"removed"),
+            case == "none",
+            "{case}"
+        );
     }
 }

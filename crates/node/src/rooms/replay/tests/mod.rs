@@ -12,7 +12,7 @@ use switchyard_listener::{Delivery, Domain, Tree};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use crate::instances::InstanceStreamId;
+use crate::instances::{Failure, InstanceStreamId};
 use crate::rooms::presence::{RoomReport, is_own_response};
 use crate::rooms::replication::{decode, encode};
 use crate::rooms::{
@@ -44,8 +44,8 @@ struct Takeover {
     /// The instance is on this node.
     is_local: bool,
     runs_command: bool,
-    /// A connector reports each crash as a failure of its command.
-    reports_failures: bool,
+    /// What the instance's node knows about each crash.
+    failure: Failure,
     uplink: Option<OpenUplink>,
     is_impaired: bool,
     /// Each instance ends with its node.
@@ -105,7 +105,7 @@ impl Takeover {
             stream: Some(1),
             is_local: true,
             runs_command: false,
-            reports_failures: false,
+            failure: Failure::Presumed,
             uplink: Some(uplink(0, 1, 1)),
             is_impaired: false,
             loses_nodes: false,

@@ -105,3 +105,19 @@ fn contract_j7_an_instance_that_ends_with_its_node_quorum_or_uplink_does_not_cou
         assert_eq!(room.presence("amy"), ["present"], "{lost}");
     }
 }
+
+#[test]
+fn contract_j3_a_join_that_waited_through_a_gap_gets_a_check_and_a_later_one_does_not() {
+    let mut room = room_of(1);
+    (room.stream, room.uplink) = (None, Some(uplink(0, 2, 2)));
+    room.wait(5);
+    room.stream = Some(3);
+    room.step();
+    for (user, checks) in [("queued", 2), ("later", 0)] {
+        room.user_sends(&join(user, ""));
+        room.room_sends(&present("user0", ""));
+        room.room_sends(&present(user, ""));
+        room.wait(5);
+        assert_eq!(take_checks(&mut room), checks, "{user}");
+    }
+}
