@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::config::{self, DOMAIN, Port, SECRET};
 use super::models::{self, gateway, server};
 use super::plan::{Plan, StaleFile};
-use super::record::{Event, Fault, Host, Record};
+use super::record::{Event, Exit, Fault, Host, Record, RunId};
 
 pub(super) struct Deployment {
     plan: Plan,
@@ -54,9 +54,15 @@ impl Deployment {
                 record.clone(),
                 plan.gateway,
             );
+            // Half of the gateways report a crash in their exit status.
+            let crash_status = (plan.traffic.seed % 2) as u8;
             simulation::install(&format!("gateway{copy}"), move |_| {
                 commands.lock().insert(Host::Copy(copy), Process::current());
-                models::main(gateway::run(settings, copy, None, record.clone()))
+                let status = models::main(gateway::run(settings, copy, None, record.clone()));
+                let crash = Event::Ended(RunId(Process::current().id()), Exit::Poisoned);
+                record
+                    .latest(|event| (*event == crash).then_some(crash_status))
+                    .unwrap_or(status)
             });
         }
         Ok(deployment)
