@@ -184,6 +184,8 @@ pub(super) enum Event {
         node: usize,
     },
     Ended(RunId, Exit),
+    /// The gateway has accepted the join on which it is about to crash.
+    Crashing(RunId),
     /// The gateway begins a batch that takes this long.
     Busy(RunId, Duration),
     Admitted(Session, RunId),

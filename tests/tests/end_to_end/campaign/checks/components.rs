@@ -10,8 +10,10 @@ use crate::campaign::record::{Event, Exit, Fault, Host};
 /// A command's lease outlasts a shorter loss of the quorum, including the election after it.
 const SHORT_OUTAGE: Duration = Duration::from_secs(4);
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
+const HANDOVER_WAIT: Duration = Duration::from_secs(5);
 /// Contract J7.
 const MAX_CRASHES: usize = 3;
+pub(super) const PROBATION: Duration = Duration::from_millis(1500);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let setup = timeline.plan.setup;
@@ -103,22 +105,39 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
 
 /// The cluster must not keep crashing a gateway with one input.
 fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
-    let mut counted = 0;
+    let (mut counted, mut previous) = (0, Duration::ZERO);
     for (index, run) in timeline.poisonings().enumerate() {
         let around = Span(run.span.1.saturating_sub(FAILOVER), run.span.1 + SECOND);
         let is_uncounted = timeline.any(around, |outage| {
             !matches!(outage.host, Host::Copy(_))
                 && (around.contains(outage.span.0) || !timeline.can_serve(run.span.1))
         });
-        counted += usize::from(!is_uncounted);
+        // An uplink is not open yet while its new holder waits for one with a fault.
+        let is_handing_over = timeline.uplinks.iter().any(|(uplink, open)| {
+            Span::before(run.span.1, HANDOVER_WAIT).contains(open.1)
+                && !timeline.is_healthy(Host::Node(uplink.node), open.1)
+        });
+        if has_outlived_poison(timeline, Span(previous, run.span.1)) {
+            counted = 0;
+        }
+        previous = run.span.1;
+        counted += usize::from(!is_uncounted && !is_handing_over);
         if index >= MAX_CRASHES {
             report.judge(
                 Anomaly::new("one input caused over three crashes", run.span.1, index + 1),
                 &[(
                     counted <= MAX_CRASHES,
-                    "J7: a crash without a node, a quorum or an uplink does not count",
+                    "J7: only crashes in a row count, with a node, a quorum and an uplink",
                 )],
             );
         }
     }
+}
+
+/// Whether a gateway accepted the crashing join during `span`, and a freeze then delayed its crash.
+fn has_outlived_poison(timeline: &Timeline<'_>, span: Span) -> bool {
+    timeline.entries.iter().any(|(at, event)| {
+        span.contains(*at)
+            && matches!(event, Event::Crashing(run) if timeline.runs[run].span.1 > *at + PROBATION)
+    })
 }

@@ -43,7 +43,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         for found in &anomalies {
             let exemptions = match found {
                 ledger::Anomaly::Lost => match journey.sent.origin {
-                    Place::Server(Some(uplink)) => lost_message(timeline, &carriers, uplink, span),
+                    Place::Server(Some(uplink)) => {
+                        lost_message(timeline, &carriers, message, uplink, span)
+                    }
                     Place::Server(None) => Vec::new(),
                     Place::Gateway(run) => lost_reply(timeline, &carriers, message, run, span),
                 },

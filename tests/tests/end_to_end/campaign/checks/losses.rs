@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use super::carriers::Carriers;
+use super::components::PROBATION;
 use super::report::Exemption;
 use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Fault, Host, Message, RunId, Uplink};
+use crate::campaign::record::{Event, Fault, Host, Message, RunId, Session, Uplink};
 
 /// The default `hold` of an uplink (contract U8).
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
@@ -14,6 +15,7 @@ const UPLINK_HOLD: Duration = Duration::from_secs(30);
 pub(super) fn lost_message(
     timeline: &Timeline<'_>,
     carriers: &Carriers<'_>,
+    message: &Message,
     uplink: Uplink,
     span: Span,
 ) -> Vec<Exemption> {
@@ -51,11 +53,16 @@ pub(super) fn lost_message(
                 .overlaps(Span(run.span.1, run.span.1 + TRANSIT / 10))
             && !timeline.has(run.host, Fault::Frozen, span.0)
     });
-    let was_gated = runs().any(|run| {
-        let replay = Span(
-            run.span.0.max(span.0),
-            (run.connected + 4 * SECOND).min(span.1),
-        );
+    // Only its node had the copies of what a frozen gateway had acknowledged.
+    let was_unconfirmed = timeline.outages.iter().any(|outage| {
+        outage.fault == Fault::Frozen
+            && copies.contains(&outage.host)
+            && outage.span.contains(span.0)
+            && carriers.crashed(&[outage.host], Span(span.0, outage.span.1.min(span.1)))
+    });
+    let was_gated = timeline.runs.iter().any(|(id, run)| {
+        let opened = gate_opening(timeline, message.session, *id);
+        let replay = Span(run.span.0.max(span.0), opened.min(span.1));
         let is_lost = |node| {
             timeline.crashed(replay, |host| host == Host::Node(node))
                 || carriers.were_silent(&[run.host], replay)
@@ -103,6 +110,10 @@ pub(super) fn lost_message(
             "D1, B6: a hung gateway that ignores pings acknowledged it",
         ),
         (
+            was_unconfirmed,
+            "D1: a hung gateway acknowledged it, and then its node crashed",
+        ),
+        (
             was_gated,
             "J2: it waited for a join on a node that was lost",
         ),
@@ -115,6 +126,24 @@ pub(super) fn lost_message(
             "U7, V5: its bounce was written to a dead uplink",
         ),
     ]
+}
+
+/// Until when the stanzas of `session` can wait for its join at the gateway `id`.
+fn gate_opening(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duration {
+    let run = &timeline.runs[&id];
+    let usual = run.connected + 4 * SECOND;
+    if !timeline
+        .poisonings()
+        .any(|crashed| crashed.span.1 <= run.connected)
+    {
+        return usual;
+    }
+    // A suspect waits for its turn, and then for its probation (contract J7).
+    let admitted = timeline
+        .entries
+        .iter()
+        .find(|(_, event)| *event == Event::Admitted(session, id));
+    usual.max(admitted.map_or(run.span.1, |(at, _)| *at + PROBATION))
 }
 
 pub(super) fn lost_reply(

@@ -236,3 +236,58 @@ fn the_return_of_the_server_excuses_status_only_briefly() {
     );
     assert_finds(&with_outage_until(80), "status is ok");
 }
+
+/// A run on the second copy that crashes on its input in this second.
+fn poisoning(second: u32) -> [(u32, Event); 2] {
+    let run = RunId(100 + second);
+    [
+        (second, Event::Started { run, copy: 1 }),
+        (second, Event::Ended(run, Exit::Poisoned)),
+    ]
+}
+
+#[test]
+fn the_crash_of_a_gateways_node_excuses_only_what_waited_there() {
+    let with = |cause: &[(u32, Event)]| {
+        let crash = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (55, Event::Fault(Host::Node(1), Fault::Killed)),
+            (58, Event::Admitted(USER, RUN)),
+        ];
+        let is_missing = |second, event: &Event| match event {
+            Event::Admitted(USER, _) | Event::Arrived(_, GATEWAY)
+                if second == 18 || second == 50 =>
+            {
+                true
+            }
+            _ => (51..60).contains(&second),
+        };
+        report(is_missing, &[&crash, cause].concat())
+    };
+    let freeze = |second| [(second, Event::Fault(Host::Copy(0), Fault::Frozen))];
+    assert!(with(&freeze(49)).contains("then its node crashed"));
+    assert!(with(&poisoning(1)).contains("by J2"));
+    assert_finds(&with(&freeze(53)), "lost");
+    assert_finds(&with(&[]), "lost");
+}
+
+#[test]
+fn only_a_gateway_that_outlives_a_join_restarts_its_count_of_crashes() {
+    let mut added = [40, 42, 50, 52].map(poisoning).concat();
+    added.push((42, Event::Crashing(RunId(142))));
+    assert_finds(&report(|_, _| false, &added), "one input");
+    added.push((44, Event::Crashing(RUN)));
+    assert!(!report(|_, _| false, &added).contains("violation: one input"));
+}
+
+#[test]
+fn a_handover_from_a_faulty_node_excuses_only_the_crashes_during_it() {
+    let with_handover = |second| {
+        let mut added = [40, 42, 50, 60].map(poisoning).concat();
+        added.push((20, Event::Fault(Host::Node(0), Fault::StalledDisk)));
+        added.push((second, Event::UplinkClosed(UPLINK)));
+        report(|_, _| false, &added)
+    };
+    assert!(!with_handover(48).contains("violation: one input"));
+    assert_finds(&with_handover(44), "one input");
+}

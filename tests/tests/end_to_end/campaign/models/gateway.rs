@@ -128,6 +128,7 @@ impl Run {
                 if behaviour == Behaviour::CrashesAfterJoin {
                     self.write_presence(to, stanza.attribute("from"), "");
                     self.flush(writer).await?;
+                    self.record.add(Event::Crashing(self.id));
                     sleep(SECOND / 10).await;
                 }
                 return Ok(Some(Exit::Poisoned));
