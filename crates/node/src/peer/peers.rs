@@ -199,6 +199,16 @@ impl Peers {
             .max_encoding_message_size(usize::MAX)
     }
 
+    /// Closes the links that are down with batches, so that those bounce while their senders are still
+    /// connected to this stopping node.
+    pub(crate) fn close_lost_links(&self) {
+        for link in self.busy_links() {
+            if link.is_down() && link.is_stuck() {
+                link.close();
+            }
+        }
+    }
+
     /// Closes the links whose peers have not taken everything by `deadline`, or have been lost with
     /// batches, so that the bounces can leave on the others. True if there were any.
     pub(crate) async fn close_stuck_links(&self, deadline: Instant) -> bool {

@@ -429,6 +429,7 @@ impl RunningNode {
             self.registry.transfer_leadership().await;
         }
         self.switch.stop();
+        self.peers.close_lost_links();
         let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
         let closed = timeout(COMPONENT_DRAIN, closed);
         let written = async { self.federation.drain(Instant::now() + LINK_DRAIN).await };
