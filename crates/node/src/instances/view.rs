@@ -1,6 +1,7 @@
 //! The instances of the cluster, as this node sees them.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use switchyard_listener::Domain;
 use switchyard_registry::internal::{TableFeed, TableUpdate};
@@ -15,6 +16,8 @@ pub(crate) struct ClusterView {
     pub(crate) hosts: Arc<[Domain]>,
     pub(crate) locals: LocalComponents,
     pub(crate) topology: Arc<dyn Topology>,
+    /// The node is stopping or drained, so its instances move and senders no longer wait for room.
+    pub(crate) is_stopping: AtomicBool,
 }
 
 /// Routes stay valid while this value is unchanged.
@@ -36,6 +39,7 @@ impl ClusterView {
             locals: LocalComponents::new(Arc::clone(&hosts), first),
             hosts,
             topology,
+            is_stopping: AtomicBool::new(false),
         })
     }
 

@@ -60,6 +60,14 @@ impl Rooms {
             (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off());
             state.joins.keys().copied().collect()
         };
+        while state
+            .moved
+            .pop_front_if(|(until, _)| *until <= now)
+            .is_some()
+        {}
+        if !is_unchanged {
+            self.repeat_leaves(domain, view, now);
+        }
         ids.sort_unstable();
         for id in ids {
             if let Some(join) = self.record.get(id).cloned() {

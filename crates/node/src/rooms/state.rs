@@ -87,6 +87,9 @@ pub(super) struct DomainState {
     /// The last streams that have ended.
     pub(super) lost_streams: Vec<(InstanceStreamId, LostSuspects)>,
     pub(super) verdict: Option<Verdict>,
+    /// The joins that have just moved away from a listed resumable stream, as they were there. Each
+    /// is kept until its time.
+    pub(super) moved: VecDeque<(Instant, Join)>,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -164,7 +167,9 @@ impl Rooms {
         let domains = self.domains.iter();
         domains.map(|(domain, state)| {
             let first = state.due.first().map(|(at, _)| *at);
-            (domain, first.into_iter().chain(state.impaired_until).min())
+            let expiry = state.moved.back().map(|(until, _)| *until);
+            let times = [first, state.impaired_until, expiry];
+            (domain, times.into_iter().flatten().min())
         })
     }
 
@@ -312,6 +317,7 @@ impl Rooms {
                 self.replays.end(&earlier);
                 self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
+                self.note_move(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,

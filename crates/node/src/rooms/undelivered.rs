@@ -2,8 +2,10 @@
 //! bounced or dropped (contract J1, J3).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
 use tokio::time::Instant;
 
@@ -15,6 +17,8 @@ use crate::instances::InstanceStreamId;
 
 /// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
 pub(super) const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
+/// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
+const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
 
 /// What a run of uncertain stanzas leaves to do.
 ///
@@ -64,6 +68,44 @@ impl Rooms {
         };
         if is_due {
             self.merge(JoinChange::End(leave.id, NO_STREAM), now);
+        }
+    }
+
+    /// `join` has moved away from its stream. Every node notes that, as the stream can resume on any.
+    pub(super) fn note_move(&mut self, join: &Join, now: Instant) {
+        if let Some(state) = self.domains.get_mut(&join.occupant.domain)
+            && let Some(old) = state
+                .members
+                .iter()
+                .find(|member| member.is_at(&join.location))
+            && !old.is_plain()
+        {
+            let mut join = join.clone();
+            join.location.connection = old.connection;
+            state.moved.push_back((now + RESUMPTION_WINDOW, join));
+        }
+    }
+
+    /// Repeats the `unavailable` of those joins for the streams that have since resumed here. Nothing
+    /// reports its loss with their last connection.
+    pub(super) fn repeat_leaves(&mut self, domain: &Domain, view: &DomainView<'_>, now: Instant) {
+        let Some(state) = self.domains.get_mut(domain) else {
+            return;
+        };
+        let has_resumed = |(_, join): &(Instant, Join)| {
+            view.current_instance(&join.location).is_some_and(|old| {
+                old.is_local && old.is_connected && old.connection != join.location.connection
+            })
+        };
+        let resumed;
+        (resumed, state.moved) = std::mem::take(&mut state.moved)
+            .into_iter()
+            .partition(has_resumed);
+        for (_, join) in resumed {
+            let current = self.record.find(&join.occupant);
+            if current.is_none_or(|current| current.location.stream != join.location.stream) {
+                self.inject_leave(&join, now);
+            }
         }
     }
 

@@ -65,9 +65,13 @@ impl RoomInstance {
     /// Whether its node has ended its stream or is out of reach. The table awaits a plain connection
     /// for no other reason (contract C1), whereas a resumable one may have died.
     pub(super) fn has_lost_its_node(&self) -> bool {
+        self.is_plain() && !self.is_connected && !self.is_local
+    }
+
+    /// Whether its stream ends with its connection.
+    pub(super) fn is_plain(&self) -> bool {
         let (node, registration) = self.connection;
-        let is_plain = self.stream == InstanceStreamId(node.0, registration.0);
-        is_plain && !self.is_connected && !self.is_local
+        self.stream == InstanceStreamId(node.0, registration.0)
     }
 
     /// Below cluster version 4, other nodes know a resumable stream only by its connection.

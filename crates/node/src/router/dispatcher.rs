@@ -42,8 +42,6 @@ pub(crate) struct Dispatcher {
     pub(crate) egress: Egress,
     pub(crate) pending: PendingQueues,
     pub(crate) meters: Arc<Meters>,
-    /// The node is stopping, so senders no longer wait for room.
-    pub(super) is_stopping: AtomicBool,
     /// The node is about to exit, so queued stanzas are bounced.
     pub(super) is_closing: AtomicBool,
     /// The tasks that bounce what links have returned.
@@ -84,7 +82,6 @@ impl Dispatcher {
             egress: Egress::new(Arc::clone(meters.tracer())),
             pending,
             meters,
-            is_stopping: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             bouncing: TaskTracker::new(),
 

@@ -159,7 +159,10 @@ impl Switch {
     /// Prepares for a stop or drain: senders no longer wait for slow destinations. On the last
     /// node, stanzas for absent components bounce too.
     pub(crate) fn stop(&self) {
-        self.dispatcher.is_stopping.store(true, Ordering::Relaxed);
+        self.dispatcher
+            .cluster
+            .is_stopping
+            .store(true, Ordering::Relaxed);
         if self.topology.is_last_node() {
             self.close_queues();
         }
@@ -168,7 +171,10 @@ impl Switch {
     /// Reverses [`Self::stop`].
     pub(crate) fn resume(&self) {
         self.dispatcher.is_closing.store(false, Ordering::Relaxed);
-        self.dispatcher.is_stopping.store(false, Ordering::Relaxed);
+        self.dispatcher
+            .cluster
+            .is_stopping
+            .store(false, Ordering::Relaxed);
     }
 
     /// See [`Topology::is_last_node`].

@@ -219,7 +219,7 @@ impl SuspectQueue {
             since < verdict.at + SHORT_RUN && self.newest <= Some(verdict.newest)
         });
         let total = match self.unread() {
-            None if has_verdict => TOTAL_PAUSE_AFTER_VERDICT,
+            None if has_verdict => TOTAL_PAUSE_AFTER_VERDICT.min(JITTER * self.total),
             _ if self.sent <= 2 => return Some(since + MAX_SPACING),
             None => TOTAL_PAUSE,
             Some(_) => TOTAL_WAIT,

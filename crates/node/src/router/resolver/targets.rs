@@ -1,5 +1,6 @@
 //! Builds the targets of a component's domain from the table and this node's connections.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
@@ -73,8 +74,20 @@ pub(super) fn build(
         .iter()
         .filter(|it| it.node != own && !ended.contains(&(it.incarnation, it.id)))
         .map(|row| (row, record_of((row.node, row.id)), false));
-    let awaited = listing.seats.iter().filter(|it| it.is_awaited);
-    let awaited = awaited.map(
+    // A node whose log has failed cannot record that it has asked an instance to move.
+    let is_moving = |listed: &RegisteredInstance| {
+        let row = &listed.registration;
+        domains.cluster.is_stopping.load(Ordering::Relaxed)
+            && row.node == own
+            && listed.seat.token.is_some()
+            && matches!(row.placement.policy, Policy::Sender | Policy::Recipient)
+            && all.iter().all(|local| local.connection.1 != row.id)
+    };
+    let awaited = listing
+        .seats
+        .iter()
+        .filter(|it| it.is_awaited || is_moving(it));
+    let awaited = Vec::from_iter(awaited).into_iter().map(
         |RegisteredInstance {
              registration,
              seat: record,

@@ -41,6 +41,7 @@ impl SessionContext {
 
     pub(super) fn is_stopping(&self) -> bool {
         self.dispatcher
+            .cluster
             .is_stopping
             .load(std::sync::atomic::Ordering::Relaxed)
     }
