@@ -74,6 +74,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                             }),
                         "U7: no probe had confirmed it",
                     ),
+                    (
+                        met_last_bounces(timeline, journey),
+                        "U13: it was unacknowledged when its uplink closed without a successor",
+                    ),
                 ],
                 ledger::Anomaly::BouncedAgain(bounces) => vec![(
                     bounces.len() == 2 && node_failed(),
@@ -158,6 +162,19 @@ fn has_closed_unnoticed(timeline: &Timeline<'_>, uplink: Uplink, open: Span, spa
                 && (outage.separates(Host::Node(uplink.node), Host::Server)
                     || (outage.host, outage.fault) == (Host::Server, Fault::Frozen))
         })
+}
+
+/// Whether a user's message both arrived and bounced in the last moment before a gap of its uplink.
+fn met_last_bounces(timeline: &Timeline<'_>, journey: &Journey) -> bool {
+    timeline.uplinks.iter().any(|(uplink, open)| {
+        let closing = Span(open.1.saturating_sub(ACKNOWLEDGEMENT), open.1 + TRANSIT);
+        journey.sent.origin == Place::Server(Some(*uplink))
+            && outcomes(journey).all(|at| closing.contains(at))
+            && !timeline
+                .uplinks
+                .iter()
+                .any(|(_, next)| next.contains(closing.1))
+    })
 }
 
 fn has_stream_end(timeline: &Timeline<'_>, span: Span) -> bool {

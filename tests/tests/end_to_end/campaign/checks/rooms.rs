@@ -172,7 +172,7 @@ fn disagreement(
         })
 }
 
-fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
+pub(super) fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
     let saving = Span(changed.saturating_sub(TRANSIT), changed + 2 * SECOND);
     timeline.crashed(Span(saving.0, changed + TRANSIT), Host::is_node)
         || timeline.crashed(saving, Host::is_node)

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::delivery::PING_TIMEOUT;
 use super::report::{Anomaly, Report};
+use super::rooms::is_unsaved;
 use super::timeline::{STEP, Span, Timeline};
 use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Session};
@@ -40,6 +41,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 (
                     waited_for_client(timeline, session, chance),
                     "U7, B4: the client repeated its join on a dead uplink, and then waited",
+                ),
+                (
+                    has_lost_only_its_join(timeline, session, chance),
+                    "J4: a node crashed before it had passed on the join",
                 ),
                 (
                     waited_for_longer_hold(timeline, chance),
@@ -94,6 +99,19 @@ fn waited_for_client(timeline: &Timeline<'_>, session: Session, span: Span) -> b
                 .any(|(uplink, _)| timeline.was_dead(*uplink, *at))
     });
     span.length() <= SERVICE_LIMIT + JOIN_TIMEOUT * lost.count() as u32
+}
+
+/// Whether the gateway got the user's room messages in time, but a crash had cost the join.
+fn has_lost_only_its_join(timeline: &Timeline<'_>, session: Session, span: Span) -> bool {
+    let joined = timeline
+        .entries
+        .iter()
+        .rfind(|(at, event)| *at <= span.1 && *event == Event::Believes(session, Belief::Joining));
+    joined.is_some_and(|(at, _)| is_unsaved(timeline, *at))
+        && timeline.entries.iter().any(|(at, event)| {
+            Span(span.0, span.0 + SERVICE_LIMIT).contains(*at)
+                && matches!(event, Event::Discarded(message, _) if message.session == session)
+        })
 }
 
 /// The longest part of `span` throughout which service was possible.

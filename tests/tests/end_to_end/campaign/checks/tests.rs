@@ -291,3 +291,58 @@ fn a_handover_from_a_faulty_node_excuses_only_the_crashes_during_it() {
     assert!(!with_handover(48).contains("violation: one input"));
     assert_finds(&with_handover(44), "one input");
 }
+
+#[test]
+fn only_an_uplink_without_a_successor_may_bounce_what_has_just_arrived() {
+    let closing = |sent| {
+        vec![
+            (50, Event::Bounced(message(sent), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+        ]
+    };
+    let successor = vec![(50, Event::UplinkOpened(Uplink { node: 1, port: 2 }))];
+    assert!(report(|_, _| false, &closing(50)).contains("by U13"));
+    for added in [closing(49), [closing(50), successor].concat()] {
+        assert_finds(&report(|_, _| false, &added), "arrived and bounced");
+    }
+}
+
+#[test]
+fn a_crash_excuses_only_the_wait_for_a_join_of_its_last_moment() {
+    let with_crash = |second| {
+        let added = [
+            (17, Event::Believes(USER, Belief::Joining)),
+            (second, Event::Fault(Host::Node(1), Fault::Killed)),
+            (62, Event::Discarded(message(62), RUN)),
+        ];
+        report(
+            |second, event| second > 60 && matches!(event, Event::Arrived(_, SERVER)),
+            &added,
+        )
+    };
+    assert!(!with_crash(17).contains("violation: not served"));
+    assert_finds(&with_crash(20), "not served");
+}
+
+#[test]
+fn a_node_may_give_up_a_silent_uplink_only_if_it_failed_during_the_silence() {
+    let with_freeze = |second| {
+        let mut added = Vec::from_iter((0..3).map(|node| {
+            (
+                40,
+                Event::Fault(Host::Node(node), Fault::CutFrom(Host::Server)),
+            )
+        }));
+        added.extend([
+            (second, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (second + 10, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (80, Event::UplinkClosed(UPLINK)),
+        ]);
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(!with_freeze(35).contains("violation: lost"));
+    assert_finds(&with_freeze(25), "lost");
+}

@@ -356,7 +356,12 @@ impl<'a> Timeline<'a> {
         // A frozen server does not notice a restart either.
         let was_silent = was_silent || self.crashed(Span(open.0, time), |host| host == node);
         // A healthy node must keep its connection while no node reaches the server (contract U7).
-        let silence = Span(time.min(open.1.saturating_sub(FAILOVER)), open.1);
+        // A partition hides from the server that the node has closed it since.
+        let cuts = self.outages.iter().filter(|outage| {
+            outage.effect().contains(time) && outage.separates(node, Host::Server)
+        });
+        let start = cuts.fold(time, |start, cut| start.min(cut.span.0));
+        let silence = Span(start.min(open.1.saturating_sub(FAILOVER)), open.1);
         let may_end = silence.steps().any(|time| {
             !self.is_in_quorum(uplink.node, time)
                 || !self.can_talk(node, Host::Server, time)
