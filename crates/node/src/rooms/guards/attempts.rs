@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::logins::Logins;
 use super::pacing::AttemptPacer;
+pub(crate) use super::pacing::TICK;
 use super::room_check::RoomCheck;
 use super::suspects::SuspectQueue;
 use crate::instances::InstanceStreamId;
@@ -19,7 +20,6 @@ use crate::rooms::join::{Exposure, Join, JoinId, JoinPhase};
 use crate::rooms::presence::{Protection, RoomNotice};
 use crate::rooms::view::RoomInstance;
 
-pub(crate) const TICK: Duration = Duration::from_secs(1);
 /// How long a connected component has to respond.
 pub(crate) const RESPONSE_WAIT: Duration = Duration::from_secs(16);
 /// It gets this much more for each join beyond [`SMALL_BATCH`], because some libraries respond only

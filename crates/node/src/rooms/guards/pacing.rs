@@ -3,10 +3,12 @@
 //! The attempts of a takeover are due together. As a burst, they would earn a frozen instance
 //! minutes of extra time (contract B6). So a few go first, and the rest follow once it has written.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
-use super::attempts::TICK;
-
+/// The time between two checks of a replay.
+pub(crate) const TICK: Duration = Duration::from_secs(1);
 /// The attempts per tick that a silent instance gets.
 const PROBES: u32 = 2;
 
