@@ -5,8 +5,9 @@ pub use crate::component::{
     CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
 };
 pub use crate::connector::{
-    COMMAND_NOT_RUNNING, CheckResults, CommandStage, CommandStatus, ConnectorState,
-    ConnectorStatus, ConnectorStep, SteppedConnector, boot_time, is_command_failure,
+    COMMAND_NOT_RUNNING, COMPONENT_DROPPED, CheckResults, CommandStage, CommandStatus,
+    ConnectorState, ConnectorStatus, ConnectorStep, SteppedConnector, boot_time,
+    is_command_failure,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};

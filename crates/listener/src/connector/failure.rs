@@ -9,6 +9,10 @@ use crate::guard::Printable;
 use crate::xmpp::Tree;
 use crate::xmpp::xml::escape;
 
+/// The cause that a connector gives its node if the component may have crashed.
+pub const COMPONENT_DROPPED: &str =
+    "it dropped its connection to the connector without closing the stream, as when it is killed";
+
 const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-streams";
 
 /// The condition is text, because a newer node may send one that this version does not know.

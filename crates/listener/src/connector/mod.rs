@@ -26,6 +26,7 @@ mod supervisor;
 mod suspend;
 
 pub use dial::NodeAddress;
+pub use failure::COMPONENT_DROPPED;
 pub use fuzzing::ConnectorDriver;
 pub use secrets::SecretSource;
 pub use server::{Connector, ConnectorConfig};

@@ -12,6 +12,7 @@ use super::{
     LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase,
 };
 use crate::component::PingReply;
+use crate::connector::failure::COMPONENT_DROPPED;
 use crate::connector::failure::StreamFailure;
 use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::xml::{Outcome, XmlError};
@@ -189,7 +190,7 @@ impl ConnectorSession {
             return self.detach(None, now);
         }
         if self.input_mode == InputMode::Forward {
-            self.explain("it dropped its connection to the connector without closing the stream, as when it is killed");
+            self.explain(COMPONENT_DROPPED);
         }
         self.close_input(now);
         self.component_hung_up(now);

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use switchyard_listener::internal::{ConnectorReport, PingStanding, is_command_failure};
+use switchyard_listener::internal::{
+    COMPONENT_DROPPED, ConnectorReport, PingStanding, is_command_failure,
+};
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConnectionId, Permit, RegisterError,
     RegisterRequest, Registrar, Resumption, Supervision, Suspension,
@@ -28,7 +30,9 @@ pub(crate) enum Failure {
 
 impl Failure {
     fn of(instance: &LocalInstance, suspension: Option<Suspension>) -> Option<Self> {
-        if let Some(cause) = instance.outbox.explanation() {
+        if let Some(cause) = instance.outbox.explanation()
+            && cause != COMPONENT_DROPPED
+        {
             return is_command_failure(&cause).then_some(Self::Reported);
         }
         let has_left = suspension.is_none()
