@@ -1,5 +1,7 @@
 //! An uplink moves to another node (contract U1, U6).
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::{
@@ -238,6 +240,51 @@ fn contract_u5_queries_wait_until_another_domains_old_connection_has_closed() ->
         ensure!(host.connections(GATEWAY) == 1);
         Ok(())
     })
+}
+
+#[test]
+fn contract_u5_a_query_on_another_domains_connection_is_repeated_by_the_domains_own() -> Result<()>
+{
+    simulate!();
+    const SIBLING: &str = "sibling.host.test";
+    for sibling_node in [0, 1] {
+        let host = Host::start_with("", SecondConnection::Share)?;
+        let mut cluster = Cluster::prepare(3)?;
+        cluster[0].configure(|config| config.more = host.uplink(GATEWAY))?;
+        cluster[sibling_node].configure(|config| config.more += &host.uplink(SIBLING))?;
+        cluster.start_all()?;
+        cluster.run(|cluster| {
+            host.wait_for(GATEWAY, 2)?;
+            host.wait_for(SIBLING, 2)?;
+            let mut gateway = cluster[1].connect(GATEWAY)?;
+            round_trip(&host, &mut gateway)?;
+            host.send(SIBLING, GRANT)?;
+            host.send(SIBLING, QUERY)?;
+            expect_id(&mut gateway, "grant")?;
+            respond(&mut gateway, "old")?;
+            host.receive()?;
+            gateway.close()?;
+
+            let mut gateway = cluster[1].connect(GATEWAY)?;
+            expect_id(&mut gateway, "grant")?;
+            host.wait_for(GATEWAY, 3)?;
+            host.send(SIBLING, QUERY)?;
+            respond(&mut gateway, "new")?;
+            host.receive()?;
+            ensure!(host.receive_within(Duration::from_secs(10)).is_none());
+            let logs = cluster[0].log() + &cluster[1].log();
+            let closed: Vec<_> = logs
+                .lines()
+                .filter(|it| it.contains("Uplink has been closed"))
+                .collect();
+            ensure!(
+                matches!(closed[..], [line] if line.contains(GATEWAY)),
+                "{closed:?}"
+            );
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -40,9 +40,19 @@ pub(crate) struct Announcements {
     pub(crate) domain: Domain,
     /// Notified when there is something new to send.
     pub(crate) changed: Notify,
-    /// Cancelled to request a new connection. Present only if the server repeats its queries then.
-    reconnect: Option<CancellationToken>,
+    repetition: Repetition,
     state: Mutex<State>,
+}
+
+/// How the server is made to repeat its queries.
+pub(crate) enum Repetition {
+    /// It asks once, and waits for ever.
+    Never,
+    /// The token is cancelled to replace this connection.
+    Reconnect(CancellationToken),
+    /// This connection belongs to another domain, so the responses do not pass through it. A query
+    /// serves one instance, and the next one needs [`Announcements::take_request`].
+    Request,
 }
 
 #[derive(Default)]
@@ -56,6 +66,7 @@ struct State {
     unsent: HashMap<StreamKey, VecDeque<Bytes>>,
     /// The instances that have been given the stored presence.
     primed: HashSet<StreamKey>,
+    needs_queries: bool,
     is_closed: bool,
 }
 
@@ -65,6 +76,8 @@ struct Entry {
     received_at: Instant,
     /// The instance that the query was sent to, and when.
     sent_to: Option<(StreamKey, Instant)>,
+    /// Some instance has got the query.
+    was_sent: bool,
     /// A hash of the first response to the query.
     response: Option<u64>,
 }
@@ -73,14 +86,22 @@ impl Entry {
     fn is_query(&self) -> bool {
         self.announcement.is_query()
     }
+
+    fn awaits_instance(&self) -> bool {
+        self.is_query() && self.sent_to.is_none()
+    }
+
+    fn has_expired(&self) -> bool {
+        self.received_at.elapsed() > QUERY_TIMEOUT
+    }
 }
 
 impl Announcements {
-    pub(crate) fn new(domain: Domain, reconnect: Option<CancellationToken>) -> Self {
+    pub(crate) fn new(domain: Domain, repetition: Repetition) -> Self {
         Self {
             domain,
             changed: Notify::new(),
-            reconnect,
+            repetition,
             state: Mutex::default(),
         }
     }
@@ -113,6 +134,7 @@ impl Announcements {
                 stanza,
                 received_at: Instant::now(),
                 sent_to: None,
+                was_sent: false,
                 response: None,
             },
         );
@@ -139,7 +161,7 @@ impl Announcements {
         let granted = AnnouncementKind::Grant {
             includes_presence: true,
         };
-        self.reconnect.is_none()
+        matches!(self.repetition, Repetition::Never)
             && self
                 .state
                 .lock()
@@ -183,6 +205,7 @@ impl Announcements {
             unsent,
             presence,
             primed,
+            needs_queries,
             ..
         } = &mut *self.state.lock();
         let stanzas = unsent.entry(instance).or_insert_with(|| {
@@ -207,22 +230,31 @@ impl Announcements {
             stanzas.pop_front();
         }
         stanzas.shrink_to_fit();
-        for query in entries
-            .iter_mut()
-            .filter(|it| it.is_query() && it.sent_to.is_none())
-        {
-            match (&self.reconnect, query.response) {
-                (None, Some(_)) => {}
-                (Some(reconnect), None) if query.received_at.elapsed() > QUERY_TIMEOUT => {
+        let is_outdated = |it: &Entry| it.awaits_instance() && (it.was_sent || it.has_expired());
+        if matches!(self.repetition, Repetition::Request) && entries.iter().any(is_outdated) {
+            entries.retain(|it| !it.is_query());
+            *needs_queries = true;
+            self.changed.notify_one();
+        }
+        for query in entries.iter_mut().filter(|it| it.awaits_instance()) {
+            match (&self.repetition, query.response) {
+                (Repetition::Never, Some(_)) => {}
+                (Repetition::Reconnect(reconnect), None) if query.has_expired() => {
                     reconnect.cancel()
                 }
                 _ => {
                     send(query.stanza.clone())?;
                     query.sent_to = Some((instance, Instant::now()));
+                    query.was_sent = true;
                 }
             }
         }
         Ok(())
+    }
+
+    /// True once each time that the domain's own connection must be replaced.
+    pub(super) fn take_request(&self) -> bool {
+        std::mem::take(&mut self.state.lock().needs_queries)
     }
 
     /// Forgets the instances that `is_known` rejects. Their queries go to another instance.
@@ -262,7 +294,7 @@ impl Announcements {
             if let Some(query) = state.entries.iter_mut().find(is_its_query) {
                 let response = hash_features(stanza.span.of(stanzas));
                 if *query.response.get_or_insert(response) != response
-                    && let Some(reconnect) = &self.reconnect
+                    && let Repetition::Reconnect(reconnect) = &self.repetition
                 {
                     reconnect.cancel();
                 }
@@ -276,10 +308,9 @@ impl Announcements {
         let mut state = self.state.lock();
         let mut entries = std::mem::take(&mut state.entries);
         entries.retain(|it| {
-            self.reconnect.is_none()
-                && it.is_query()
+            matches!(self.repetition, Repetition::Never)
+                && it.awaits_instance()
                 && it.response.is_none()
-                && it.sent_to.is_none()
         });
         *state = State {
             entries,
@@ -437,7 +468,9 @@ mod tests {
     fn new(reconnect: Option<&CancellationToken>) -> Announcements {
         Announcements::new(
             Domain::prepare("gateway.host.test").unwrap(),
-            reconnect.cloned(),
+            reconnect
+                .cloned()
+                .map_or(Repetition::Never, Repetition::Reconnect),
         )
     }
 

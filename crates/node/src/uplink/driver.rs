@@ -70,6 +70,8 @@ struct DriverResources {
     /// In the order of registration. Dropping a value withdraws the record.
     records: Vec<(UplinkRecord, Box<dyn Send>)>,
     report: Option<oneshot::Receiver<Bytes>>,
+    /// Another domain's connection holds outdated queries for this domain.
+    reconnect: Option<oneshot::Receiver<()>>,
     /// The announcements that the previous connection received for the next one.
     inherited: Bytes,
     dialled: Option<HostStream>,
@@ -142,6 +144,8 @@ impl UplinkDriver {
                 task.probes
                     .set_lenient(shares && !rows.forwards_probes() && rows.siblings() > 0);
             }
+            // Other nodes can see the open row before its registration returns.
+            let is_settled = resources.operation.is_none();
             event = tokio::select! {
                 biased;
                 () = self.stop.cancelled(), if !is_stopping => {
@@ -162,6 +166,7 @@ impl UplinkDriver {
                     OperationResult::Event(event) => event,
                 }),
                 Some(event) = async { resources.task.as_mut()?.events.next().await } => Some(event),
+                Ok(()) = finish(&mut resources.reconnect), if is_settled => Some(UplinkEvent::QueriesExpired),
                 event = finish(&mut resources.check) => Some(event),
                 Some(()) = async { sleep_until(machine.deadline()?).map(Some).await } => None,
                 () = domain.changed() => None,
@@ -347,6 +352,7 @@ impl UplinkDriver {
             let instance = LocalInstance::new(uplink.name.clone(), ConnectionId(0), row.id, outbox);
             let instance = Arc::new(instance);
             cx.cluster.locals.announce(&instance);
+            resources.reconnect = Some(cx.table.expect_reconnect(row.id));
             resources
                 .announced
                 .push(AnnouncedOutbox(cx.clone(), instance));

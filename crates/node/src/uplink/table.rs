@@ -10,8 +10,8 @@ use dashmap::DashSet;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_listener::{Delivery, Domain, LogLimit, ProbeId, Probes};
-use switchyard_registry::Name;
 use switchyard_registry::internal::{RecordKey, UplinkKey, UplinkTopic};
+use switchyard_registry::{Name, RegistrationId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -26,6 +26,9 @@ use crate::timers::UPLINK_HOLD;
 const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
 /// The shortest time between two looks of a queue at a silent connection.
 const MIN_RECHECK: Duration = Duration::from_millis(250);
+
+/// The id of [`Uplink::reconnect_request`] starts with this.
+const RECONNECT_ID: &str = "switchyard-reconnect-";
 
 /// Further names without an uplink share one limit for their warnings.
 const MAX_WARNED_NAMES: usize = 64;
@@ -83,6 +86,8 @@ pub(crate) struct Uplinks {
     /// The handovers in which this node waits for the previous holder, by the name of the
     /// [`UplinkTopic::Successor`] row.
     reports: ShardedMap<Name, oneshot::Sender<Bytes>>,
+    /// Asks for the replacement of this node's connections, by their open rows.
+    reconnects: ShardedMap<RegistrationId, oneshot::Sender<()>>,
     /// The probes of this node's connections, by [`ProbeId::connection`].
     probes: ShardedMap<u64, Weak<Probes>>,
     /// The servers that have sent one domain's stanzas on another's connection.
@@ -134,6 +139,13 @@ impl Uplink {
     /// The name of the uplink's row about `topic`.
     pub(crate) fn row_name(&self, topic: UplinkTopic) -> Name {
         topic.name_for(&self.name)
+    }
+
+    /// What another node sends to the holder, to make it replace the connection of `row`.
+    pub(super) fn reconnect_request(&self, RegistrationId(row): RegistrationId) -> Bytes {
+        let domain = &self.spelling;
+        format!("<message type='headline' id='{RECONNECT_ID}{row}' from='{domain}' to='{domain}'/>")
+            .into()
     }
 
     /// The domain in `name`, if that is the name of an uplink.
@@ -300,11 +312,34 @@ impl Uplinks {
         receiver
     }
 
-    /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses
-    /// it.
+    /// Receives the first request to replace the connection that `row` lists as open.
+    pub(super) fn expect_reconnect(&self, row: RegistrationId) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.reconnects.retain(|_, it| !it.is_closed());
+        self.reconnects.insert(row, sender);
+        receiver
+    }
+
+    pub(super) fn request_reconnect(&self, row: RegistrationId) {
+        if let Some((_, sender)) = self.reconnects.remove(&row) {
+            // The connection may have been replaced already.
+            let _ = sender.send(());
+        }
+    }
+
+    /// Accepts a peer's batch if it is meant for a connection or a handover expects it, and
+    /// otherwise refuses it.
     pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> DeliveryOutcome {
         if RecordKey::decode(&name.domain) == Some(RecordKey::Probes) {
             self.accept_probes(&delivery.bytes);
+            for stanza in stanzas_in(&delivery.bytes) {
+                if let Some(row) = stanza
+                    .id
+                    .and_then(|id| row_to_reconnect(id.of(&delivery.bytes)))
+                {
+                    self.request_reconnect(row);
+                }
+            }
         } else if let Some((_, sender)) = self.reports.remove(name) {
             // The successor may have timed out.
             let _ = sender.send(delivery.bytes);
@@ -347,6 +382,11 @@ impl Uplinks {
             announcements.record_responses(stanzas);
         }
     }
+}
+
+fn row_to_reconnect(id: &[u8]) -> Option<RegistrationId> {
+    let row = std::str::from_utf8(id).ok()?.strip_prefix(RECONNECT_ID)?;
+    row.parse().ok().map(RegistrationId)
 }
 
 /// When a domain's uplinks had a connection, open or silent, as this node saw it. Decides how long

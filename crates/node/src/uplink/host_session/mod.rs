@@ -1,13 +1,13 @@
 //! Routes the stanzas that the server of an uplink sends, and stores its announcements for
 //! instances that connect later (contract U5).
 
+mod announcer;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
@@ -18,13 +18,13 @@ use switchyard_registry::DomainKey;
 use switchyard_registry::internal::{UplinkRecord, UplinkTopic};
 use tokio::time::Instant;
 
-use super::announcements::{Announcement, Announcements};
+use self::announcer::Announcer;
+use super::announcements::{Announcement, Announcements, Repetition};
 use super::context::{UplinkContext, UplinkRouter};
 use super::overlap::{self, ConnectionOverlap, QueryGate};
 use super::rows;
 use super::table::Uplink;
 use crate::stanzas::{canonical_sender, rewrite_addresses};
-use crate::task::spawn;
 use crate::telemetry::meters::BounceReason;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::undeliverable::Undeliverable;
@@ -262,12 +262,21 @@ impl<R: UplinkRouter> HostSession<R> {
 
     fn announcements(&mut self, domain: Domain) -> &Announcements {
         self.announced.entry(domain).or_insert_with_key(|domain| {
-            let reconnect = self
-                .server
-                .grants_per_connection()
-                .then(|| self.overlap.reconnect.clone());
-            let announcements = Arc::new(Announcements::new(domain.clone(), reconnect));
-            start_replay(&self.cx, &self.router, &announcements);
+            let reconnect = &self.overlap.reconnect;
+            let repetition = match self.server.grants_per_connection() {
+                false => Repetition::Never,
+                true if *domain == self.uplink.domain => Repetition::Reconnect(reconnect.clone()),
+                true => Repetition::Request,
+            };
+            let announcements = Arc::new(Announcements::new(domain.clone(), repetition));
+            let announcer = Announcer {
+                cx: self.cx.clone(),
+                router: Arc::clone(&self.router),
+                announcements: Arc::clone(&announcements),
+                server: self.uplink.server.clone(),
+                reconnect: reconnect.clone(),
+            };
+            announcer.start();
             announcements
         })
     }
@@ -456,48 +465,6 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
 impl<R: UplinkRouter> Drop for HostSession<R> {
     fn drop(&mut self) {
         self.replaced();
-    }
-}
-
-/// Publishes `announcements` to the router and replays them until they are finished.
-fn start_replay(
-    cx: &UplinkContext,
-    router: &Arc<impl UplinkRouter>,
-    announcements: &Arc<Announcements>,
-) {
-    cx.table.add_announcements(announcements);
-    cx.cluster.invalidate();
-    spawn(run_replay(
-        cx.clone(),
-        Arc::clone(router),
-        Arc::clone(announcements),
-    ));
-}
-
-async fn run_replay(
-    cx: UplinkContext,
-    router: Arc<impl UplinkRouter>,
-    announcements: Arc<Announcements>,
-) {
-    let domain = &announcements.domain;
-    let mut instances = cx
-        .cluster
-        .locals
-        .by_domain
-        .watch(DomainKey::prepared(domain.clone()));
-    loop {
-        // Looked up for each instance, so that one which the egress has just served is not
-        // forgotten.
-        announcements.retain(|stream| router.streams(domain).iter().any(|it| it.0 == stream));
-        let mut full: FuturesUnordered<_> = router.announce(domain).into_iter().flatten().collect();
-        if announcements.is_finished() {
-            return cx.table.remove_announcements(&announcements);
-        }
-        tokio::select! {
-            () = instances.changed() => {}
-            () = announcements.changed.notified() => {}
-            Some(()) = full.next() => tokio::task::yield_now().await,
-        }
     }
 }
 
