@@ -87,8 +87,10 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         })
     });
     let gap = since(UPLINK_HOLD + FAILOVER);
-    let had_no_uplink = timeline.time_without_quorum(&[Host::Server], gap)
-        >= UPLINK_HOLD - 3 * SECOND
+    let down = gap.steps().filter(|time| {
+        !timeline.quorum_reaches(&[Host::Server], *time) || is_failing_over(timeline, *time)
+    });
+    let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
         && timeline.uplinks.iter().any(|(_, open)| open.1 <= gap.1);
     [
         (
@@ -101,6 +103,19 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         ),
         (had_no_uplink, "U8: the uplink's hold ended"),
     ]
+}
+
+/// Whether the uplink's holder has just failed, and the server still has only its connection.
+fn is_failing_over(timeline: &Timeline<'_>, time: Duration) -> bool {
+    let recently = Span::before(time, FAILOVER);
+    timeline.uplinks.iter().any(|(uplink, open)| {
+        open.contains(time)
+            && timeline.any(Span(time, time), |outage| {
+                outage.host == Host::Node(uplink.node)
+                    && (outage.is_crash() || outage.fault == Fault::Frozen)
+                    && recently.contains(outage.span.0)
+            })
+    })
 }
 
 /// The cluster must not keep crashing a gateway with one input.

@@ -53,22 +53,22 @@ pub(super) fn lost_message(
                 .overlaps(Span(run.span.1, run.span.1 + TRANSIT / 10))
             && !timeline.has(run.host, Fault::Frozen, span.0)
     });
+    let lost_node_of = |copy: Host, during: Span| {
+        carriers.nodes(copy, during).into_iter().any(|node| {
+            timeline.crashed(during, |host| host == Host::Node(node))
+                || carriers.were_silent(&[copy], during) && timeline.never_returns(node, during.1)
+        })
+    };
     // Only its node had the copies of what a frozen gateway had acknowledged.
     let was_unconfirmed = timeline.outages.iter().any(|outage| {
         outage.fault == Fault::Frozen
             && copies.contains(&outage.host)
             && outage.span.contains(span.0)
-            && carriers.crashed(&[outage.host], Span(span.0, outage.span.1.min(span.1)))
+            && lost_node_of(outage.host, Span(span.0, outage.span.1.min(span.1)))
     });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);
-        let replay = Span(run.span.0.max(span.0), opened.min(span.1));
-        let is_lost = |node| {
-            timeline.crashed(replay, |host| host == Host::Node(node))
-                || carriers.were_silent(&[run.host], replay)
-                    && timeline.never_returns(node, replay.1)
-        };
-        carriers.nodes(run.host, replay).into_iter().any(is_lost)
+        lost_node_of(run.host, Span(run.span.0.max(span.0), opened.min(span.1)))
     });
     let is_stranded = timeline.uplinks.iter().any(|(other, open)| {
         let crossed_the_close = open.1 <= span.0 + TRANSIT / 10;
@@ -111,7 +111,7 @@ pub(super) fn lost_message(
         ),
         (
             was_unconfirmed,
-            "D1: a hung gateway acknowledged it, and then its node crashed",
+            "D1: a hung gateway acknowledged it, and then its node was lost",
         ),
         (
             was_gated,

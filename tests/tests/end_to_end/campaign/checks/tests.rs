@@ -265,10 +265,41 @@ fn the_crash_of_a_gateways_node_excuses_only_what_waited_there() {
         report(is_missing, &[&crash, cause].concat())
     };
     let freeze = |second| [(second, Event::Fault(Host::Copy(0), Fault::Frozen))];
-    assert!(with(&freeze(49)).contains("then its node crashed"));
+    assert!(with(&freeze(49)).contains("then its node was lost"));
     assert!(with(&poisoning(1)).contains("by J2"));
     assert_finds(&with(&freeze(53)), "lost");
     assert_finds(&with(&[]), "lost");
+}
+
+#[test]
+fn a_frozen_node_excuses_what_a_hung_gateway_has_acknowledged_only_if_it_never_wakes() {
+    let faults = [
+        (2, Event::Attached { copy: 0, node: 1 }),
+        (49, Event::Fault(Host::Copy(0), Fault::Frozen)),
+        (55, Event::Fault(Host::Node(1), Fault::Frozen)),
+        (80, Event::Healed(Host::Node(1), Fault::Frozen)),
+    ];
+    let is_missing = |second, event: &Event| {
+        *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+    };
+    assert!(report(is_missing, &faults[..3]).contains("then its node was lost"));
+    assert_finds(&report(is_missing, &faults), "lost");
+}
+
+#[test]
+fn only_the_failover_of_its_holder_adds_to_an_outage_of_the_uplink() {
+    let with = |node, server_freezes| {
+        let added = [
+            (40, Event::Fault(Host::Node(node), Fault::PoweredOff)),
+            (server_freezes, Event::Fault(Host::Server, Fault::Frozen)),
+            (70, Event::UplinkClosed(UPLINK)),
+            (75, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(0, 50).contains("by U8"));
+    assert_finds(&with(1, 50), "a working gateway");
+    assert_finds(&with(0, 65), "a working gateway");
 }
 
 #[test]
