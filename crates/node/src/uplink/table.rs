@@ -1,5 +1,6 @@
 //! The configured uplinks, and the state that their connections share with the router.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -87,7 +88,7 @@ pub(crate) struct Uplinks {
     /// [`UplinkTopic::Successor`] row.
     reports: ShardedMap<Name, oneshot::Sender<Bytes>>,
     /// Asks for the replacement of this node's connections, by their open rows.
-    reconnects: ShardedMap<RegistrationId, oneshot::Sender<()>>,
+    reconnects: Mutex<BTreeMap<RegistrationId, oneshot::Sender<()>>>,
     /// The probes of this node's connections, by [`ProbeId::connection`].
     probes: ShardedMap<u64, Weak<Probes>>,
     /// The servers that have sent one domain's stanzas on another's connection.
@@ -315,13 +316,14 @@ impl Uplinks {
     /// Receives the first request to replace the connection that `row` lists as open.
     pub(super) fn expect_reconnect(&self, row: RegistrationId) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.reconnects.retain(|_, it| !it.is_closed());
-        self.reconnects.insert(row, sender);
+        let mut reconnects = self.reconnects.lock();
+        reconnects.retain(|_, it| !it.is_closed());
+        reconnects.insert(row, sender);
         receiver
     }
 
     pub(super) fn request_reconnect(&self, row: RegistrationId) {
-        if let Some((_, sender)) = self.reconnects.remove(&row) {
+        if let Some(sender) = self.reconnects.lock().remove(&row) {
             // The connection may have been replaced already.
             let _ = sender.send(());
         }
