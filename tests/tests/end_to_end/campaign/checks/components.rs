@@ -91,7 +91,8 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         !timeline.quorum_reaches(&[Host::Server], *time) || is_failing_over(timeline, *time)
     });
     let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
-        && timeline.uplinks.iter().any(|(_, open)| open.1 <= gap.1);
+        && (timeline.uplinks.iter().any(|(_, open)| open.1 <= gap.1)
+            || gap.steps().any(|time| is_failing_over(timeline, time)));
     [
         (
             lost_node,

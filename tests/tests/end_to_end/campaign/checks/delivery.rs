@@ -138,8 +138,12 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
     let (Some(copy), Some(arrival)) = (copy, journey.arrival) else {
         return false;
     };
+    let pinged = timeline.end_of_backlog(arrival.at + NEXT_PING);
+    let freeze = timeline.outages.iter().find(|outage| {
+        (outage.host, outage.fault) == (copy, Fault::Frozen) && outage.span.contains(pinged)
+    });
     let (handled, bounced) = (
-        timeline.end_of_backlog(arrival.at + NEXT_PING),
+        freeze.map_or(pinged, |outage| outage.span.1),
         journey.bounces[0],
     );
     let unconfirmed = Span(journey.sent.at, bounced.min(handled));

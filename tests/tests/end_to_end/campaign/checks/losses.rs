@@ -185,6 +185,12 @@ pub(super) fn lost_reply(
     let has_expired = under_way.steps().any(|time| {
         !connections().any(|open| open.overlaps(Span::before(time, UPLINK_HOLD - SECOND)))
     });
+    // A gateway that was frozen or busy has not read the end of its stream yet.
+    let has_node_restarted = timeline.outages.iter().any(|outage| {
+        (Some(outage.host), outage.fault) == (run.node.map(Host::Node), Fault::Stopped)
+            && run.connected < outage.span.0
+            && outage.span.1 < span.0
+    });
     vec![
         (
             reply.is_in_room && carriers.failed(&[run.host, Host::Server], under_way),
@@ -199,7 +205,7 @@ pub(super) fn lost_reply(
             "D1: the node of a gateway without a connector failed",
         ),
         (
-            run.span.1 <= span.0 + 2 * SECOND,
+            run.span.1 <= span.0 + 2 * SECOND || has_node_restarted,
             "C7, D1: the gateway wrote it as its stream ended",
         ),
         (

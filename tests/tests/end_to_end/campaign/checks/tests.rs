@@ -292,7 +292,6 @@ fn only_the_failover_of_its_holder_adds_to_an_outage_of_the_uplink() {
         let added = [
             (40, Event::Fault(Host::Node(node), Fault::PoweredOff)),
             (server_freezes, Event::Fault(Host::Server, Fault::Frozen)),
-            (70, Event::UplinkClosed(UPLINK)),
             (75, Event::Ended(RUN, Exit::Terminated)),
         ];
         report(|_, _| false, &added)
@@ -300,6 +299,42 @@ fn only_the_failover_of_its_holder_adds_to_an_outage_of_the_uplink() {
     assert!(with(0, 50).contains("by U8"));
     assert_finds(&with(1, 50), "a working gateway");
     assert_finds(&with(0, 65), "a working gateway");
+}
+
+#[test]
+fn a_freeze_of_the_gateway_delays_the_confirmation_only_of_what_has_just_arrived() {
+    let with_freeze = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (second, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Fault(Host::Node(1), Fault::Frozen)),
+            (59, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (70, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_freeze(50).contains("by B3, B6"));
+    assert_finds(&with_freeze(56), "arrived and bounced");
+}
+
+#[test]
+fn the_restart_of_a_node_excuses_only_the_replies_written_to_its_closed_connections() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with_restart = |node, second| {
+        let added = [
+            (4, Event::Connected { run: RUN, node }),
+            (second, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (second + 5, Event::Healed(Host::Node(1), Fault::Stopped)),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with_restart(Some(1), 40).contains("as its stream ended"));
+    for (node, second) in [(Some(1), 52), (Some(2), 40), (None, 40)] {
+        assert_finds(&with_restart(node, second), "lost");
+    }
 }
 
 #[test]
