@@ -123,6 +123,12 @@ impl JoinRecord {
         joins.filter(move |join| (&join.occupant.room, join.occupant.bare_user()) == key)
     }
 
+    /// The streams that have yet to respond to a join.
+    pub(super) fn owing_streams(&self) -> BTreeSet<InstanceStreamId> {
+        let joins = self.unanswered.iter().filter_map(|(_, id)| self.get(*id));
+        joins.map(|join| join.location.stream).collect()
+    }
+
     pub(super) fn protection(&self, room: &str) -> Protection {
         self.protections.get(room).copied().unwrap_or_default()
     }

@@ -164,6 +164,13 @@ impl Rejoin {
         self.state.lock().rooms.overdue_replays(age, Instant::now())
     }
 
+    /// Tells whether an instance of this node has yet to respond to a join.
+    pub(crate) fn owes_join_response(&self) -> impl Fn(&LocalInstance) -> bool {
+        let own = self.cluster.topology.own_node();
+        let streams = self.state.lock().rooms.record.owing_streams();
+        move |instance| !streams.is_empty() && streams.contains(&instance.stream().id(own))
+    }
+
     /// Counts the `failure` of `instance` against its new joins (contract J7).
     pub(crate) fn count_failure(
         &self,

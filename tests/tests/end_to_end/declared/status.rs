@@ -128,6 +128,32 @@ fn contract_a9_more_instances_than_a_written_copies_are_a_warning() -> Result<()
 }
 
 #[test]
+fn contract_a9_a_copy_that_ignores_a_join_and_has_never_written_is_a_warning() -> Result<()> {
+    simulate!();
+    start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+        let node = &cluster[0];
+        let mut irc = log_in(node.config().spare, IRC, "own")?;
+        let mut users = node.connect("users.test")?;
+        let chat = |users: &mut Component| {
+            (0..20).try_for_each(|_| {
+                thread::sleep(std::time::Duration::from_secs(1));
+                users.send_message(IRC, "hello")
+            })
+        };
+        // A message needs no response.
+        chat(&mut users)?;
+        expect(node, "ok", &[])?;
+        users.send(&format!(
+            "<presence from='amy@users.test/a' to='room@{IRC}/amy'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
+        ))?;
+        chat(&mut users)?;
+        expect(node, "warning", &["does not respond to requests"])?;
+        irc.send_message("amy@users.test/a", "connecting")?;
+        expect(node, "ok", &[])
+    })
+}
+
+#[test]
 fn contract_b6_a9_stuck_copies_stay_until_the_operator_writes_a_timeout() -> Result<()> {
     simulate!();
     start(2, &table(IRC, "\"own\"", ""))?.run(|cluster| {

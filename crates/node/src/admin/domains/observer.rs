@@ -1,5 +1,6 @@
 //! Finds the symptoms that only this node can see.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ struct Memory {
     newest_resumable: u64,
     /// By registration id, each with the time at which its instance was last seen.
     instances: BTreeMap<u64, (InstanceSymptoms, Instant)>,
-    /// The instances that have open requests, and about which pings show nothing.
+    /// The instances that have open requests or joins, and about which pings show nothing.
     quiet: HashMap<RegistrationId, Quiet>,
 }
 
@@ -57,6 +58,9 @@ struct Quiet {
     since: Instant,
     stanzas_in: u64,
     stanzas_out: u64,
+    /// When it last owed the response to a join. Its silence counts for a while after that join
+    /// has timed out, because the user will try again.
+    had_join_at: Option<Instant>,
 }
 
 impl Observer {
@@ -207,12 +211,18 @@ impl Observer {
             .quiet
             .retain(|id, _| self.switch.locals().by_registration(*id).is_some());
         memory.instances.retain(|_, (_, seen)| now - *seen < LINGER);
+        let owes_join = LazyCell::new(|| self.switch.dispatcher.rejoin.owes_join_response());
         for instance in instances {
             let (id, meter) = (instance.registration, instance.outbox.meter());
             if instance.token.is_some() {
                 memory.newest_resumable = memory.newest_resumable.max(id.0);
             }
-            let quiet = Quiet::of(instance, memory.quiet.remove(&id), now);
+            let quiet = match (meter.ping_standing(), memory.quiet.remove(&id)) {
+                (PingStanding::Unknown, earlier) => {
+                    Quiet::of(instance, earlier, (*owes_join)(instance), now)
+                }
+                _ => None,
+            };
             memory.quiet.extend(quiet.map(|quiet| (id, quiet)));
             let is_ignoring = |quiet: Quiet| {
                 now - quiet.since >= MAX_WAIT && meter.stanzas_out() > quiet.stanzas_out
@@ -285,18 +295,22 @@ impl Observer {
 }
 
 impl Quiet {
-    fn of(instance: &LocalInstance, earlier: Option<Self>, now: Instant) -> Option<Self> {
-        let meter = instance.outbox.meter();
-        let is_watched = meter.ping_standing() == PingStanding::Unknown
-            && instance.state.lock().owes_responses(now);
-        is_watched.then(|| {
-            let counts = meter.counts();
-            let lasting = earlier.filter(|quiet| quiet.stanzas_in == counts.stanzas_in);
-            lasting.unwrap_or(Self {
-                since: now,
-                stanzas_in: counts.stanzas_in,
-                stanzas_out: counts.stanzas_out,
-            })
+    fn of(
+        instance: &LocalInstance,
+        earlier: Option<Self>,
+        owes_join: bool,
+        now: Instant,
+    ) -> Option<Self> {
+        let counts = LazyCell::new(|| instance.outbox.meter().counts());
+        let lasting = earlier.filter(|quiet| quiet.stanzas_in == counts.stanzas_in);
+        let had_join_at = owes_join.then_some(now).or_else(|| lasting?.had_join_at);
+        let is_watched = had_join_at.is_some_and(|at| now - at < MAX_WAIT)
+            || instance.state.lock().owes_responses(now);
+        is_watched.then(|| Self {
+            since: lasting.map_or(now, |quiet| quiet.since),
+            stanzas_in: counts.stanzas_in,
+            stanzas_out: lasting.map_or(counts.stanzas_out, |quiet| quiet.stanzas_out),
+            had_join_at,
         })
     }
 }
