@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use super::presence::{Occupant, UserRequest};
 use super::rejoin::{Rejoin, RoomRouter};
-use super::view::DomainView;
 use crate::stanzas::stanzas_in;
 
 const REASON: &str = "the user may have left the room since";
 
 impl Rejoin {
     /// Removes the joins from a queued `delivery` that this node read before it returned from being
-    /// declared dead. Their users may have left since, through another node.
+    /// declared dead, or that it would give to a link without a lease. Their users may have left
+    /// since, through another node.
     pub(crate) fn drop_overtaken_joins(
         &self,
         router: &dyn RoomRouter,
@@ -23,9 +23,10 @@ impl Rejoin {
         delivery: &mut Delivery,
     ) {
         let returned_at = *self.returned_at.lock();
+        let precedes_return = returned_at.is_some_and(|at| delivery.since.elapsed() > at.elapsed());
         // Nothing overtakes a component that is still connected here. A server has no open outbox.
         let has_other_route = |origin: &Origin| origin.sender.outbox.close_reason().is_some();
-        if returned_at.is_none_or(|at| delivery.since.elapsed() <= at.elapsed())
+        if !precedes_return && self.cluster.topology.has_lease()
             || !delivery.origin.as_ref().is_some_and(has_other_route)
             || !self.state.lock().rooms.has_recorded(domain)
         {
@@ -35,6 +36,7 @@ impl Rejoin {
         for stanza in stanzas_in(&delivery.bytes) {
             if let Some((occupant, UserRequest::Join(presence))) =
                 UserRequest::parse(&delivery.bytes, &stanza)
+                && (precedes_return || enters_link(router, &occupant))
             {
                 self.state
                     .lock()
@@ -68,10 +70,7 @@ impl Rejoin {
         else {
             return false;
         };
-        let mut is_late = is_replaced;
-        router.view(&occupant.domain, &mut |view| {
-            is_late |= enters_link(view, &occupant)
-        });
+        let is_late = is_replaced || enters_link(router, &occupant);
         if !is_late || !self.state.lock().rooms.has_recorded(&occupant.domain) {
             return false;
         }
@@ -89,12 +88,16 @@ impl Rejoin {
 }
 
 /// Whether a node without a lease gives the stanzas of `occupant` to a link.
-fn enters_link(view: &DomainView<'_>, occupant: &Occupant) -> bool {
-    match view.policy {
-        Policy::Standby => false,
-        Policy::Local if view.members.iter().any(|member| member.is_local) => false,
-        _ => view
-            .target_instance(occupant)
-            .is_some_and(|member| member.is_connected && !member.is_local),
-    }
+fn enters_link(router: &dyn RoomRouter, occupant: &Occupant) -> bool {
+    let mut enters = false;
+    router.view(&occupant.domain, &mut |view| {
+        enters = match view.policy {
+            Policy::Standby => false,
+            Policy::Local if view.members.iter().any(|member| member.is_local) => false,
+            _ => view
+                .target_instance(occupant)
+                .is_some_and(|member| member.is_connected && !member.is_local),
+        }
+    });
+    enters
 }

@@ -47,10 +47,13 @@ impl Rooms {
         }
     }
 
-    /// Ends a requested join whose presence has bounced.
+    /// Ends a requested join whose presence has bounced. It may also have arrived, so its instance
+    /// gets `unavailable`.
     pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
-        if self.record.find(occupant).map(|it| it.phase) == Some(JoinPhase::Requested) {
-            self.leave(occupant, now);
+        if let Some(join) = self.record.find(occupant)
+            && join.phase == JoinPhase::Requested
+        {
+            self.merge(JoinChange::End(join.id, NO_STREAM), now);
         }
     }
 

@@ -16,7 +16,8 @@ use crate::instances::{Failure, InstanceStreamId};
 use crate::rooms::presence::{RoomReport, is_own_response};
 use crate::rooms::replication::{decode, encode};
 use crate::rooms::{
-    CrashCount, DomainView, JoinLocation, OpenUplink, RoomInstance, RoomNotice, Rooms, UserRequest,
+    CrashCount, DomainView, JoinChange, JoinLocation, OpenUplink, RoomInstance, RoomNotice, Rooms,
+    UserRequest,
 };
 use crate::stanzas::stanzas_in;
 
@@ -609,6 +610,48 @@ fn contract_j2_any_accepted_join_releases_private_messages() {
         it.inbox,
         [private("amy", "one%irc"), private("amy", "two%irc")]
     );
+}
+
+#[test]
+fn contract_j1_a_join_that_bounces_after_its_delivery_is_followed_by_a_leave() {
+    let mut takeover = Takeover::of(&[], "").started();
+    let xml = join("amy", "");
+    takeover.user_sends(&xml);
+    takeover.step();
+    let (amy, _) = UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+    takeover.rooms.join_bounced(&amy, takeover.now);
+    takeover.step();
+    assert_eq!(takeover.rooms.len(), 0);
+    assert!(takeover.inbox.last().unwrap().contains("unavailable"));
+}
+
+#[test]
+fn contract_j1_a_join_from_a_node_with_an_old_table_does_not_undo_a_later_leave() {
+    for (revision, is_replayed) in [(1, false), (2, true)] {
+        let mut takeover = Takeover::of(&["bob"], "").started();
+        takeover.user_sends(&join("amy", ""));
+        let Some((_, JoinChange::Put(mut late, protection))) = takeover.rooms.since(0).last()
+        else {
+            panic!("no join");
+        };
+        takeover.rooms.leave(&late.occupant, takeover.now);
+        late.id.time += 1;
+        late.location = JoinLocation {
+            stream: InstanceStreamId(1, 0),
+            connection: (NodeId(1), RegistrationId(1)),
+            revision,
+            ..late.location
+        };
+        takeover.inbox.clear();
+        takeover
+            .rooms
+            .merge(JoinChange::Put(late, protection), takeover.now);
+        takeover.wait(3);
+        assert_eq!(
+            takeover.inbox.iter().any(|xml| xml.contains("amy")),
+            is_replayed
+        );
+    }
 }
 
 #[test]
