@@ -258,8 +258,7 @@ impl Rooms {
         // A node that was cut off can have a join whose user has since joined again, and left.
         if let JoinChange::Put(join, _) = &change
             && self.record.is_unknown(join.id)
-            && let Some((last, _)) = self.notices.last_join(&join.occupant)
-            && join.id < last
+            && self.precedes_last_join(join)
         {
             change = JoinChange::End(join.id, join.location.stream);
         }
@@ -284,6 +283,25 @@ impl Rooms {
                 }
             }
         }
+    }
+
+    /// Whether its user sent `join` before another that has ended.
+    fn precedes_last_join(&self, join: &Join) -> bool {
+        let Some((id, location)) = self.notices.last_join(&join.occupant) else {
+            return false;
+        };
+        // A node that wakes from a freeze dates its old input with the present time. It still has
+        // its old table, with an instance that has ended since.
+        let has_lost_instance = || {
+            let domain = self.domains.get(&join.occupant.domain);
+            let mut members = domain.into_iter().flat_map(|state| &state.members);
+            !members.any(|member| member.is_at(&join.location))
+        };
+        join.id < id
+            || join.phase == JoinPhase::Requested
+                && join.location.connection.0 != self.own
+                && join.location.revision < location.revision
+                && has_lost_instance()
     }
 
     fn stored(&mut self, id: JoinId, earlier: Option<Join>, now: Instant) {
