@@ -179,6 +179,8 @@ impl Rooms {
                 it.is_lost_in_outage = !is_connected && is_outage;
             }
             it.is_lost_in_outage |= instance.is_some_and(RoomInstance::has_lost_its_node);
+            // The link to its node fails before this node's lease ends.
+            it.is_lost_in_outage |= view.is_impaired && instance.is_some() && !is_connected;
             it.lost_at = since(it.lost_at, !is_connected);
             it.orphaned_since = since(it.orphaned_since, is_overdue);
             it.withheld.take_if(|(at, _)| *at <= now && !is_connected);

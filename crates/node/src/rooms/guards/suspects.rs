@@ -146,6 +146,7 @@ impl LostSuspects {
 #[derive(Clone, Copy)]
 pub(crate) struct Verdict {
     pub(crate) at: Instant,
+    pub(crate) join: JoinId,
     /// The domain's newest join at that time. A later one can be a new cause.
     pub(crate) newest: JoinId,
 }
@@ -180,8 +181,12 @@ impl SuspectQueue {
         self.unanswered.take_if(|last| *last == id);
     }
 
+    fn is_long(&self) -> bool {
+        MAX_SPACING * self.total > TOTAL_PAUSE
+    }
+
     pub(crate) fn first(&self) -> Option<JoinId> {
-        match (1..=LIKELY_CAUSES).contains(&self.sent) && MAX_SPACING * self.total > TOTAL_PAUSE {
+        match (1..=LIKELY_CAUSES).contains(&self.sent) && self.is_long() {
             true => self.waiting.last().copied(),
             false => self.waiting.first().copied(),
         }
@@ -218,8 +223,13 @@ impl SuspectQueue {
         let has_verdict = verdict.is_some_and(|verdict| {
             since < verdict.at + SHORT_RUN && self.newest <= Some(verdict.newest)
         });
+        // An end with another cause can have convicted the first, before the newest had its turn.
+        let is_doubtful =
+            self.sent <= 2 && self.is_long() && self.newest > verdict.map(|it| it.join);
         let total = match self.unread() {
-            None if has_verdict => TOTAL_PAUSE_AFTER_VERDICT.min(JITTER * self.total),
+            None if has_verdict && !is_doubtful => {
+                TOTAL_PAUSE_AFTER_VERDICT.min(JITTER * self.total)
+            }
             _ if self.sent <= 2 => return Some(since + MAX_SPACING),
             None => TOTAL_PAUSE,
             Some(_) => TOTAL_WAIT,

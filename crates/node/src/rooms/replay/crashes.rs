@@ -117,7 +117,11 @@ impl Rooms {
             && let Some(domain) = self.domains.get_mut(&join.occupant.domain)
             && let Some((&newest, _)) = domain.joins.last_key_value()
         {
-            domain.verdict = Some(Verdict { at: now, newest });
+            domain.verdict = Some(Verdict {
+                at: now,
+                join: join.id,
+                newest,
+            });
         }
     }
 
