@@ -230,6 +230,59 @@ fn contract_b6_an_instance_that_works_through_a_burst_stays() {
     }
 }
 
+/// Steady traffic, and `size` more stanzas at the tick `at`.
+fn with_burst(interval: u32, (at, size): (u32, u32)) -> impl FnMut(u32) -> u32 {
+    let mut routine = steady(interval);
+    move |tick| routine(tick) + u32::from(tick == at) * size
+}
+
+#[test]
+fn contract_b6_a_burst_earns_its_time_beside_steady_traffic_and_after_early_replies() {
+    for seed in 0..200 {
+        let mut random = Rng::with_seed(seed);
+        let interval = [NEVER, SECOND, SECOND / 20, SECOND / 40][random.usize(..4)];
+        let (at, size) = (random.u32(8 * SECOND..12 * SECOND), random.u32(30..100));
+        // Its handlers wait for something else, and then they all block.
+        let blocks_at = at + random.u32(..2) * random.u32(..4 * SECOND);
+        let model = Model {
+            stops: (blocks_at, blocks_at + size * 90),
+            responds: false,
+            ..PAIR
+        };
+        let (ended, _) = model.run(seed, with_burst(interval, (at, size)));
+        assert_eq!(
+            ended, None,
+            "seed {seed}: {size} at {at}, until {blocks_at}"
+        );
+    }
+}
+
+#[test]
+fn contract_b6_a_burst_earns_no_time_after_its_responses_or_long_afterwards() {
+    for interval in [NEVER, SECOND, SECOND / 20] {
+        for (responds, later) in [(true, 2 * SECOND), (false, 12 * SECOND)] {
+            let at = 10 * SECOND + later;
+            let model = Model {
+                stops: (at, NEVER),
+                responds,
+                ..PAIR
+            };
+            let (ended, _) = model.run(0, with_burst(interval, (10 * SECOND, 50)));
+            assert!(ended.unwrap() <= at + 1201, "{interval} {responds}");
+        }
+    }
+}
+
+#[test]
+fn contract_b6_bursts_that_come_every_second_are_steady_traffic() {
+    let model = Model {
+        stops: (20 * SECOND, NEVER),
+        ..PAIR
+    };
+    let (ended, _) = model.run(0, |tick| u32::from(tick % SECOND == 0) * 40);
+    assert!(ended.unwrap() <= 32 * SECOND, "{ended:?}");
+}
+
 #[test]
 fn contract_b6_a_slow_or_late_instance_is_never_hung() {
     for seed in 0..100 {

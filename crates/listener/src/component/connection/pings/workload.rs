@@ -41,10 +41,65 @@ pub(super) struct Workload {
     deferred: u64,
     /// The stanzas that it has written since its last reply, other than those for `deferred`.
     written: u64,
-    /// The start of the current period, and the stanzas that were confirmed in it.
-    period: (Instant, u64),
-    /// The stanzas that were confirmed in each of the last periods.
-    rates: [u32; MEASURED_PERIODS],
+    burst: Burst,
+    /// The start of the current period, and its traffic.
+    period: (Instant, Traffic),
+    /// The traffic of the last periods.
+    history: [Traffic; MEASURED_PERIODS],
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Traffic {
+    /// The stanzas that were confirmed.
+    rate: u32,
+    /// The most that were sent at once.
+    peak: u32,
+}
+
+const NO_TRAFFIC: Traffic = Traffic { rate: 0, peak: 0 };
+
+/// What is left of the recent bursts. Routine traffic is never deducted from that.
+#[derive(Debug)]
+struct Burst {
+    /// Their stanzas that no reply has confirmed.
+    unconfirmed: u64,
+    /// Those for which the instance has written nothing. A reply does not reduce them, because an
+    /// asynchronous handler can wait for something else before it blocks.
+    owed: u64,
+    /// The stanzas that were sent after the last burst.
+    later: u64,
+    /// What the instance has written since the last sample.
+    written: u64,
+    /// The periods in which the instance has replied since the last burst.
+    age: usize,
+}
+
+impl Burst {
+    const NONE: Self = Self {
+        unconfirmed: 0,
+        owed: 0,
+        later: 0,
+        written: 0,
+        age: 0,
+    };
+
+    /// Takes a sample, in which `new` stanzas were sent.
+    fn update(&mut self, new: u64, is_burst: bool, unconfirmed: u64) {
+        let added = new * u64::from(is_burst);
+        (self.later, self.age) = match is_burst {
+            true => (0, 0),
+            false => (self.later + new, self.age),
+        };
+        self.unconfirmed = (self.unconfirmed + added).min(unconfirmed.saturating_sub(self.later));
+        let owed = (self.owed + new).saturating_sub(std::mem::take(&mut self.written));
+        // Some stanzas never get a response.
+        self.owed = owed.min(self.owed + added) * u64::from(self.age < MEASURED_PERIODS);
+    }
+
+    /// The instance blocks either on what it has confirmed, or on the rest.
+    fn stanzas(&self) -> u64 {
+        (self.owed.saturating_sub(self.unconfirmed)).max(self.unconfirmed)
+    }
 }
 
 impl Workload {
@@ -55,8 +110,9 @@ impl Workload {
             inherited: 0,
             deferred: 0,
             written: 0,
-            period: (now, 0),
-            rates: [0; MEASURED_PERIODS],
+            burst: Burst::NONE,
+            period: (now, NO_TRAFFIC),
+            history: [NO_TRAFFIC; MEASURED_PERIODS],
         }
     }
 
@@ -64,6 +120,7 @@ impl Workload {
     pub(super) const fn note_written(&mut self, stanzas: u64) {
         self.written += stanzas.saturating_sub(self.deferred);
         self.deferred = self.deferred.saturating_sub(stanzas);
+        self.burst.written += stanzas;
     }
 
     /// A reply has confirmed `stanzas`. With `is_new_read`, its ping was sent after the previous
@@ -75,11 +132,13 @@ impl Workload {
             self.deferred = 0;
         }
         if elapsed >= PERIOD {
-            self.rates.rotate_right(1);
-            self.rates[0] = (self.period.1 as f64 / elapsed.div_duration_f64(PERIOD)) as u32;
-            self.period = (now, 0);
+            let (_, mut traffic) = std::mem::replace(&mut self.period, (now, NO_TRAFFIC));
+            traffic.rate = (f64::from(traffic.rate) / elapsed.div_duration_f64(PERIOD)) as u32;
+            self.history.rotate_right(1);
+            self.history[0] = traffic;
+            self.burst.age = self.burst.age.saturating_add(1);
         }
-        self.period.1 += stanzas;
+        self.period.1.rate = self.period.1.rate.saturating_add(narrow(stanzas));
         self.deferred += stanzas.saturating_sub(std::mem::take(&mut self.written));
     }
 
@@ -92,9 +151,13 @@ impl Workload {
     ///
     /// Steady traffic must not keep a frozen instance connected, so later only bursts count.
     pub(super) fn note_sent(&mut self, unconfirmed: u64, new: u64, quiet: Duration) {
+        let (rate, peak) = (self.routine(|it| it.rate), self.routine(|it| it.peak));
+        let is_burst = new > BURST + (2 * peak).max(rate / 3);
+        self.period.1.peak = self.period.1.peak.max(narrow(new));
+        self.burst.update(new, is_burst, unconfirmed);
         if quiet <= PERIOD {
             self.batch = unconfirmed;
-        } else if new > BURST + self.routine() {
+        } else if is_burst {
             self.batch += new;
         }
     }
@@ -115,15 +178,20 @@ impl Workload {
     /// The stanzas of its current read that earn extra time.
     pub(super) fn excess(&self, before_ping: u64) -> u64 {
         let stanzas = self.batch.max(self.deferred + before_ping);
-        stanzas.saturating_sub(ROUTINE_PERIODS * self.routine()) + u64::from(self.inherited)
+        let surge = stanzas.saturating_sub(ROUTINE_PERIODS * self.routine(|it| it.rate));
+        surge.max(self.burst.stanzas()) + u64::from(self.inherited)
     }
 
-    /// The stanzas per period that the instance has kept up with.
-    fn routine(&self) -> u64 {
-        self.rates.into_iter().min().map_or(0, u64::from)
+    /// What the instance has kept up with in each of the last periods.
+    fn routine(&self, measure: impl Fn(&Traffic) -> u32) -> u64 {
+        self.history.iter().map(measure).min().map_or(0, u64::from)
     }
 }
 
+fn narrow(count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
 fn times(each: Duration, count: u64) -> Duration {
-    each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+    each.saturating_mul(narrow(count))
 }
