@@ -182,3 +182,25 @@ fn contract_l5_a6_nodes_compare_their_components() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn contract_b6_no_response_to_a_ping_returns_to_its_component() -> Result<()> {
+    simulate!();
+    start(1, &table(IRC, "\"own\"", "ping_timeout = 4000"))?.run(|cluster| {
+        // Without a served host, pings come from the component's own domain.
+        reload(&cluster[0], &format!("[\"{SERVED_HOST}\"]"), "[]")?;
+        cluster[0].terminate()?;
+        cluster.start_all()?;
+        let mut bot = log_in(cluster[0].config().spare, IRC, "own")?;
+        let ping = bot.receive()?;
+        let sender = ping.attribute("from");
+        ensure!(sender.ends_with(IRC), "{ping:?}");
+        bot.send(&format!(
+            "<iq type='get' id='mine' from='{IRC}' to='{sender}'><ping xmlns='urn:xmpp:ping'/></iq>\
+             <iq type='result' from='{IRC}' to='{sender}'/>\
+             <message type='chat' from='{IRC}' to='{sender}'><body>What?</body></message>"
+        ))?;
+        bot.send_message(IRC, "to itself")?;
+        bot.receive_message("to itself").map(drop)
+    })
+}

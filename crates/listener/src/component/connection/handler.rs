@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::pings::{PingKey, Pings, responsive_report};
+use super::pings::{PingKey, Pings, is_for_ping_sender, responsive_report};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -30,6 +30,7 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         let resumable = self.resumable.as_ref();
         element.is_stream_error()
             || self.ping_key.reply_in(buffer, element).is_some()
+            || is_for_ping_sender(buffer, element, &self.rule.domain)
             || resumable.is_some_and(|it| it.claims(buffer, element))
     }
 
@@ -80,7 +81,8 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
             }
             return ControlFlow::Continue(());
         }
-        if let Some(reply) = self.ping_key.reply_in(buffer, element)
+        let reply = self.ping_key.reply_in(buffer, element);
+        if (reply.is_some() || is_for_ping_sender(buffer, element, &self.rule.domain))
             && !self
                 .resumable
                 .as_ref()
@@ -89,8 +91,10 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
             if let Some(resumable) = &mut self.resumable {
                 resumable.note_stanza();
             }
-            if let Some(pings) = &self.pings {
-                pings.receive(reply);
+            match (&self.pings, reply) {
+                (Some(pings), Some(reply)) => pings.receive(reply),
+                (Some(pings), None) => pings.note_stanza(),
+                (None, _) => {}
             }
             return ControlFlow::Continue(());
         }

@@ -6,9 +6,11 @@ use siphasher::sip::SipHasher24;
 
 use crate::component::resumption::ResumeToken;
 use crate::system::RandomState;
-use crate::xmpp::{Stanza, StanzaKind};
+use crate::xmpp::{Domain, Stanza, StanzaKind};
 
 const PREFIX: &str = "switchyard-ping-";
+/// What precedes the component's own domain in the sender of its pings, if no host is served.
+pub(super) const SENDER_PREFIX: &str = "switchyard-ping@";
 
 /// Signs the pings of one instance. An id is `switchyard-ping-SIGNATURE-NUMBER`.
 #[derive(Clone, Copy)]
@@ -64,6 +66,16 @@ impl PingReply {
         })
         .filter(|_| signature.len() == 16)
     }
+}
+
+/// Whether `stanza` is addressed to the sender of the pings for `domain`. Routing it would return it
+/// to the component, and one that responds to everything would never stop.
+#[inline]
+pub(crate) fn is_for_ping_sender(buffer: &[u8], stanza: &Stanza, domain: &Domain) -> bool {
+    let to = stanza.to.map_or(&[][..], |to| to.of(buffer));
+    to.strip_prefix(SENDER_PREFIX.as_bytes())
+        .and_then(|rest| str::from_utf8(rest).ok()?.split('/').next())
+        .is_some_and(|name| Domain::prepare(name).is_ok_and(|name| name == *domain))
 }
 
 #[cfg(test)]

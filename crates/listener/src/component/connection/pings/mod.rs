@@ -32,6 +32,7 @@ use crate::wire::StanzaAcks;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
 pub(crate) use backlog::BacklogTracker;
+pub(super) use ids::is_for_ping_sender;
 pub(crate) use ids::{PingKey, PingReply};
 pub(super) use policy::PingPolicy;
 
@@ -78,8 +79,8 @@ struct State {
 }
 
 impl Pings {
-    /// Pings come from the first of `hosts`, or else from the component's own domain. The stanzas
-    /// that wait for a reply are charged to the account of `outbox`.
+    /// Pings come from the first of `hosts`, or else from an address at the component's own domain.
+    /// The stanzas that wait for a reply are charged to the account of `outbox`.
     pub(super) fn new(
         component: &Component,
         hosts: &[Domain],
@@ -93,10 +94,13 @@ impl Pings {
             Some(host) => format!("{domain}.{host}"),
             None => domain.to_string(),
         };
-        let (from, to) = (hosts.first().unwrap_or(domain).as_str(), to.as_str());
+        let from = match hosts.first() {
+            Some(host) => host.to_string(),
+            None => format!("{}{domain}", ids::SENDER_PREFIX),
+        };
         let [from, to] = [from, to].map(|address| {
             let mut escaped = BytesMut::new();
-            escape(address, &mut escaped);
+            escape(&address, &mut escaped);
             String::from_utf8_lossy(&escaped).into_owned()
         });
         let mut policy = PingPolicy::new(timeout, Instant::now());
