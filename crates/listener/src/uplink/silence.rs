@@ -93,12 +93,15 @@ impl Stall {
     fn observe(&mut self, info: Option<&TcpInfo>, has_sent: bool, elapsed: Duration) {
         let pending = info.filter(|it| !it.is_drained);
         let before = std::mem::replace(&mut self.position, pending.map(|it| it.acknowledged));
-        self.duration = match before.is_some() && before == self.position && !has_sent {
+        let is_stuck = before.is_some() && before == self.position;
+        self.duration = match is_stuck && !has_sent {
             true => self.duration + elapsed,
             false => Duration::ZERO,
         };
         self.is_window_closed = pending.is_some_and(|it| it.window == Some(0));
-        self.is_retransmitting = self.is_lost() && pending.is_some_and(|it| it.has_in_flight);
+        // The server's input does not show that it receives anything.
+        self.is_retransmitting =
+            is_stuck && !self.is_window_closed && pending.is_some_and(|it| it.has_in_flight);
     }
 
     /// Whether packets are being lost. A closed window only shows that the server does not read.
@@ -135,5 +138,19 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn contract_u7_lost_packets_are_retransmitted_often_while_the_server_still_sends() {
+        let info = TcpInfo {
+            window: Some(9),
+            has_in_flight: true,
+            ..TcpInfo::default()
+        };
+        let mut stall = Stall::default();
+        for has_sent in [false, false, true] {
+            stall.observe(Some(&info), has_sent, PROBE_INTERVAL);
+        }
+        assert!(stall.is_retransmitting && !stall.is_lost());
     }
 }
