@@ -29,12 +29,20 @@ impl Rooms {
     /// this, so that the leave takes effect even while it is queued.
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant).cloned() {
-            // The leave goes to the instance that has the share.
-            match self.may_lag_behind_share(&join, now) {
+            // The leave goes to the instance that has the role or the share.
+            match self.is_at_inactive(&join) || self.may_lag_behind_share(&join, now) {
                 true => self.merge(JoinChange::End(join.id, NO_STREAM), now),
                 false => self.end(&join, now),
             }
         }
+    }
+
+    /// Whether the instance of `join` takes no new traffic. A join stays there while the one that
+    /// does is awaited.
+    fn is_at_inactive(&self, join: &Join) -> bool {
+        let domain = self.domains.get(&join.occupant.domain);
+        let mut members = domain.into_iter().flat_map(|state| &state.members);
+        members.any(|member| member.is_at(&join.location) && !member.is_active)
     }
 
     /// Ends the joins whose users left before this node had filled its record.
@@ -103,10 +111,7 @@ impl Rooms {
                 .get(self.replays.logins.gate_for(occupant, stream)?),
             (own, _) => own,
         };
-        join.filter(|join| {
-            join.location.stream == stream
-                && self.gates.is_closed(join.id, *join.occupant != *occupant)
-        })
+        join.filter(|join| join.location.stream == stream && self.gates.is_closed(join.id))
     }
 
     /// Keeps a stanza of `occupant` at the [gate](Self::gate_for) of `join`.

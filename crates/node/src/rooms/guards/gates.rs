@@ -44,8 +44,6 @@ pub(crate) struct Gates {
 struct Gate {
     stanzas: Vec<GatedStanza>,
     bytes: usize,
-    /// Only private messages wait.
-    passes_room: bool,
 }
 
 struct GatedStanza {
@@ -64,11 +62,8 @@ pub(crate) struct ReleasedDelivery {
 }
 
 impl Gates {
-    /// Whether the gate holds private messages, or else the stanzas for its room.
-    pub(crate) fn is_closed(&self, id: JoinId, is_private: bool) -> bool {
-        self.closed
-            .get(&id)
-            .is_some_and(|gate| is_private || !gate.passes_room)
+    pub(crate) fn is_closed(&self, id: JoinId) -> bool {
+        self.closed.contains_key(&id)
     }
 
     pub(crate) fn has_stanzas(&self, id: JoinId) -> bool {
@@ -76,7 +71,7 @@ impl Gates {
     }
 
     pub(crate) fn close(&mut self, id: JoinId) {
-        self.closed.entry(id).or_default().passes_room = false;
+        self.closed.entry(id).or_default();
     }
 
     /// Releases the stanzas of `join` to `stream`.
@@ -173,13 +168,6 @@ impl Gates {
             over.into_iter()
                 .map(|delivery| (delivery, Undeliverable::Away)),
         );
-    }
-
-    /// Lets the stanzas for the room of `join` pass, until the next [`Self::close`].
-    pub(crate) fn open_for_room(&mut self, join: &Join) {
-        self.closed.entry(join.id).or_default().passes_room = true;
-        let stanzas = self.take(join, |stanza| !stanza.is_private);
-        self.release(join, Some(join.location.stream), stanzas);
     }
 
     /// Releases the private messages that wait with the stanzas of `join`.

@@ -36,6 +36,8 @@ pub(crate) struct Acceptance {
     /// The room has listed no other occupant.
     pub(crate) is_alone: bool,
     pub(crate) is_moderator: bool,
+    /// The room has given the user no affiliation.
+    pub(crate) is_outsider: bool,
     pub(crate) has_password: bool,
 }
 
@@ -69,7 +71,10 @@ impl RoomCheck {
         };
         // Neither jabber-muc nor biboumi always sends status 201.
         let looks_new = how.is_alone && how.is_moderator;
-        self.is_suspicious |= looks_new || needs_password && !how.has_password;
+        // IRC admits invited users without an affiliation, so only an empty room counts.
+        let needs_membership = self.expected.is_members_only && self.was_empty;
+        self.is_suspicious |=
+            looks_new || needs_password && !how.has_password || needs_membership && how.is_outsider;
         if how.is_created {
             self.stage = CheckStage::Lost;
         }

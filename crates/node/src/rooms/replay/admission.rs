@@ -114,6 +114,7 @@ impl Rooms {
             is_created: notice.is_created,
             is_alone,
             is_moderator: notice.is_moderator || notice.is_owner,
+            is_outsider: notice.is_member == Some(false),
             has_password: join.presence.has_password(),
         };
         let asks = check.accepted(&acceptance, deadline);

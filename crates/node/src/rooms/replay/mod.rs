@@ -22,7 +22,8 @@ use super::presence::{Occupant, RoomError};
 use super::state::Rooms;
 use crate::instances::InstanceStreamId;
 
-/// How long stanzas wait if the instance has sent their user nothing.
+/// How long stanzas wait for a join that no instance has accepted yet, if this one has sent their
+/// user nothing.
 const SILENT_WAIT: Duration = Duration::from_secs(3);
 /// When a join that is not repeated gets a ping.
 const PING_DELAY: Duration = Duration::from_secs(8);
@@ -113,12 +114,15 @@ impl Rooms {
         };
         replay.is_pinged |= pings;
         let is_silent = addressed.is_none() && !replay.is_repeated && replay.deadline.is_some();
-        // An instance with a backlog may not have read the join.
-        let may_ignore_joins = is_silent && !may_leak && !is_waiting && batch_time < RESPONSE_WAIT;
+        // A service that has accepted the join before may be logging the user in, and an instance
+        // with a backlog may not have read the join.
+        let may_ignore_joins = replay.is_awaited
+            && is_silent
+            && !may_leak
+            && !is_waiting
+            && batch_time < RESPONSE_WAIT;
         match may_ignore_joins && (SILENT_WAIT..PING_DELAY).contains(&(now - replay.started)) {
-            true if replay.is_awaited => self.gates.open(join, Some(join.location.stream)),
-            // This service has accepted the join before, so it may be logging the user in.
-            true => self.gates.open_for_room(join),
+            true => self.gates.open(join, Some(join.location.stream)),
             false => self.gates.close(join.id),
         }
         if let Some(addressed) = addressed.filter(|_| repeats) {

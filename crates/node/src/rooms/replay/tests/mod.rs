@@ -44,6 +44,7 @@ struct Takeover {
     stream: Option<u64>,
     /// The instance is on this node.
     is_local: bool,
+    is_active: bool,
     runs_command: bool,
     /// What the instance's node knows about each crash.
     failure: Failure,
@@ -105,6 +106,7 @@ impl Takeover {
             now: Instant::now(),
             stream: Some(1),
             is_local: true,
+            is_active: true,
             runs_command: false,
             failure: Failure::Presumed,
             uplink: Some(uplink(0, 1, 1)),
@@ -200,7 +202,7 @@ impl Takeover {
             stream: self.location().stream,
             connection: self.location().connection,
             is_connected: true,
-            is_active: true,
+            is_active: self.is_active,
             is_local: self.is_local,
             runs_command: self.runs_command,
             rejoin: Some(HOLD),
@@ -590,6 +592,20 @@ fn contract_j2_private_messages_wait_for_a_join_on_their_network_or_bounce() {
 }
 
 #[test]
+fn contract_j2_a_gateway_that_logs_in_silently_gets_no_message_before_it_accepts() {
+    let mut it = Takeover::of(&["amy"], "").started();
+    it.inbox.clear();
+    let to_occupant = format!("<message type='chat' from='amy@a.test/r' to='{ROOM}/joe'/>");
+    let sent = [to_occupant, message("waits")];
+    sent.iter().for_each(|xml| it.user_sends(xml));
+    it.wait(7);
+    assert!(it.inbox.is_empty(), "{:?}", it.inbox);
+    it.room_sends(&present("amy", ""));
+    it.step();
+    assert_eq!(it.inbox, sent);
+}
+
+#[test]
 fn contract_j2_any_accepted_join_releases_private_messages() {
     let second = |xml: String| xml.replace("#a%", "#b%");
     let mut it = Takeover::of(&["amy"], "");
@@ -600,9 +616,8 @@ fn contract_j2_any_accepted_join_releases_private_messages() {
     it.inbox.clear();
     it.user_sends(&message("waits"));
     it.user_sends(&private("amy", "one%irc"));
-    // The instance is silent, so only the room's stanzas stop waiting.
     it.wait(4);
-    assert_eq!(std::mem::take(&mut it.inbox), [message("waits")]);
+    assert!(it.inbox.is_empty(), "{:?}", it.inbox);
     it.room_sends(&second(present("amy", "")));
     it.step();
     it.user_sends(&private("amy", "two%irc"));
@@ -610,6 +625,26 @@ fn contract_j2_any_accepted_join_releases_private_messages() {
         it.inbox,
         [private("amy", "one%irc"), private("amy", "two%irc")]
     );
+}
+
+#[test]
+fn contract_j1_an_instance_that_takes_no_traffic_is_told_of_a_leave() {
+    for (is_active, leaves) in [(true, 0), (false, 1)] {
+        let mut takeover = Takeover::of(&["amy"], "").started();
+        takeover.room_sends(&present("amy", ""));
+        takeover.is_active = is_active;
+        takeover.step();
+        takeover.inbox.clear();
+        let xml = join("amy", "");
+        let (amy, _) = UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+        takeover.rooms.leave(&amy, takeover.now);
+        takeover.step();
+        let sent = takeover
+            .inbox
+            .iter()
+            .filter(|xml| xml.contains("unavailable"));
+        assert_eq!(sent.count(), leaves);
+    }
 }
 
 #[test]

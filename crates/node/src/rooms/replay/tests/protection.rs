@@ -27,6 +27,7 @@ struct Room {
     setting: Setting,
     /// The first is its owner.
     occupants: Vec<String>,
+    appoints_owner: bool,
     messages: usize,
 }
 
@@ -37,6 +38,7 @@ impl Room {
             discovery,
             setting,
             occupants,
+            appoints_owner: true,
             messages: 0,
         }
     }
@@ -77,7 +79,7 @@ impl Room {
             }
             None => {
                 let item = match self.setting {
-                    _ if self.occupants.is_empty() => {
+                    _ if self.occupants.is_empty() && self.appoints_owner => {
                         "<item affiliation='admin' role='moderator'/>"
                     }
                     Setting::MembersOnly => "<item affiliation='member'/>",
@@ -175,6 +177,21 @@ fn contract_j6_nobody_returns_to_a_room_that_has_lost_a_later_protection() {
             let is_back = Room::new(*discovery, Open, &[]).takes_over(&mut takeover, 5);
             assert!(!is_back, "{discovery:?} {evidence}");
         }
+    }
+}
+
+#[test]
+fn contract_j6_an_empty_room_that_admits_an_outsider_is_no_longer_members_only() {
+    for (setting, is_back) in [(Setting::Open, false), (Setting::MembersOnly, true)] {
+        let mut old = Room::new(Discovery::ListsNothing, Setting::Open, &[]);
+        let mut takeover = old.entered_by(&[("amy", "")]);
+        takeover.user_sends(&form("membersonly"));
+        old.serve(&mut takeover);
+        let new = Room {
+            appoints_owner: false,
+            ..Room::new(old.discovery, setting, &[])
+        };
+        assert_eq!(new.takes_over(&mut takeover, 0), is_back, "{setting:?}");
     }
 }
 
