@@ -6,6 +6,7 @@ The body of a message says how to handle it: `sleep SECONDS`, `write COUNT`, `la
 reply.
 """
 
+import asyncio
 import os
 import socket
 import sys
@@ -71,11 +72,13 @@ def run_slixmpp():
         handle_message(stanza["from"], stanza["body"], bot.send)
 
     async def on_message_later(stanza):
+        if LIBRARY == "slixmpp-awaiting":
+            await asyncio.sleep(1.5)
         on_message(stanza)
 
     bot = slixmpp.ComponentXMPP(DOMAIN, SECRET, HOST, int(PORT))
     bot.enable_direct_tls, bot.enable_plaintext = False, True
-    bot.add_event_handler("message", on_message_later if LIBRARY == "slixmpp-async" else on_message)
+    bot.add_event_handler("message", on_message if LIBRARY == "slixmpp" else on_message_later)
     bot.add_event_handler("presence_available", lambda it: handle_join(it["from"], str(it["to"]), bot.send))
     bot.add_event_handler("session_start", lambda _: note("connected"))
     bot.connect()
@@ -110,7 +113,7 @@ def elements(stream):
 
 def run_socket():
     """`socket` handles one stanza after another, and `deaf` ignores iqs. `mirror` returns each stanza with its
-    addresses swapped, and `script` reads nothing after its login."""
+    addresses swapped, `chatty` responds to an iq with a message, and `script` reads nothing after its login."""
     stream = socket.create_connection((HOST, int(PORT)))
 
     def send(xml):
@@ -131,8 +134,10 @@ def run_socket():
             send(ET.tostring(stanza, "unicode"))
         elif name == "message":
             handle_message(sender, stanza.findtext("{*}body"), send)
+        elif name == "iq" and LIBRARY == "chatty":
+            send(message(sender, "What?"))
         elif name == "iq" and LIBRARY != "deaf":
             send(f"<iq type='result' id='{stanza.get('id')}' from='{to}' to='{sender}'/>")
 
 
-{"slixmpp": run_slixmpp, "slixmpp-async": run_slixmpp, "twisted": run_twisted}.get(LIBRARY, run_socket)()
+{"slixmpp": run_slixmpp, "twisted": run_twisted}.get(LIBRARY.partition("-")[0], run_socket)()

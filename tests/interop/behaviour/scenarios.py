@@ -33,6 +33,16 @@ async def burst(service, library):
     return await service.outcome(51)
 
 
+async def burst_after_traffic(service):
+    await service.start("slixmpp")
+    for _ in range(200):
+        service.say("hello")
+        await asyncio.sleep(0.05)
+    for _ in range(50):
+        service.say("sleep 0.3")
+    return await service.outcome(250)
+
+
 async def long_handler(service, library):
     await service.start(library)
     await greet(service)
@@ -91,7 +101,8 @@ async def requests(service, library):
     await greet(service)
     pings, seconds = service.noted("iq")[before:].count(service.noted("connected")[0]), time.monotonic() - began
     assert pings <= seconds + 3, f"{pings} pings in {seconds:.0f} s"
-    return await service.outcome(51) | {"takeovers": len(set(service.noted("message"))) - 1}
+    handlers = service.noted("message")
+    return await service.outcome(51) | {"takeovers": len(set(handlers)) - 1, "extra messages": len(handlers) - 51}
 
 
 async def crashing_join(service, nick, is_regular=True, calm=0):
@@ -171,6 +182,9 @@ SCENARIOS = {
     "irregular-crash": (
         functools.partial(crashing_join, nick="irregular-poison", is_regular=False), (DIRECT, COMMAND, COMMANDS)),
     **{f"burst-{it}": (functools.partial(burst, library=it), ALL) for it in ("slixmpp", "slixmpp-async", "twisted")},
+    "burst-awaiting": (functools.partial(burst, library="slixmpp-awaiting"), (DIRECT, STANDBY, COMMAND)),
+    "burst-after-traffic": (burst_after_traffic, (DIRECT, STANDBY, COMMAND)),
+    "requests-chatty": (functools.partial(requests, library="chatty"), SOLE),
     **{f"long-handler-{it}": (functools.partial(long_handler, library=it), SOLE) for it in ("slixmpp", "socket")},
     **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},
     "writing-handler": (writing_handler, ALL),
