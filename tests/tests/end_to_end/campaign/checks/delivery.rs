@@ -9,7 +9,7 @@ use super::carriers::Carriers;
 use super::journeys::{Conversations, Journey, gateway, outcomes};
 use super::losses::{lost_message, lost_reply};
 use super::report::{Anomaly, Report};
-use super::timeline::{NEVER, Span, TRANSIT, Timeline};
+use super::timeline::{NEVER, Outage, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
 use crate::campaign::record::{Event, Fault, Host, Message, Place, Uplink};
 
@@ -97,7 +97,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             report.judge(Anomaly::new("delivered to another team", *at, sender), &[]);
         }
     }
-    report.verified("messages", verified, (journeys.len() / 2).max(50));
+    let sent = journeys.values().map(|journey| journey.sent.at);
+    let servable = sent.filter(|at| timeline.can_serve(*at)).count();
+    report.verified("messages", verified, (servable / 2).max(50));
 }
 
 /// The machines that `journey` passes between. Any copy may get a message that never arrives.
@@ -139,13 +141,20 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
         return false;
     };
     let pinged = timeline.end_of_backlog(arrival.at + NEXT_PING);
-    let freeze = timeline.outages.iter().find(|outage| {
-        (outage.host, outage.fault) == (copy, Fault::Frozen) && outage.span.contains(pinged)
+    let freezes = timeline
+        .outages
+        .iter()
+        .filter(|outage| (outage.host, outage.fault) == (copy, Fault::Frozen));
+    // A freeze during a batch postpones the rest of it.
+    let handled = freezes.fold(pinged, |end, Outage { span, .. }| {
+        let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.1 >= arrival.at;
+        match span.0 <= end && timeline.busy.iter().any(is_in_batch) {
+            true => end + span.length(),
+            false if span.contains(end) => span.1,
+            false => end,
+        }
     });
-    let (handled, bounced) = (
-        freeze.map_or(pinged, |outage| outage.span.1),
-        journey.bounces[0],
-    );
+    let bounced = journey.bounces[0];
     let unconfirmed = Span(journey.sent.at, bounced.min(handled));
     let has_waited =
         |node| !timeline.is_healthy(Host::Node(node), bounced.saturating_sub(PING_TIMEOUT));

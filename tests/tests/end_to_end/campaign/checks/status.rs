@@ -19,6 +19,8 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// A holder stops writing this long before its connection is replaced, if the first successor cannot
 /// reach the server (contract U14).
 const HANDOVER: Duration = Duration::from_millis(2250);
+/// A command that is replaced takes no traffic during its drain (contract B5). Users notice a longer one.
+const DRAIN: Duration = Duration::from_secs(2);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let (exchanges, mut verified) = (exchanges(timeline), 0);
@@ -60,7 +62,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             && !timeline
                 .runs
                 .values()
-                .any(|run| moment.contains(run.span.1))
+                .any(|run| Span(moment.0, *at + DRAIN).contains(run.span.1))
             && !timeline
                 .uplinks
                 .iter()
