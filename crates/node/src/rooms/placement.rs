@@ -260,6 +260,9 @@ impl Rooms {
             None if current_instance.is_some() => None,
             None => {
                 let since = self.update_progress(join.id, |it| it.orphaned_since)?;
+                if wanted.is_none() && self.ends_before_replay(join, view, now) {
+                    return None;
+                }
                 let has_successor = wanted.is_some_and(|it| it.is_connected);
                 let held_until = since + join.location.hold;
                 let claimed_at = self.domains.get(&join.occupant.domain)?.claimed_at;

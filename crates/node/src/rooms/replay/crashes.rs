@@ -58,6 +58,26 @@ impl Rooms {
         None
     }
 
+    /// Ends `join`, which has no instance to go to, if it alone has reached its limit. A restart of
+    /// this node would excuse the last crash. Among several, only a replay can choose.
+    pub(in crate::rooms) fn ends_before_replay(
+        &mut self,
+        join: &Join,
+        view: &DomainView<'_>,
+        now: Instant,
+    ) -> bool {
+        let is_at_limit = |join: &Join| self.count_after_loss(join, now).fatal(false).is_some();
+        let domain = self.domains.get(&join.occupant.domain);
+        let ids = domain.into_iter().flat_map(|state| state.joins.keys());
+        let mut others = ids
+            .filter_map(|id| self.record.get(*id))
+            .filter(|other| other.id != join.id && other.location.stream == join.location.stream);
+        join.location.connection.0 == self.own
+            && is_at_limit(join)
+            && !others.any(is_at_limit)
+            && self.count_crash(join, view, now).is_none()
+    }
+
     /// `stream`, an instance of this node, has failed.
     pub(in crate::rooms) fn count_failure(
         &mut self,

@@ -73,6 +73,26 @@ fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
 }
 
 #[test]
+fn contract_j7_the_third_crash_ends_a_join_before_any_instance_returns() {
+    let mut takeover = Takeover::of(&["amy"], "").started();
+    takeover.room_sends(&present("amy", ""));
+    takeover.wait(3);
+    takeover.user_sends(&join("bad", ""));
+    for crash in 1..=3 {
+        takeover.inbox.clear();
+        takeover.stream = None;
+        takeover.step();
+        let is_told = takeover.to_users.concat().contains("The service failed");
+        assert_eq!(is_told, crash == 3, "{crash}");
+        takeover.stream = Some(2 + crash);
+        takeover.step();
+        takeover.room_sends(&present("amy", ""));
+        takeover.wait(3);
+    }
+    assert!(!takeover.presence("amy").contains(&"removed"));
+}
+
+#[test]
 fn contract_j7_a_join_ends_after_three_crashes_and_the_others_stay() {
     for seed in 0..200 {
         let mut random = Rng::with_seed(seed);
