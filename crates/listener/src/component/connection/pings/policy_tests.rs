@@ -243,7 +243,7 @@ fn contract_b6_a_burst_earns_its_time_beside_steady_traffic_and_after_early_repl
         let interval = [NEVER, SECOND, SECOND / 20, SECOND / 40][random.usize(..4)];
         let (at, size) = (random.u32(8 * SECOND..12 * SECOND), random.u32(30..100));
         // Its handlers wait for something else, and then they all block.
-        let blocks_at = at + random.u32(..2) * random.u32(..4 * SECOND);
+        let blocks_at = at + random.u32(..2) * random.u32(..2 * SECOND);
         let model = Model {
             stops: (blocks_at, blocks_at + size * 90),
             responds: false,
@@ -260,7 +260,7 @@ fn contract_b6_a_burst_earns_its_time_beside_steady_traffic_and_after_early_repl
 #[test]
 fn contract_b6_a_burst_earns_no_time_after_its_responses_or_long_afterwards() {
     for interval in [NEVER, SECOND, SECOND / 20] {
-        for (responds, later) in [(true, 2 * SECOND), (false, 12 * SECOND)] {
+        for (responds, later) in [(true, 2 * SECOND), (false, 7 * SECOND)] {
             let at = 10 * SECOND + later;
             let model = Model {
                 stops: (at, NEVER),

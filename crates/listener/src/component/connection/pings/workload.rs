@@ -26,6 +26,9 @@ const ROUTINE_PERIODS: u64 = 4;
 const MEASURED_PERIODS: usize = 5;
 /// More stanzas than this at once, beyond the routine traffic, are a burst.
 const BURST: u64 = 8;
+/// For how many periods of replies an asynchronous handler may wait before it blocks. A copy that
+/// freezes meanwhile is replaced late.
+const AWAIT_PERIODS: usize = 3;
 
 /// The stanzas that one instance may be working on, and how fast it has been.
 #[derive(Debug)]
@@ -93,7 +96,7 @@ impl Burst {
         self.unconfirmed = (self.unconfirmed + added).min(unconfirmed.saturating_sub(self.later));
         let owed = (self.owed + new).saturating_sub(std::mem::take(&mut self.written));
         // Some stanzas never get a response.
-        self.owed = owed.min(self.owed + added) * u64::from(self.age < MEASURED_PERIODS);
+        self.owed = owed.min(self.owed + added) * u64::from(self.age < AWAIT_PERIODS);
     }
 
     /// The instance blocks either on what it has confirmed, or on the rest.
@@ -151,8 +154,12 @@ impl Workload {
     ///
     /// Steady traffic must not keep a frozen instance connected, so later only bursts count.
     pub(super) fn note_sent(&mut self, unconfirmed: u64, new: u64, quiet: Duration) {
-        let (rate, peak) = (self.routine(|it| it.rate), self.routine(|it| it.peak));
-        let is_burst = new > BURST + (2 * peak).max(rate / 3);
+        // Later bursts add up for a whole timeout, so chance must not produce them.
+        let steady = match quiet <= PERIOD {
+            true => self.routine() / 3,
+            false => self.routine(),
+        };
+        let is_burst = new > BURST + steady.max(2 * self.usual_peak());
         self.period.1.peak = self.period.1.peak.max(narrow(new));
         self.burst.update(new, is_burst, unconfirmed);
         if quiet <= PERIOD {
@@ -178,13 +185,21 @@ impl Workload {
     /// The stanzas of its current read that earn extra time.
     pub(super) fn excess(&self, before_ping: u64) -> u64 {
         let stanzas = self.batch.max(self.deferred + before_ping);
-        let surge = stanzas.saturating_sub(ROUTINE_PERIODS * self.routine(|it| it.rate));
+        let surge = stanzas.saturating_sub(ROUTINE_PERIODS * self.routine());
         surge.max(self.burst.stanzas()) + u64::from(self.inherited)
     }
 
-    /// What the instance has kept up with in each of the last periods.
-    fn routine(&self, measure: impl Fn(&Traffic) -> u32) -> u64 {
-        self.history.iter().map(measure).min().map_or(0, u64::from)
+    /// The stanzas per period that the instance has kept up with.
+    fn routine(&self) -> u64 {
+        let rates = self.history.iter().map(|it| it.rate);
+        rates.min().map_or(0, u64::from)
+    }
+
+    /// The median of the most stanzas that came at once in each period.
+    fn usual_peak(&self) -> u64 {
+        let mut peaks = self.history.map(|it| it.peak);
+        peaks.sort_unstable();
+        peaks[MEASURED_PERIODS / 2].into()
     }
 }
 
