@@ -204,3 +204,27 @@ fn contract_b6_no_response_to_a_ping_returns_to_its_component() -> Result<()> {
         bot.receive_message("to itself").map(drop)
     })
 }
+
+#[test]
+fn contract_b6_a_component_that_exits_on_a_ping_gets_none_after_two_runs() -> Result<()> {
+    simulate!();
+    start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+        let node = &cluster[0];
+        let mut user = node.connect("users.test")?;
+        for run in 1..=2 {
+            let mut bot = log_in(node.config().spare, IRC, "own")?;
+            user.send_message(IRC, "held")?;
+            ensure!(bot.receive()?.child("ping").is_some());
+            drop(bot);
+            eventually("the end", TIMEOUT, || {
+                ensure!(node.log().matches("Component disconnected").count() == run);
+                Ok(())
+            })?;
+        }
+        let mut bot = log_in(node.config().spare, IRC, "own")?;
+        user.send_message(IRC, "hello")?;
+        ensure!(bot.receive()?.name == "message");
+        ensure!(node.log().contains("disconnects when it is pinged"));
+        Ok(())
+    })
+}

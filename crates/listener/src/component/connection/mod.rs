@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
@@ -38,7 +39,7 @@ use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
-use pings::Pings;
+use pings::{PingIntolerance, Pings};
 
 pub(crate) use pings::{BacklogTracker, PingKey, PingReply};
 pub use stepped::SteppedStream;
@@ -61,6 +62,7 @@ impl Listener {
             port: Arc::clone(&acceptor.port),
             registrar,
             router,
+            ping_intolerance: Mutex::default(),
         });
         acceptor
             .run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
@@ -102,6 +104,7 @@ struct ComponentContext<R, Q> {
     port: Arc<ListenerState>,
     registrar: Arc<R>,
     router: Arc<Q>,
+    ping_intolerance: Mutex<PingIntolerance>,
 }
 
 struct ComponentConnection<R, Q> {
@@ -126,7 +129,8 @@ struct RegisteredStream {
     outbox: Arc<Outbox>,
     admission: Admission,
     ping_key: PingKey,
-    /// Present if the listener had a `ping_timeout` when the stream opened.
+    /// Present if the listener had a `ping_timeout` when the stream opened, unless pings have ended
+    /// earlier streams.
     pings: Option<Arc<Pings>>,
 }
 
@@ -415,10 +419,12 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             self.return_undelivered(&outbox, outbox.finish()).await;
         }
         let (admission, ping_key) = outcome?;
+        let is_spared = (shared.ping_intolerance.lock()).spares(&component.domain, Instant::now());
         let pings = self
             .settings
             .instance_options()
             .ping_timeout
+            .filter(|_| !is_spared)
             .map(|timeout| {
                 transport.acknowledge_promptly();
                 let (hosts, runs_command) =

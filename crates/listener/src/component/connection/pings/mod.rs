@@ -5,6 +5,7 @@
 
 mod backlog;
 mod ids;
+mod intolerance;
 mod policy;
 #[cfg(test)]
 mod policy_tests;
@@ -34,6 +35,7 @@ use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
 pub(crate) use backlog::BacklogTracker;
 pub(super) use ids::is_for_ping_sender;
 pub(crate) use ids::{PingKey, PingReply};
+pub(super) use intolerance::PingIntolerance;
 pub(super) use policy::PingPolicy;
 
 /// The range of the time between two samples.
@@ -170,6 +172,23 @@ impl Pings {
             state.is_off = true;
             self.unconfirmed.set_enabled(must_bounce);
         });
+    }
+
+    /// Tells `names` what the end of this connection shows about the component of `name`.
+    pub(super) fn report_end(&self, names: &Mutex<PingIntolerance>, name: &Domain, has_left: bool) {
+        let (state, now) = (self.lock(), Instant::now());
+        if state.policy.has_replied() {
+            names.lock().forget(name);
+        } else if has_left
+            && state.policy.has_just_got_only_a_ping(state.position, now)
+            && names.lock().note_end(name, now)
+        {
+            tracing::warn!(
+                event = "component_pings_suspended",
+                domain = %name,
+                "Component disconnects when it is pinged: its next connections get no pings"
+            );
+        }
     }
 
     /// After [`Self::close`]: the acknowledged stanzas that the instance seems not to have handled.

@@ -335,6 +335,13 @@ impl PingPolicy {
         !self.has_replied() && (self.written == 0 || self.scheduler.last.is_none())
     }
 
+    /// Whether its first ping, a moment ago, is all that has happened up to `position`.
+    pub(super) fn has_just_got_only_a_ping(&self, position: Position, now: Instant) -> bool {
+        position.stanzas == 0
+            && self.is_untested()
+            && self.waited(now).is_some_and(|waited| waited < PING_GRACE)
+    }
+
     pub(super) fn standing(&self) -> PingStanding {
         match self.has_replied() {
             false => PingStanding::Unknown,
