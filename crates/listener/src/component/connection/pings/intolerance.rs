@@ -3,11 +3,11 @@
 //! A program that expects only messages can fail on any iq. Its supervisor restarts it, and the first
 //! ping would end each run before it has got a stanza.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::system::HashMap;
 use crate::xmpp::Domain;
 
 /// One end can be a coincidence.
@@ -18,7 +18,7 @@ const MAX_NAMES: usize = 1024;
 
 /// For each name, how many connections a ping has ended, and when it ended the last.
 #[derive(Debug, Default)]
-pub(in crate::component) struct PingIntolerance(HashMap<Domain, (u8, Instant)>);
+pub(in crate::component) struct PingIntolerance(BTreeMap<Domain, (u8, Instant)>);
 
 impl PingIntolerance {
     /// Whether a new connection for `name` must get no pings.
