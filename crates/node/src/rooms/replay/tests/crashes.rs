@@ -1,11 +1,11 @@
 //! Joins that make the instance crash.
 
 use fastrand::Rng;
-use switchyard_listener::Domain;
 use switchyard_listener::internal::COMMAND_NOT_RUNNING;
+use switchyard_listener::{Domain, Tree};
 use switchyard_registry::Policy;
 
-use super::{HOLD, STEP, Takeover, Tree, error, join, present};
+use super::fixture::{HOLD, STEP, Takeover, error, join, present};
 use crate::instances::Failure;
 use crate::rooms::{DomainView, JoinChange, RoomInstance};
 

@@ -1,6 +1,6 @@
 //! Gaps of the uplink, and nodes that are lost or impaired.
 
-use super::{Takeover, join, present, uplink};
+use super::fixture::{Takeover, join, present, uplink};
 
 /// A running instance with so many users in its room.
 fn room_of(users: usize) -> Takeover {

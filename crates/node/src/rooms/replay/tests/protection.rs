@@ -1,6 +1,8 @@
 //! Rooms that have a password or are members-only.
 
-use super::{MUC, ROOM, Takeover, Tree, error, join, message, present};
+use switchyard_listener::Tree;
+
+use super::fixture::{MUC, ROOM, Takeover, error, join, message, present};
 
 const PASSWORD: &str = "<password>p</password>";
 

@@ -4,9 +4,13 @@
 
 use std::collections::HashSet;
 
-use super::{InstanceStreamId, Instant, NodeId, Rooms, Takeover, error, present};
+use switchyard_registry::NodeId;
+use tokio::time::Instant;
+
+use super::fixture::{Takeover, error, present};
+use crate::instances::InstanceStreamId;
 use crate::rooms::guards::attempts::TICK;
-use crate::rooms::{JoinChange, JoinId};
+use crate::rooms::{JoinChange, JoinId, Rooms};
 
 fn crowd(count: usize) -> (Takeover, Vec<String>) {
     let users = Vec::from_iter((0..count).map(|number| format!("user{number}")));
