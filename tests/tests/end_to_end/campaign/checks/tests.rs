@@ -412,3 +412,62 @@ fn a_node_may_give_up_a_silent_uplink_only_if_it_failed_during_the_silence() {
     assert!(!with_freeze(35).contains("violation: lost"));
     assert_finds(&with_freeze(25), "lost");
 }
+
+#[test]
+fn only_messages_that_could_not_be_served_may_stay_unverified() {
+    let with_outage = |has_quorum: bool| {
+        let mut added = Vec::from_iter((100..250).map(|number| {
+            let message = Message {
+                number,
+                ..message(0)
+            };
+            [
+                (101, Event::Sent(message, SERVER)),
+                (101, Event::Arrived(message, GATEWAY)),
+            ]
+        }))
+        .concat();
+        // Each arrives twice, so none counts as verified.
+        added.extend(
+            added
+                .clone()
+                .into_iter()
+                .filter(|(_, event)| matches!(event, Event::Arrived(..))),
+        );
+        let stalled = if has_quorum { 0..1 } else { 0..2 };
+        added.extend(stalled.map(|node| (100, Event::Fault(Host::Node(node), Fault::StalledDisk))));
+        report(|second, _| (60..100).contains(&second), &added)
+    };
+    assert_finds(&with_outage(true), "checked too little");
+    assert!(!with_outage(false).contains("checked too little"));
+}
+
+#[test]
+fn a_freeze_during_a_batch_delays_the_confirmation_only_by_its_length() {
+    let with_bounce_at = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Busy(RUN, 10 * SECOND)),
+            (52, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (53, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (57, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (second, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_bounce_at(64).contains("by B3, B6"));
+    assert_finds(&with_bounce_at(67), "arrived and bounced");
+}
+
+#[test]
+fn status_may_be_down_only_just_before_a_command_ends() {
+    let with_end_at = |second| {
+        let added = [
+            (50, status("down")),
+            (second, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_end_at(52).contains("status is down"));
+    assert_finds(&with_end_at(53), "status is down");
+}
