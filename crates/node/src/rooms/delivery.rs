@@ -149,6 +149,7 @@ impl Rejoin {
                 || delivery.stanzas().iter().any(is_stranded)
                 || gates.any(|gate| gate.is_some())
                 || outbox.is_at_hard_limit() && !is_steady(rooms);
+            let stray = stray_leaves(router, rooms, (&requests, &delivery), stream);
             let result = match domains.first().filter(|_| is_diverted) {
                 Some(domain) => T::divert(delivery, outbox, |kept| {
                     hold(router, rooms, (domain, stream), kept)
@@ -158,6 +159,9 @@ impl Rejoin {
             if result.is_taken() {
                 for request in requests {
                     rooms.delivered(location, request, (now, time));
+                }
+                for (occupant, leave) in stray {
+                    rooms.keep_leave(occupant, &leave, now);
                 }
             }
             result
@@ -197,6 +201,40 @@ fn catch_up(
             }
         }
     });
+}
+
+/// The leaves in `delivery` whose joins were at another instance than `stream`. That one would keep
+/// their users in the room, unless it is inactive and has been told already.
+fn stray_leaves(
+    router: &dyn RoomRouter,
+    rooms: &Rooms,
+    (requests, delivery): (&[(Arc<Occupant>, UserRequest)], &FramedDelivery),
+    stream: InstanceStreamId,
+) -> Vec<(Arc<Occupant>, Bytes)> {
+    let is_stray = |(occupant, request): &(Arc<Occupant>, UserRequest)| {
+        let mut is_stray = false;
+        if matches!(request, UserRequest::Leave)
+            && let Some((_, last)) = rooms.notices.last_join(occupant)
+            && last.stream != stream
+        {
+            router.view(&occupant.domain, &mut |view| {
+                let instance = view.current_instance(&last);
+                is_stray = instance.is_some_and(|it| it.is_active || !it.is_connected);
+            });
+        }
+        is_stray
+    };
+    if !requests.iter().any(is_stray) {
+        return Vec::new();
+    }
+    let leave_in = |stanza: &Stanza| {
+        let (occupant, _) = UserRequest::parse(&delivery.bytes, stanza).filter(is_stray)?;
+        Some((
+            occupant,
+            delivery.bytes.slice_ref(stanza.span.of(&delivery.bytes)),
+        ))
+    };
+    delivery.stanzas().iter().filter_map(leave_in).collect()
 }
 
 /// The domains that `delivery` is for: usually one.

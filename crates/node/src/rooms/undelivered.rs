@@ -39,8 +39,8 @@ impl UncertainEnds {
 }
 
 impl Rooms {
-    /// The `leave` of `occupant` has ended its join, and then bounced. Nobody repeats it, so an
-    /// instance that resumes would keep the user in the room.
+    /// The `leave` of `occupant` has ended its join, and then bounced or reached another instance.
+    /// Nobody repeats it, so the instance that had the join would keep the user in the room.
     pub(super) fn keep_leave(&mut self, occupant: Arc<Occupant>, leave: &[u8], now: Instant) {
         if self.record.find(&occupant).is_none()
             && let Some((id, location)) = self.notices.last_join(&occupant)

@@ -33,3 +33,26 @@ fn contract_j2_a_room_message_bounces_at_the_copy_that_its_join_has_just_left() 
         Ok(())
     })
 }
+
+#[test]
+fn contract_j1_a_leave_that_reaches_another_instance_also_reaches_the_one_with_the_join()
+-> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "local", 600_000)?.run(|cluster| {
+        let (mut first, mut second) = (connect(cluster, 0)?, connect(cluster, 1)?);
+        let (mut near, mut far) = (cluster[0].connect("a.test")?, cluster[1].connect("a.test")?);
+        let addresses = format!("from='amy@a.test/r' to='room@{ROOMS}/amy'");
+        near.send(&format!(
+            "<presence {addresses}><x xmlns='{MUC}'/></presence>"
+        ))?;
+        let request = first.receive()?;
+        first.send(&notice(&request, "", ""))?;
+        wait_for_record(cluster, 1)?;
+        far.send(&format!("<presence {addresses} type='unavailable'/>"))?;
+        for service in [&mut second, &mut first] {
+            ensure!(service.receive()?.attribute("type") == "unavailable");
+        }
+        wait_for_record(cluster, 0)
+    })
+}
