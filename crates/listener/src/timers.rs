@@ -95,6 +95,8 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MAX_IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// A ping is overdue after this time.
 pub(crate) const PING_GRACE: Duration = Duration::from_secs(1);
+/// How long the first stanza waits for the reply to the first ping.
+pub(crate) const FIRST_REPLY_WAIT: Duration = Duration::from_millis(200);
 /// The time between two checks of whether another instance can replace a hung one.
 pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for a last reply. The default `ping_timeout` ends the wait

@@ -113,7 +113,8 @@ def elements(stream):
 
 def run_socket():
     """`socket` handles one stanza after another, and `deaf` ignores iqs. `mirror` returns each stanza with its
-    addresses swapped, `chatty` responds to an iq with a message, and `script` reads nothing after its login."""
+    addresses swapped, `chatty` responds to an iq with a message, `brittle` exits on an iq, and `script` reads nothing
+    after its login."""
     stream = socket.create_connection((HOST, int(PORT)))
 
     def send(xml):
@@ -136,6 +137,8 @@ def run_socket():
             handle_message(sender, stanza.findtext("{*}body"), send)
         elif name == "iq" and LIBRARY == "chatty":
             send(message(sender, "What?"))
+        elif name == "iq" and LIBRARY == "brittle":
+            crash()
         elif name == "iq" and LIBRARY != "deaf":
             send(f"<iq type='result' id='{stanza.get('id')}' from='{to}' to='{sender}'/>")
 

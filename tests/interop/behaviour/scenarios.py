@@ -105,6 +105,17 @@ async def requests(service, library):
     return await service.outcome(51) | {"takeovers": len(set(handlers)) - 1, "extra messages": len(handlers) - 51}
 
 
+async def exits_on_iq(service):
+    await service.start("brittle", restarts=True)
+    for _ in range(20):
+        service.say("hello")
+        await asyncio.sleep(1)
+    outcome = await service.outcome(20)
+    crashes = len(service.noted("crashed"))
+    assert crashes <= 2 * service.setup.copies, f"{crashes} crashes"
+    return outcome
+
+
 async def crashing_join(service, nick, is_regular=True, calm=0):
     await service.start("slixmpp", restarts=True)
     user, room, bad = service.user, f"good@{service.domain}", f"bad@{service.domain}/{nick}"
@@ -187,6 +198,7 @@ SCENARIOS = {
     "requests-chatty": (functools.partial(requests, library="chatty"), SOLE),
     **{f"long-handler-{it}": (functools.partial(long_handler, library=it), SOLE) for it in ("slixmpp", "socket")},
     **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},
+    "exits-on-iq": (exits_on_iq, (*ALL, COMMANDS)),
     "writing-handler": (writing_handler, ALL),
     "paused": (paused, SOLE),
     "frozen": (functools.partial(frozen, has_worked=True), (STANDBY, COMMAND, COMMANDS)),

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::iter::Sum;
 use std::net::SocketAddr;
 use std::ops::Add;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -29,6 +29,7 @@ pub struct Meter {
     observer: OnceLock<Arc<dyn Observer>>,
     endpoint: Mutex<Option<Endpoint>>,
     ping_standing: Mutex<PingStanding>,
+    is_logging_in: AtomicBool,
     /// Allocated on first use, because most connections never need it.
     faults: Mutex<Option<Box<FaultStats>>>,
 }
@@ -198,6 +199,10 @@ impl Meter {
         }
     }
 
+    pub(crate) fn set_logging_in(&self, is_logging_in: bool) {
+        self.is_logging_in.store(is_logging_in, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_ping_standing(&self, standing: PingStanding) {
         *self.ping_standing.lock() = standing;
     }
@@ -269,6 +274,13 @@ impl Meter {
     #[must_use]
     pub fn unfitness(&self) -> Option<String> {
         self.faults.lock().as_ref()?.unfitness.clone()
+    }
+
+    /// Whether the component still waits for `<handshake/>`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_logging_in(&self) -> bool {
+        self.is_logging_in.load(Ordering::Relaxed)
     }
 
     /// Whether the connector's command has yet to connect. `None` if it has reported nothing.

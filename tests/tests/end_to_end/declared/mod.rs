@@ -6,6 +6,7 @@ mod stale;
 mod status;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Component, Host, Listener, Node, SECRET, SERVED_HOST};
@@ -208,23 +209,42 @@ fn contract_b6_no_response_to_a_ping_returns_to_its_component() -> Result<()> {
 #[test]
 fn contract_b6_a_component_that_exits_on_a_ping_gets_none_after_two_runs() -> Result<()> {
     simulate!();
-    start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
-        let node = &cluster[0];
-        let mut user = node.connect("users.test")?;
-        for run in 1..=2 {
+    for closes_stream in [false, true] {
+        start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+            let node = &cluster[0];
+            let mut user = node.connect("users.test")?;
+            let (mut sent, mut handled) = (0, 0);
+            for run in 1..=2 {
+                let mut bot = log_in(node.config().spare, IRC, "own")?;
+                loop {
+                    if sent == handled {
+                        user.send_message(IRC, &sent.to_string())?;
+                        sent += 1;
+                    }
+                    let stanza = bot.receive()?;
+                    if stanza.child("ping").is_some() {
+                        break;
+                    }
+                    ensure!(stanza.body() == handled.to_string() && handled < 10);
+                    handled += 1;
+                    bot.send_message("users.test", "reply")?;
+                    user.receive_message("reply")?;
+                    ensure!(user.receive_within(Duration::from_secs(1))?.is_none());
+                }
+                match closes_stream {
+                    true => bot.close()?,
+                    false => drop(bot),
+                }
+                eventually("the end", TIMEOUT, || {
+                    ensure!(node.log().matches("Component disconnected").count() == run);
+                    Ok(())
+                })?;
+            }
             let mut bot = log_in(node.config().spare, IRC, "own")?;
-            user.send_message(IRC, "held")?;
-            ensure!(bot.receive()?.child("ping").is_some());
-            drop(bot);
-            eventually("the end", TIMEOUT, || {
-                ensure!(node.log().matches("Component disconnected").count() == run);
-                Ok(())
-            })?;
-        }
-        let mut bot = log_in(node.config().spare, IRC, "own")?;
-        user.send_message(IRC, "hello")?;
-        ensure!(bot.receive()?.name == "message");
-        ensure!(node.log().contains("disconnects when it is pinged"));
-        Ok(())
-    })
+            ensure!(bot.receive()?.body() == handled.to_string());
+            ensure!(node.log().contains("disconnects when it is pinged"));
+            Ok(())
+        })?;
+    }
+    Ok(())
 }

@@ -1,11 +1,13 @@
 //! `switchyard status`, and the same table in `top` and on the page (contract A9).
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use switchyard_tests::os::thread;
 use switchyard_tests::{
-    Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SHORT_LEASE, TIMEOUT,
-    eventually, http,
+    Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SHORT_LEASE, StalledDisk,
+    TIMEOUT, eventually, http, skipped,
 };
 
 use super::{IRC, log_in, reload, start, table};
@@ -136,7 +138,7 @@ fn contract_a9_a_copy_that_ignores_a_join_and_has_never_written_is_a_warning() -
         let mut users = node.connect("users.test")?;
         let chat = |users: &mut Component| {
             (0..20).try_for_each(|_| {
-                thread::sleep(std::time::Duration::from_secs(1));
+                thread::sleep(Duration::from_secs(1));
                 users.send_message(IRC, "hello")
             })
         };
@@ -167,12 +169,33 @@ fn contract_b6_a9_stuck_copies_stay_until_the_operator_writes_a_timeout() -> Res
             ))?;
         }
         // Past the default timeout.
-        thread::sleep(std::time::Duration::from_secs(15));
+        thread::sleep(Duration::from_secs(15));
         let both = "127.0.0.1 does not respond to pings; 127.0.0.1 does not respond";
         expect(&cluster[0], "warning", &[both])?;
         cluster
             .iter()
             .try_for_each(|node| reload(node, "", "ping_timeout = 10000"))?;
         expect(&cluster[0], "down", &["did not reply to pings"])
+    })
+}
+
+#[test]
+fn contract_a9_a_login_that_waits_for_a_stalled_disk_is_no_instance() -> Result<()> {
+    simulate!();
+    start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+        let node = &cluster[0];
+        let disk = match StalledDisk::of(node) {
+            Ok(disk) => disk,
+            Err(error) => return skipped("stalled disks", &error),
+        };
+        let _irc = Component::open(node.config().spare, IRC, "")?.send_digest("own")?;
+        thread::sleep(Duration::from_millis(500));
+        let status = node.switchyard(&["status"])?;
+        ensure!(
+            status.code == 1 && status.stdout.contains("no instance"),
+            "{status:?}"
+        );
+        drop(disk);
+        expect(node, "ok", &[])
     })
 }

@@ -94,12 +94,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             let has_left = has_write_failed || has_input_ended || ending.cause == CloseCause::Left;
-            pings.close(has_left);
-            // A command that has not connected has not seen the ping.
-            if ending.open.outbox.meter().is_command_starting() != Some(true) {
-                let name = &ending.open.authenticated.component.domain;
-                pings.report_end(&self.shared.ping_intolerance, name, has_left);
+            // The ping may have ended it. These stanzas then wait for its next connection.
+            if has_left && pings.withhold_stanzas() {
+                ending.writer.abandon();
             }
+            pings.close(has_left);
         }
         let facts = EndFacts {
             at: system::now(),

@@ -92,7 +92,7 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
                 resumable.note_stanza();
             }
             match (&self.pings, reply) {
-                (Some(pings), Some(reply)) => pings.receive(reply),
+                (Some(pings), Some(reply)) => pings.receive(reply, element.span.of(buffer)),
                 (Some(pings), None) => pings.note_stanza(),
                 (None, _) => {}
             }
@@ -100,7 +100,18 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         }
         match &mut self.resumable {
             Some(resumable) if !element.is_stream_error() => {
-                match resumable.handle_element(buffer, element, &self.outbox, &mut self.session) {
+                let is_starting = || self.outbox.meter().is_command_starting() == Some(true);
+                let was_starting = is_starting();
+                let result =
+                    resumable.handle_element(buffer, element, &self.outbox, &mut self.session);
+                if let Some(pings) = self
+                    .pings
+                    .as_ref()
+                    .filter(|_| is_starting() != was_starting)
+                {
+                    pings.note_command(was_starting);
+                }
+                match result {
                     Ok(()) => ControlFlow::Continue(()),
                     Err(error) => ControlFlow::Break(ReadEnd::Refused(error)),
                 }

@@ -39,7 +39,7 @@ use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
-use pings::{PingIntolerance, Pings};
+use pings::{ComponentRun, FirstPing, PingIntolerance, Pings};
 
 pub(crate) use pings::{BacklogTracker, PingKey, PingReply};
 pub use stepped::SteppedStream;
@@ -62,7 +62,7 @@ impl Listener {
             port: Arc::clone(&acceptor.port),
             registrar,
             router,
-            ping_intolerance: Mutex::default(),
+            ping_intolerance: Arc::default(),
         });
         acceptor
             .run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
@@ -104,7 +104,7 @@ struct ComponentContext<R, Q> {
     port: Arc<ListenerState>,
     registrar: Arc<R>,
     router: Arc<Q>,
-    ping_intolerance: Mutex<PingIntolerance>,
+    ping_intolerance: Arc<Mutex<PingIntolerance>>,
 }
 
 struct ComponentConnection<R, Q> {
@@ -404,6 +404,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         outbox
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
+        outbox.meter().set_logging_in(true);
         let mut negotiation = self.negotiation(&shared, transport);
         let outcome = negotiation
             .register(component, request.as_ref(), &outbox)
@@ -419,17 +420,30 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             self.return_undelivered(&outbox, outbox.finish()).await;
         }
         let (admission, ping_key) = outcome?;
-        let is_spared = (shared.ping_intolerance.lock()).spares(&component.domain, Instant::now());
+        outbox.meter().set_logging_in(false);
+        let (names, now) = (&shared.ping_intolerance, Instant::now());
+        let first_ping = names.lock().first_ping(&component.domain, now);
         let pings = self
             .settings
             .instance_options()
             .ping_timeout
-            .filter(|_| !is_spared)
+            .filter(|_| first_ping != FirstPing::Never)
             .map(|timeout| {
                 transport.acknowledge_promptly();
                 let (hosts, runs_command) =
                     (&self.settings.fixed().hosts, self.stream.runs_command());
-                Pings::new(component, hosts, ping_key, timeout, runs_command, &outbox)
+                let is_resumed = request.as_ref().is_some_and(ResumptionRequest::is_resume);
+                let run = ComponentRun::new(first_ping, runs_command, is_resumed, now);
+                let past = (run, Arc::clone(names));
+                Pings::new(
+                    component,
+                    hosts,
+                    ping_key,
+                    timeout,
+                    runs_command,
+                    past,
+                    &outbox,
+                )
             });
         Ok(RegisteredStream {
             pings,

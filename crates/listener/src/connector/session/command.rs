@@ -134,6 +134,13 @@ impl ConnectorSession {
         self.inbound.skip_partly_written();
     }
 
+    pub(super) fn end_first_reply_wait(&mut self, now: Instant) {
+        let resume_at = self.command.as_mut().map(|it| &mut it.resume_at);
+        if resume_at.is_some_and(|it| it.take_if(|at| now >= *at).is_some()) {
+            self.inbound.resume();
+        }
+    }
+
     pub(super) fn acknowledge_waiting(&mut self) {
         if self.awaits_component() && self.inbound.len() <= MAX_ACKNOWLEDGED {
             self.inbound.take_all();

@@ -14,7 +14,7 @@ use super::{
 use crate::component::PingReply;
 use crate::connector::failure::COMPONENT_DROPPED;
 use crate::connector::failure::StreamFailure;
-use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
+use crate::timers::{FIRST_REPLY_WAIT, KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::xml::{Outcome, XmlError};
 use crate::xmpp::{StanzaCondition, StanzaFault};
 
@@ -67,7 +67,11 @@ impl ConnectorSession {
         self.input.set_max_size(self.capabilities.max_stanza_size);
         let outcome = self.input.read(bytes, |element| {
             let stanza = element.stanza;
-            self.backlog.note_written(ping_in(element), now);
+            let reply = ping_in(element);
+            if reply.is_some() {
+                self.inbound.resume();
+            }
+            self.backlog.note_written(reply, now);
             match self.input_mode {
                 InputMode::Closed => {}
                 _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
@@ -206,6 +210,9 @@ impl ConnectorSession {
 
     pub(in crate::connector) fn wrote_to_component(&mut self, count: usize, now: Instant) {
         self.inbound.wrote(count);
+        if let Some(command) = self.command.as_mut().filter(|_| self.inbound.is_paused()) {
+            command.resume_at.get_or_insert(now + FIRST_REPLY_WAIT);
+        }
         (self.keepalive_at, self.stalled_since) = (now + KEEPALIVE, None);
     }
 

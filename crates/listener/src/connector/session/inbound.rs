@@ -30,6 +30,8 @@ pub(super) struct InboundBuffer {
     boundaries: Option<VecDeque<u64>>,
     /// Written first and alone. It does not count as queued.
     handshake: &'static [u8],
+    /// Nothing is written beyond this offset before [`Self::resume`].
+    pause: Option<u64>,
 }
 
 impl InboundBuffer {
@@ -160,14 +162,30 @@ impl InboundBuffer {
     /// Stops counting. From now on only stanzas that cannot bounce are queued.
     pub(super) fn close(&mut self) {
         self.ends.clear();
-        self.is_closed = true;
+        (self.is_closed, self.pause) = (true, None);
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {
         match self.handshake {
-            [] => self.bytes.as_slice(),
+            [] => {
+                let allowed = self.pause.and_then(|at| at.checked_sub(self.written));
+                &self.bytes.as_slice()[..allowed.map_or(self.len(), |it| it as usize)]
+            }
             handshake => handshake,
         }
+    }
+
+    /// Keeps back all that is queued from now on, unless an earlier pause does.
+    pub(super) fn pause(&mut self) {
+        self.pause.get_or_insert(self.end());
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause == Some(self.written)
+    }
+
+    pub(super) const fn resume(&mut self) {
+        self.pause = None;
     }
 
     pub(super) fn wrote(&mut self, count: usize) {

@@ -116,6 +116,8 @@ struct CommandState {
     unfitness: Option<String>,
     /// The last bytes for a connection that the command has ended.
     closing_bytes: Option<BytesMut>,
+    /// Until then, the stanzas behind its first ping wait for the reply (contract B6).
+    resume_at: Option<Instant>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -246,6 +248,7 @@ impl ConnectorSession {
     /// Queues what is due. Call it after each event, and at [`Self::deadline`].
     pub(super) fn advance(&mut self, now: Instant) {
         self.await_ack_until.take_if(|until| now >= *until);
+        self.end_first_reply_wait(now);
         self.acknowledge_waiting();
         self.check_reading(now);
         self.advance_link(now);
@@ -337,7 +340,8 @@ impl ConnectorSession {
         };
         let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
         let (reading, abort) = (self.reading_deadline(), self.abort_at());
-        [own, link, reading, self.await_ack_until, abort]
+        let resume = self.command.as_ref().and_then(|it| it.resume_at);
+        [own, link, reading, self.await_ack_until, abort, resume]
             .into_iter()
             .flatten()
             .min()

@@ -125,6 +125,7 @@ impl ConnectorSession {
 
     pub(in crate::connector) fn node_input(&mut self, bytes: &[u8], now: Instant) {
         let ping_in = self.ping_matcher();
+        let awaits_first_run = self.awaits_component() && self.inbound.written() == 0;
         let Some((link, elements)) = &mut self.link else {
             return;
         };
@@ -139,7 +140,12 @@ impl ConnectorSession {
                 let queued = self.inbound.len();
                 failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
                 if self.inbound.len() > queued {
-                    self.backlog.note_sent(ping_in(element), now);
+                    let ping = ping_in(element);
+                    // The node's wait for a first reply is over before the command connects.
+                    if ping.is_some() && awaits_first_run {
+                        self.inbound.pause();
+                    }
+                    self.backlog.note_sent(ping, now);
                 }
             }
         });

@@ -215,6 +215,10 @@ impl<'a> FactSource<'a> {
         });
         let has_standbys = targets.selector.policy == Policy::Standby;
         for target in targets.components() {
+            // A login has the name on its node before the registry has accepted it.
+            if (target.local.as_ref()).is_some_and(|local| local.outbox.meter().is_logging_in()) {
+                continue;
+            }
             let (key, (origin, number)) = ((target.node, target.connection.1), target.id.0);
             let (id, node) = match (self.node_names.get(&origin), self.node_names.get(&key.0)) {
                 (Some(origin), Some(node)) => (format!("{origin}/{number}"), node.clone()),

@@ -9,6 +9,7 @@ mod fencing;
 mod fitness;
 mod lifecycle;
 mod outages;
+mod pings;
 mod refusals;
 #[cfg(target_os = "linux")]
 mod sick_nodes;

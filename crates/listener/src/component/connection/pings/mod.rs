@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::component::registrar::{ConnectionId, Registrar};
+use crate::connector::COMMAND_NOT_RUNNING;
 use crate::meter::PingStanding;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
@@ -35,7 +36,7 @@ use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
 pub(crate) use backlog::BacklogTracker;
 pub(super) use ids::is_for_ping_sender;
 pub(crate) use ids::{PingKey, PingReply};
-pub(super) use intolerance::PingIntolerance;
+pub(super) use intolerance::{ComponentRun, FirstPing, PingIntolerance};
 pub(super) use policy::PingPolicy;
 
 /// The range of the time between two samples.
@@ -60,16 +61,21 @@ pub(super) struct Pings {
     unconfirmed: Arc<Unconfirmed>,
     /// Notified when [`State::is_idle`] ends.
     activity: Notify,
+    name: Domain,
+    intolerance: Arc<Mutex<PingIntolerance>>,
 }
 
 struct State {
     policy: PingPolicy,
+    run: ComponentRun,
     /// What the writer has taken.
     position: Position,
     /// The part of [`Pings::written`] that the policy knows of.
     written: u64,
-    /// `ping_timeout` is off, or the stream is closing.
+    /// `ping_timeout` is off, the component may not survive a ping, or the stream is closing.
     is_off: bool,
+    /// See [`Pings::withhold_stanzas`].
+    withholds: bool,
     /// For how long replies may have been waiting where the node does not read them.
     blocked_for: Duration,
     /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
@@ -89,6 +95,7 @@ impl Pings {
         key: PingKey,
         timeout: Duration,
         runs_command: bool,
+        (run, intolerance): (ComponentRun, Arc<Mutex<PingIntolerance>>),
         outbox: &Outbox,
     ) -> Arc<Self> {
         let domain = &component.domain;
@@ -108,15 +115,17 @@ impl Pings {
         let mut policy = PingPolicy::new(timeout, Instant::now());
         policy.surroundings.runs_command = runs_command;
         policy.surroundings.needs_replacement = outbox.instance_options().needs_replacement;
-        Arc::new(Self {
+        let pings = Arc::new(Self {
             key,
             first: system::random() >> 16,
             tail: format!("' from='{from}' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
             state: Mutex::new(State {
                 policy,
+                run,
                 written: 0,
                 position: Position::default(),
                 is_off: false,
+                withholds: false,
                 blocked_for: Duration::ZERO,
                 passed_last_check: false,
                 is_hung: false,
@@ -126,7 +135,11 @@ impl Pings {
             written: AtomicU64::new(0),
             activity: Notify::new(),
             unconfirmed: Arc::new(Unconfirmed::new(Arc::clone(outbox.account()))),
-        })
+            name: domain.clone(),
+            intolerance,
+        });
+        pings.suspend_if_suspected(&mut pings.lock());
+        pings
     }
 
     /// The instance has written a stanza. Only the reader calls this.
@@ -136,13 +149,21 @@ impl Pings {
         self.written.store(written + 1, Ordering::Relaxed);
     }
 
-    pub(super) fn receive(&self, reply: PingReply) {
+    /// `xml` is the whole reply.
+    pub(super) fn receive(&self, reply: PingReply, xml: &[u8]) {
+        // A connector bounces the pings that its command has not read.
+        let is_bounce = || memmem::find(xml, COMMAND_NOT_RUNNING.as_bytes()).is_some();
+        self.change(|state| match state.run.has_replied() || !is_bounce() {
+            true => state.run.note_reply(),
+            false => self.end_run(state),
+        });
         self.note_reply(reply.number.checked_sub(self.first));
     }
 
     /// The instance has replied on an earlier connection, and may be busy with `backlog` of its
     /// stanzas. It has been silent over them for `stall`.
     pub(super) fn note_responsive(&self, backlog: u32, stall: Duration) {
+        self.lock().run.note_reply();
         self.lock().policy.inherit(backlog);
         self.note_reply(None);
         self.change(|state| state.policy.inherit_stall(stall));
@@ -169,25 +190,49 @@ impl Pings {
             if has_left {
                 self.unconfirmed.confirm(policy.handled_at_exit());
             }
+            if state.run.has_replied() {
+                self.intolerance.lock().forget(&self.name);
+            } else if has_left && !must_bounce {
+                self.end_run(state);
+            }
             state.is_off = true;
             self.unconfirmed.set_enabled(must_bounce);
         });
     }
 
-    /// Tells `names` what the end of this connection shows about the component of `name`.
-    pub(super) fn report_end(&self, names: &Mutex<PingIntolerance>, name: &Domain, has_left: bool) {
-        let (state, now) = (self.lock(), Instant::now());
-        if state.policy.has_replied() {
-            names.lock().forget(name);
-        } else if has_left
-            && state.policy.has_just_got_only_a_ping(state.position, now)
-            && names.lock().note_end(name, now)
-        {
+    /// Keeps the writer from taking the stanzas that wait for the first reply. False if there are
+    /// none, or the instance has written since that ping.
+    pub(super) fn withhold_stanzas(&self) -> bool {
+        let state = &mut *self.lock();
+        state.withholds = state.policy.held_until().is_some() && state.policy.is_untested();
+        state.withholds
+    }
+
+    /// The connector's command has connected, or else has no connection.
+    pub(super) fn note_command(&self, is_connected: bool) {
+        self.change(|state| match is_connected {
+            true => state.run.note_connected(Instant::now()),
+            false => self.end_run(state),
+        });
+    }
+
+    /// Learns from a connection that the component has ended whether it survives pings.
+    fn end_run(&self, state: &mut State) {
+        if (self.intolerance.lock()).note_end(&self.name, &mut state.run, Instant::now()) {
             tracing::warn!(
                 event = "component_pings_suspended",
-                domain = %name,
+                domain = %self.name,
                 "Component disconnects when it is pinged: its next connections get no pings"
             );
+        }
+        self.suspend_if_suspected(state);
+    }
+
+    fn suspend_if_suspected(&self, state: &mut State) {
+        if state.run.first_ping != FirstPing::AsUsual {
+            state.is_off = true;
+            state.policy.isolate_next_ping(Instant::now());
+            self.unconfirmed.set_enabled(false);
         }
     }
 
@@ -231,6 +276,7 @@ impl Pings {
         self.end_idle(state);
         let (policy, position) = (&mut state.policy, state.position);
         let number = policy.send(position, now);
+        state.run.note_ping(now);
         self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
         let (id, tail) = (self.key.id(self.first + number), &self.tail);
         let ping = format!("<iq type='get' id='{id}{tail}");
@@ -248,6 +294,9 @@ impl PingSource for Pings {
     fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
         let (state, now) = (&mut *self.lock(), Instant::now());
         state.writer = Some(waker.clone());
+        if state.withholds {
+            return true;
+        }
         if !state.is_off
             && state
                 .policy
@@ -374,12 +423,15 @@ impl Pings {
                 }
                 // A reload does not cancel the first ping, so that a hang is detected once pings
                 // are on again.
-                state.is_off = options.ping_timeout.is_none() && policy.scheduler.sent() > 0;
+                let may_ping = state.run.may_ping(now);
+                state.is_off =
+                    !may_ping || options.ping_timeout.is_none() && policy.scheduler.sent() > 0;
                 state.blocked_for = match is_blocked {
                     true => state.blocked_for + tick,
                     false => Duration::ZERO,
                 };
-                let Some(timeout) = options.ping_timeout else {
+                let Some(timeout) = options.ping_timeout.filter(|_| may_ping) else {
+                    state.is_idle = !may_ping && state.run.delay_end().is_none();
                     self.unconfirmed.set_enabled(false);
                     return (PingStanding::Unknown, Duration::ZERO, None);
                 };
@@ -522,7 +574,9 @@ mod tests {
         };
         let (key, outbox) = (PingKey::random(), Outbox::new(OutboxLimits::default()));
         for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
-            let pings = Pings::new(&component, &[], key, Duration::MAX, false, &outbox);
+            let run = ComponentRun::new(FirstPing::AsUsual, false, false, Instant::now());
+            let past = (run, Arc::default());
+            let pings = Pings::new(&component, &[], key, Duration::MAX, false, past, &outbox);
             pings.note_responsive(0, Duration::ZERO);
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;

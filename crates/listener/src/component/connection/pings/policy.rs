@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::workload::Workload;
 use crate::meter::PingStanding;
 use crate::ping::{PingScheduler, Position, RARE_INTERVAL};
-use crate::timers::{MAX_IDLE_PING_INTERVAL, PING_GRACE, PING_INTERVAL};
+use crate::timers::{FIRST_REPLY_WAIT, MAX_IDLE_PING_INTERVAL, PING_GRACE, PING_INTERVAL};
 
 /// A short timeout shortens [`MAX_GAP`], so that it leaves this time for each stanza.
 const STANZA_TIME: Duration = Duration::from_millis(500);
@@ -18,8 +18,6 @@ const MAX_GAP: Position = Position {
     bytes: 32 * 1024,
 };
 const TRAFFIC_BURST: u32 = 3;
-/// How long the first stanza waits for the reply to the first ping.
-const FIRST_REPLY_WAIT: Duration = Duration::from_millis(200);
 /// For how many timeouts the stanzas that an instance writes stand in for a reply.
 const WRITING_TIMEOUTS: u32 = 6;
 /// The most timeouts that an instance gets for one read.
@@ -65,6 +63,8 @@ pub(in crate::component) struct PingPolicy {
     deferred_since: Option<Instant>,
     /// Stanzas wait for the first reply until then.
     held_until: Option<Instant>,
+    /// They do so even if the instance has written before.
+    must_hold: bool,
     /// The earliest time for a ping after a short gap.
     dense_at: Option<Instant>,
     /// When the instance was last sent a stanza.
@@ -93,6 +93,7 @@ impl PingPolicy {
             is_urgent: false,
             deferred_since: Some(now),
             held_until: None,
+            must_hold: false,
             dense_at: None,
             fed_at: now,
             sampled: 0,
@@ -115,11 +116,18 @@ impl PingPolicy {
     ///
     /// A script that has sent a request may read only once, so nothing waits for it.
     pub(super) fn holds_stanzas(&mut self, has_any: impl FnOnce() -> bool, now: Instant) -> bool {
-        if self.deferred_since.is_some() && self.written == 0 && !self.has_replied() && has_any() {
+        let may_hold = self.must_hold || self.written == 0;
+        if self.deferred_since.is_some() && may_hold && !self.has_replied() && has_any() {
+            self.is_urgent |= self.must_hold;
             (self.deferred_since, self.held_until) = (None, Some(now + FIRST_REPLY_WAIT));
         }
         self.held_until.take_if(|until| *until <= now);
         self.held_until.is_some()
+    }
+
+    /// The next ping may end the component, so no stanza must share its write.
+    pub(super) const fn isolate_next_ping(&mut self, now: Instant) {
+        (self.deferred_since, self.held_until, self.must_hold) = (Some(now), None, true);
     }
 
     pub(super) const fn held_until(&self) -> Option<Instant> {
@@ -333,13 +341,6 @@ impl PingPolicy {
     /// or ignore pings.
     pub(super) const fn is_untested(&self) -> bool {
         !self.has_replied() && (self.written == 0 || self.scheduler.last.is_none())
-    }
-
-    /// Whether its first ping, a moment ago, is all that has happened up to `position`.
-    pub(super) fn has_just_got_only_a_ping(&self, position: Position, now: Instant) -> bool {
-        position.stanzas == 0
-            && self.is_untested()
-            && self.waited(now).is_some_and(|waited| waited < PING_GRACE)
     }
 
     pub(super) fn standing(&self) -> PingStanding {
