@@ -16,8 +16,10 @@ use super::presence::Occupant;
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
 
-/// Up to each number of bounces, the delay before a removal is sent again. They add up to a day.
-const RESEND_DELAYS: [(u32, Duration); 2] = [
+/// Up to each number of bounces, the delay before a removal is sent again. They add up to a day. The
+/// first bounce can come from a link that has only just recovered.
+const RESEND_DELAYS: [(u32, Duration); 3] = [
+    (1, Duration::from_millis(250)),
     (120, Duration::from_secs(5)),
     (2980, Duration::from_secs(30)),
 ];

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_listener::{Delivery, Domain, LogLimit, jid};
+use switchyard_listener::{Delivery, Domain, LogLimit, Outbox, jid};
+use switchyard_registry::Name;
 use tokio::time::{Instant, sleep_until};
 
 use super::guards::gates::ReleasedDelivery;
@@ -169,6 +170,19 @@ impl Rejoin {
         let own = self.cluster.topology.own_node();
         let streams = self.state.lock().rooms.record.owing_streams();
         move |instance| !streams.is_empty() && streams.contains(&instance.stream().id(own))
+    }
+
+    /// The login with `outbox` was refused, so its end says nothing about a join (contract J7).
+    pub(crate) fn note_refusal(&self, name: &Name, outbox: &Outbox) {
+        let (locals, own) = (&self.cluster.locals, self.cluster.topology.own_node());
+        for domain in self.cluster.domains_of(name) {
+            let present = locals.with_outbox(domain.as_str(), outbox);
+            if let Some(login) = present.or_else(|| locals.leaving_with(domain.as_str(), outbox)) {
+                let rooms = &mut self.state.lock().rooms;
+                rooms.note_unsent(&domain, (own, login.registration), Instant::now());
+                self.changes.raise();
+            }
+        }
     }
 
     /// Counts the `failure` of `instance` against its new joins (contract J7).

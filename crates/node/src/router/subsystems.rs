@@ -63,6 +63,10 @@ impl InstanceRouter for Switch {
         self.uplinks.await_uplink(name, is_resuming).boxed()
     }
 
+    fn refused(&self, name: &Name, outbox: &Outbox) {
+        self.dispatcher.rejoin.note_refusal(name, outbox);
+    }
+
     fn failed(&self, instance: &LocalInstance, failure: Failure) {
         self.dispatcher
             .rejoin

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use switchyard_tests::os::thread::sleep;
 use switchyard_tests::{Cluster, Host, HostFailure, SECRET, TIMEOUT, eventually};
 
-use super::{ROOMS, join, wait_for_record};
+use super::{MUC, ROOMS, connect, join, notice, start, wait_for_record};
 
 #[test]
 fn contract_j3_a_node_that_lacks_the_component_ends_no_join_in_an_outage() -> Result<()> {
@@ -36,6 +36,35 @@ fn contract_j3_a_node_that_lacks_the_component_ends_no_join_in_an_outage() -> Re
         wait_for_record(cluster, 1)?;
         host.fail(HostFailure::None);
         ensure!(connect()?.receive()?.attribute("from") == "amy@host.test/r");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_j7_logins_that_are_refused_without_a_quorum_are_no_crashes() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "sender", 600_000)?.run(|cluster| {
+        let (mut service, mut user) = (connect(cluster, 0)?, cluster[0].connect("a.test")?);
+        let room = format!("from='amy@a.test/r' to='room@{ROOMS}");
+        user.send(&format!(
+            "<presence {room}/amy'><x xmlns='{MUC}'/></presence>"
+        ))?;
+        let request = service.receive()?;
+        service.send(&notice(&request, "", ""))?;
+        user.receive()?;
+        service.close()?;
+        cluster[0].wait_for_log("Component disconnected")?;
+        cluster[1].kill();
+        cluster[2].kill();
+        for _ in 0..6 {
+            user.send(&format!("<message type='groupchat' {room}'/>"))?;
+            ensure!(connect(cluster, 0).is_err());
+        }
+        cluster.start_all()?;
+        let mut service = eventually("a connection", TIMEOUT, || connect(cluster, 0))?;
+        ensure!(!cluster[0].log().contains("instances crash after it"));
+        ensure!(service.receive()?.child("x").is_some());
         Ok(())
     })
 }

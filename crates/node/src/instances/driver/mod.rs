@@ -55,6 +55,9 @@ pub(crate) trait InstanceRouter: Send + Sync {
     /// Reports that `instance` has failed, before another instance can take over.
     fn failed(&self, instance: &LocalInstance, failure: Failure);
 
+    /// Reports a login that ends before its `<handshake/>`, and has received nothing from `outbox`.
+    fn refused(&self, name: &Name, outbox: &Outbox);
+
     /// Tells the remaining instances which requests `instance` has left open (contract B2).
     fn report_open_requests(&self, instance: &LocalInstance);
 

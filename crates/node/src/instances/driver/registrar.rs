@@ -51,10 +51,12 @@ impl Instances {
     }
 
     async fn close(&self, component: &Component, id: ConnectionId, why: Option<Suspension>) {
-        if let Some(instance) = self.find(component, id)
-            && let Some(failure) = Failure::of(&instance, why)
-        {
-            self.0.router.failed(&instance, failure);
+        if let Some(instance) = self.find(component, id) {
+            if instance.outbox.meter().is_logging_in() {
+                self.0.router.refused(&instance.name, &instance.outbox);
+            } else if let Some(failure) = Failure::of(&instance, why) {
+                self.0.router.failed(&instance, failure);
+            }
         }
         let _departed = self.0.call(id, |it, cx| it.closed(id, why, cx)).await;
     }
@@ -94,10 +96,12 @@ impl Instances {
         };
         let outcome = this.call(connection, |it, cx| it.arrived(application, cx));
         let stopped = || RegisterError::Unavailable(RegistrationError::Stopped.to_string());
-        let admission = outcome.await.map_err(|_| stopped())??;
+        let admission = outcome.await.map_err(|_| stopped())?;
+        let admission = admission.inspect_err(|_| this.router.refused(&name, &outbox))?;
         if matches!(admission, Admission::Plain | Admission::Resumable) {
             // Only now does this node's table have all that preceded the registration.
             if let Some(conflict) = this.reservation(&name) {
+                this.router.refused(&name, &outbox);
                 let closed = this.call(connection, |it, cx| it.closed(connection, None, cx));
                 let _departed = closed.await;
                 return Err(conflict);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use switchyard_listener::{Domain, Stanza, StanzaKind, jid};
-use switchyard_registry::Policy;
+use switchyard_registry::{ConnectionKey, Policy};
 use tokio::time::Instant;
 
 use crate::instances::{Failure, InstanceStreamId};
@@ -119,6 +119,27 @@ impl Rooms {
                 Some(count) => self.end_for_crashes(&join, count, now),
                 None => self.put(join, now),
             }
+        }
+    }
+
+    /// Nothing was written to `connection`, which may have been given joins.
+    pub(in crate::rooms) fn note_unsent(
+        &mut self,
+        domain: &Domain,
+        connection: ConnectionKey,
+        now: Instant,
+    ) {
+        let ids = self
+            .domains
+            .get(domain)
+            .into_iter()
+            .flat_map(|state| state.joins.keys());
+        let joins = ids.filter_map(|id| self.record.get(*id));
+        let unsent = joins.filter(|join| {
+            (join.location.connection, join.phase) == (connection, JoinPhase::Replayed)
+        });
+        for join in Vec::from_iter(unsent.cloned()) {
+            self.set_exposure(&join, Exposure::Unsent, now);
         }
     }
 
