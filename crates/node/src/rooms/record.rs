@@ -17,6 +17,8 @@ use crate::instances::InstanceStreamId;
 /// At least this many ended joins are remembered, so that a node with an old copy cannot bring them
 /// back.
 const MIN_ENDED: usize = 64 * 1024;
+/// The same for the ends that arrive after it may have forgotten them.
+const MAX_LATE_ENDS: usize = 16 * 1024;
 /// A record counts as full with less than this part of its limit free.
 const FULL_PART: usize = 100;
 
@@ -37,6 +39,9 @@ pub(super) struct JoinRecord {
     /// Each with its position in `log`, if this node passes it on.
     ended: HashMap<JoinId, (InstanceStreamId, Option<u64>)>,
     ended_order: VecDeque<JoinId>,
+    /// The ends that it may have forgotten before. In `ended_order`, each would evict the next one of
+    /// an old copy, until no recent end is left.
+    late_order: VecDeque<JoinId>,
     /// The newest join whose end is no longer remembered.
     forgotten: Option<JoinId>,
     /// The highest position in `log` that such an end had.
@@ -360,13 +365,17 @@ impl JoinRecord {
         if self.ended.contains_key(&id) {
             return None;
         }
-        // An end that this node may have forgotten would evict another, and circulate for ever.
+        // An end that this node may have forgotten would circulate for ever.
         let is_news = self.joins.contains_key(&id) || Some(id) > self.forgotten;
         let position = is_news.then(|| self.append(id));
         self.ended.insert(id, (stream, position));
-        self.ended_order.push_back(id);
-        if self.ended_order.len() > MIN_ENDED.max(self.most_joins)
-            && let Some(oldest) = self.ended_order.pop_front()
+        let (order, limit) = match is_news {
+            true => (&mut self.ended_order, MIN_ENDED.max(self.most_joins)),
+            false => (&mut self.late_order, MAX_LATE_ENDS),
+        };
+        order.push_back(id);
+        if order.len() > limit
+            && let Some(oldest) = order.pop_front()
             && let Some((_, position)) = self.ended.remove(&oldest)
         {
             self.forgotten = self.forgotten.max(Some(oldest));

@@ -135,3 +135,17 @@ fn contract_j4_replication_settles_after_more_ends_than_a_node_remembers() {
     }
     assert_eq!(sent, 0);
 }
+
+#[test]
+fn contract_j1_the_ends_in_an_old_file_do_not_evict_recent_ones() {
+    let (mut rooms, now) = (Rooms::new(NodeId(0)), Instant::now());
+    let id = |time| JoinId {
+        time,
+        node: NodeId(0),
+    };
+    // A starting node copies the record of a running one, and then merges its own file.
+    for time in (200..70_200).chain(0..70_000) {
+        rooms.merge(JoinChange::End(id(time), InstanceStreamId(1, 0)), now);
+    }
+    assert!((70_000..70_200).all(|time| !rooms.record.is_unknown(id(time))));
+}
