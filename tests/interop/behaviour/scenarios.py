@@ -110,10 +110,12 @@ async def exits_on_iq(service):
     for _ in range(20):
         service.say("hello")
         await asyncio.sleep(1)
-    outcome = await service.outcome(20)
-    crashes = len(service.noted("crashed"))
+    await service.wait(lambda: len(service.replies()) + len(service.bounces()) >= 20)
+    crashes, bounces = len(service.noted("crashed")), len(service.bounces())
     assert crashes <= 2 * service.setup.copies, f"{crashes} crashes"
-    return outcome
+    # Worse than at Prosody: a connector bounces what it has for a command that exits (contract B6).
+    assert bounces <= (crashes if service.setup.runs_command else 0), f"{bounces} bounces"
+    return {"lost messages": 20 - len(service.replies()) - bounces}
 
 
 async def crashing_join(service, nick, is_regular=True, calm=0):

@@ -94,11 +94,16 @@ impl ComponentRun {
         self.phase == RunPhase::Tolerant
     }
 
-    /// The command has connected, and reads the pings that its connector has kept for it.
-    pub(super) fn note_connected(&mut self, now: Instant) {
-        if !self.has_replied() {
-            self.phase = RunPhase::Connected(now);
-            self.pinged_at = self.pinged_at.and(Some(now));
+    /// The command has connected, possibly long after its instance. `first_ping` comes too late if
+    /// its connector has kept a ping for it.
+    pub(super) fn note_connected(&mut self, first_ping: FirstPing, now: Instant) {
+        if self.has_replied() {
+            return;
+        }
+        self.phase = RunPhase::Connected(now);
+        match &mut self.pinged_at {
+            Some(at) => *at = now,
+            None => self.first_ping = first_ping,
         }
     }
 }
@@ -180,7 +185,7 @@ mod tests {
             }
             self.now += Duration::from_secs(20);
             let start = self.now;
-            run.note_connected(start);
+            run.note_connected(self.first_ping(), start);
             while self.now < start + life && !(is_intolerant && run.pinged_at.is_some()) {
                 if self.now >= start + due && run.may_ping(self.now) {
                     run.note_ping(self.now);
@@ -223,7 +228,19 @@ mod tests {
         let mut standby = ComponentRun::new(it.first_ping(), true, false, it.now);
         standby.note_ping(it.now);
         it.run(Duration::ZERO, TICK, false);
-        standby.note_connected(it.now);
+        standby.note_connected(it.first_ping(), it.now);
         assert!(!it.names.note_end(&it.name, &mut standby, it.now + TICK));
+    }
+
+    #[test]
+    fn contract_b6_a_standby_gets_the_delay_that_holds_when_its_command_connects() {
+        let mut it = Fixture::new();
+        it.run(Duration::ZERO, TICK, false);
+        let mut standby = ComponentRun::new(it.first_ping(), true, false, it.now);
+        it.run(Duration::ZERO, MARGIN / 2, false);
+        standby.note_connected(it.first_ping(), it.now);
+        let due = standby.delay_end().unwrap();
+        standby.note_ping(due);
+        assert!(it.names.note_end(&it.name, &mut standby, due + TICK));
     }
 }

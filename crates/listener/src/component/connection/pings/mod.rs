@@ -211,7 +211,12 @@ impl Pings {
     /// The connector's command has connected, or else has no connection.
     pub(super) fn note_command(&self, is_connected: bool) {
         self.change(|state| match is_connected {
-            true => state.run.note_connected(Instant::now()),
+            true => {
+                let now = Instant::now();
+                let first_ping = self.intolerance.lock().first_ping(&self.name, now);
+                state.run.note_connected(first_ping, now);
+                self.suspend_if_suspected(state);
+            }
             false => self.end_run(state),
         });
     }
