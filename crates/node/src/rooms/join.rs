@@ -109,6 +109,14 @@ impl JoinId {
     }
 }
 
+impl JoinLocation {
+    /// Whether its stream ends with its connection.
+    pub(super) fn is_plain(&self) -> bool {
+        let (node, registration) = self.connection;
+        self.stream == InstanceStreamId(node.0, registration.0)
+    }
+}
+
 impl Join {
     /// Whether it only stands for a leave that its instance may have missed. As a refused join, it is
     /// copied and saved, and no release replays it.

@@ -47,6 +47,7 @@ impl Rooms {
         if state.sessions.observe(self.own, uplinks) {
             state.sessions.request(state.joins.keys().copied(), now);
         }
+        state.has_shares = view.policy != Policy::Standby;
         let was_impaired = state.impaired_until.is_some();
         state.impaired_until = view.is_impaired.then_some(now + IMPAIRED_INTERVAL);
         let is_unchanged = state.members == view.members

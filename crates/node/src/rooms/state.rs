@@ -77,6 +77,8 @@ pub(super) struct DomainState {
     pub(super) members: Vec<RoomInstance>,
     pub(super) is_settled: bool,
     pub(super) is_cut_off: bool,
+    /// The policy is not `standby`, so an instance can resume although another has taken its joins.
+    pub(super) has_shares: bool,
     /// While this node is impaired: when to look again, since no route need change when that ends.
     pub(super) impaired_until: Option<Instant>,
     /// When this node last learnt that an instance has taken a join that had none.
@@ -87,8 +89,8 @@ pub(super) struct DomainState {
     /// The last streams that have ended.
     pub(super) lost_streams: Vec<(InstanceStreamId, LostSuspects)>,
     pub(super) verdict: Option<Verdict>,
-    /// The joins that have just moved away from a listed resumable stream, as they were there. Each
-    /// is kept until its time.
+    /// The joins that have moved away from a resumable stream, as they were there. Each counts until
+    /// its time.
     pub(super) moved: VecDeque<(Instant, Join)>,
 }
 
@@ -167,7 +169,7 @@ impl Rooms {
         let domains = self.domains.iter();
         domains.map(|(domain, state)| {
             let first = state.due.first().map(|(at, _)| *at);
-            let expiry = state.moved.back().map(|(until, _)| *until);
+            let expiry = state.moved.front().map(|(until, _)| *until);
             let times = [first, state.impaired_until, expiry];
             (domain, times.into_iter().flatten().min())
         })

@@ -1,6 +1,7 @@
 //! Keeps the record and the users right when presence is not routed: it is uncertain, recalled,
 //! bounced or dropped (contract J1, J3).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +13,17 @@ use tokio::time::Instant;
 use super::join::{Exposure, Join, JoinChange, JoinId, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
-use super::view::DomainView;
+use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
 /// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
 pub(super) const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
 /// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
 const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
+/// The same for a stream that was away at that time, and whose share waits for it (contract C3).
+const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
+/// For one domain. The oldest give way.
+const MAX_MOVED: usize = 16 * 1024;
 
 /// What a run of uncertain stanzas leaves to do.
 ///
@@ -73,17 +78,23 @@ impl Rooms {
 
     /// `join` has moved away from its stream. Every node notes that, as the stream can resume on any.
     pub(super) fn note_move(&mut self, join: &Join, now: Instant) {
-        if let Some(state) = self.domains.get_mut(&join.occupant.domain)
-            && let Some(old) = state
-                .members
-                .iter()
-                .find(|member| member.is_at(&join.location))
-            && !old.is_plain()
-        {
-            let mut join = join.clone();
-            join.location.connection = old.connection;
-            state.moved.push_back((now + RESUMPTION_WINDOW, join));
+        let Some(state) = self.domains.get_mut(&join.occupant.domain) else {
+            return;
+        };
+        let old = state.members.iter().find(|it| it.is_at(&join.location));
+        let is_plain = old.map_or(join.location.is_plain(), RoomInstance::is_plain);
+        let window = match old {
+            _ if is_plain => return,
+            Some(old) if old.is_connected || !state.has_shares => RESUMPTION_WINDOW,
+            _ if state.has_shares => LATE_RESUMPTION_WINDOW,
+            _ => return,
+        };
+        let mut join = join.clone();
+        join.location.connection = old.map_or(join.location.connection, |it| it.connection);
+        if state.moved.len() >= MAX_MOVED && window == LATE_RESUMPTION_WINDOW {
+            state.moved.pop_front();
         }
+        state.moved.push_back((now + window, join));
     }
 
     /// Repeats the `unavailable` of those joins for the streams that have since resumed here. Nothing
@@ -97,11 +108,11 @@ impl Rooms {
                 old.is_local && old.is_connected && old.connection != join.location.connection
             })
         };
-        let resumed;
+        let resumed: VecDeque<_>;
         (resumed, state.moved) = std::mem::take(&mut state.moved)
             .into_iter()
             .partition(has_resumed);
-        for (_, join) in resumed {
+        for (_, join) in resumed.into_iter().filter(|(until, _)| now < *until) {
             let current = self.record.find(&join.occupant);
             if current.is_none_or(|current| current.location.stream != join.location.stream) {
                 self.inject_leave(&join, now);

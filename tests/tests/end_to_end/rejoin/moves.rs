@@ -1,9 +1,13 @@
 //! Stanzas that cross the move of their join (contract J2).
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use switchyard_tests::Host;
+use switchyard_tests::os::thread::sleep;
 
 use super::{MUC, ROOMS, connect, notice, start, wait_for_record};
+use crate::resumable::Resumable;
 
 #[test]
 fn contract_j2_a_room_message_bounces_at_the_copy_that_its_join_has_just_left() -> Result<()> {
@@ -54,5 +58,38 @@ fn contract_j1_a_leave_that_reaches_another_instance_also_reaches_the_one_with_t
             ensure!(service.receive()?.attribute("type") == "unavailable");
         }
         wait_for_record(cluster, 0)
+    })
+}
+
+#[test]
+fn contract_j2_a_copy_that_resumes_late_is_told_of_the_joins_that_have_moved_away() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "sender", 500)?.run(|cluster| {
+        let mut away = Resumable::connect(cluster[0].config().spare, ROOMS)?;
+        let (mut other, mut users) = (connect(cluster, 1)?, cluster[1].connect("a.test")?);
+        let presence = |user: usize, rest: &str| {
+            format!("<presence from='{user}@a.test/r' to='room@{ROOMS}/{user}' {rest}</presence>")
+        };
+        let (joining, leaving) = (format!("><x xmlns='{MUC}'/>"), "type='unavailable'>");
+        (0..20).try_for_each(|user| users.send(&presence(user, &joining)))?;
+        let request = away.receive()?;
+        away.send(&[notice(&request, "", "")])?;
+        users.receive()?;
+        wait_for_record(cluster, 20)?;
+        cluster[0].kill();
+        let address = request.attribute("from");
+        while other.receive()?.attribute("from") != address {}
+        let user = address.trim_end_matches("@a.test/r").parse()?;
+        users.send(&presence(user, leaving))?;
+        sleep(Duration::from_secs(15));
+        away.resume(cluster[2].config().spare, &[])?;
+        loop {
+            let stanza = away.receive()?;
+            if stanza.attribute("from") == address {
+                ensure!(stanza.attribute("type") == "unavailable");
+                return Ok(());
+            }
+        }
     })
 }
