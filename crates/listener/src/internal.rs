@@ -5,11 +5,10 @@ pub use crate::component::{
     CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
 };
 pub use crate::connector::{
-    COMMAND_NOT_RUNNING, COMPONENT_DROPPED, CheckResults, CommandStage, CommandStatus,
-    ConnectorState, ConnectorStatus, ConnectorStep, SteppedConnector, boot_time,
-    is_command_failure,
+    COMPONENT_DROPPED, CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus,
+    ConnectorStep, SteppedConnector, boot_time, is_command_failure,
 };
-pub use crate::meter::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
+pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};
 pub use crate::port::accept_on;
 pub use crate::server::{dial_on, verify_dialback_on};

@@ -30,7 +30,6 @@ pub use failure::COMPONENT_DROPPED;
 pub use fuzzing::ConnectorDriver;
 pub use secrets::SecretSource;
 pub use server::{Connector, ConnectorConfig};
-pub use session::COMMAND_NOT_RUNNING;
 pub use status::{CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus};
 pub use supervisor::{ConnectorStep, SteppedConnector, is_command_failure};
 pub use suspend::boot_time;

@@ -18,6 +18,8 @@ use crate::xmpp::{Domain, Stanza, StanzaBatch, StanzaFault, StreamCondition};
 
 /// What a connector reports while its instance takes traffic that nobody reads yet.
 pub const COMMAND_NOT_CONNECTED: &str = "the command has not connected";
+/// The text of a connector's bounce for a stanza that never reached its command.
+pub const COMMAND_NOT_RUNNING: &str = "the component is not running";
 
 /// Counts the traffic, refused stanzas and blocked time of one connection.
 #[derive(Debug, Default)]

@@ -10,4 +10,4 @@ mod counters;
 
 pub use counters::{Backlog, Timestamp};
 pub use counters::{BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer};
-pub use counters::{COMMAND_NOT_CONNECTED, CommandProgress, PingStanding};
+pub use counters::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};

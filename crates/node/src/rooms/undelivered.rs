@@ -82,7 +82,7 @@ impl Rooms {
             return;
         };
         let old = state.members.iter().find(|it| it.is_at(&join.location));
-        let is_plain = old.map_or(join.location.is_plain(), RoomInstance::is_plain);
+        let is_plain = old.map_or_else(|| join.location.is_plain(), RoomInstance::is_plain);
         let window = match old {
             _ if is_plain => return,
             Some(old) if old.is_connected || !state.has_shares => RESUMPTION_WINDOW,

@@ -13,14 +13,12 @@ use super::{CommandSocket, CommandState, ComponentReadState, ConnectorSession, I
 use crate::component::HANDSHAKE;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
+use crate::meter::COMMAND_NOT_RUNNING;
 use crate::xmpp::StanzaCondition;
 
 /// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not
 /// end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
-
-/// The text of the bounce for a stanza that never reached the command. Nodes recognise it.
-pub const COMMAND_NOT_RUNNING: &str = "the component is not running";
 
 impl ConnectorSession {
     /// Registers an instance for a command that is not running yet.

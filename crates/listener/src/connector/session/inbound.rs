@@ -177,7 +177,8 @@ impl InboundBuffer {
 
     /// Keeps back all that is queued from now on, unless an earlier pause does.
     pub(super) fn pause(&mut self) {
-        self.pause.get_or_insert(self.end());
+        let end = self.end();
+        self.pause.get_or_insert(end);
     }
 
     pub(super) fn is_paused(&self) -> bool {

@@ -29,7 +29,6 @@ use crate::component::{BacklogTracker, PingKey};
 use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
-pub use command::COMMAND_NOT_RUNNING;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};

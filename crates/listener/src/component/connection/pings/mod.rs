@@ -24,8 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::component::registrar::{ConnectionId, Registrar};
-use crate::connector::COMMAND_NOT_RUNNING;
-use crate::meter::PingStanding;
+use crate::meter::{COMMAND_NOT_RUNNING, PingStanding};
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::system;
