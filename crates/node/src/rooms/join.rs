@@ -109,11 +109,14 @@ impl JoinId {
     }
 }
 
+/// Whether `stream` ends with its connection.
+pub(super) fn is_plain(stream: InstanceStreamId, (node, registration): ConnectionKey) -> bool {
+    stream == InstanceStreamId(node.0, registration.0)
+}
+
 impl JoinLocation {
-    /// Whether its stream ends with its connection.
     pub(super) fn is_plain(&self) -> bool {
-        let (node, registration) = self.connection;
-        self.stream == InstanceStreamId(node.0, registration.0)
+        is_plain(self.stream, self.connection)
     }
 }
 

@@ -17,7 +17,8 @@ use crate::instances::InstanceStreamId;
 /// At least this many ended joins are remembered, so that a node with an old copy cannot bring them
 /// back.
 const MIN_ENDED: usize = 64 * 1024;
-/// The same for the ends that arrive after it may have forgotten them.
+/// How many *late* ends are remembered besides. An end is late if its join is unknown, and no newer
+/// than a join whose end the node has already forgotten.
 const MAX_LATE_ENDS: usize = 16 * 1024;
 /// A record counts as full with less than this part of its limit free.
 const FULL_PART: usize = 100;
@@ -39,8 +40,8 @@ pub(super) struct JoinRecord {
     /// Each with its position in `log`, if this node passes it on.
     ended: HashMap<JoinId, (InstanceStreamId, Option<u64>)>,
     ended_order: VecDeque<JoinId>,
-    /// The ends that it may have forgotten before. In `ended_order`, each would evict the next one of
-    /// an old copy, until no recent end is left.
+    /// The [late ends](MAX_LATE_ENDS). An old file is full of them, and in `ended_order` they would
+    /// push out all recent ends.
     late_order: VecDeque<JoinId>,
     /// The newest join whose end is no longer remembered.
     forgotten: Option<JoinId>,

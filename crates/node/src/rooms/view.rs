@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchyard_registry::{ConnectionKey, Policy};
 
-use super::join::JoinLocation;
+use super::join::{JoinLocation, is_plain};
 use super::presence::Occupant;
 use crate::instances::InstanceStreamId;
 
@@ -68,10 +68,8 @@ impl RoomInstance {
         self.is_plain() && !self.is_connected && !self.is_local
     }
 
-    /// Whether its stream ends with its connection.
     pub(super) fn is_plain(&self) -> bool {
-        let (node, registration) = self.connection;
-        self.stream == InstanceStreamId(node.0, registration.0)
+        is_plain(self.stream, self.connection)
     }
 
     /// Below cluster version 4, other nodes know a resumable stream only by its connection.
