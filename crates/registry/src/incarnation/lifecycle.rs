@@ -237,9 +237,16 @@ impl Lifecycle {
         let mut progress = Progress::new("waiting_for_cluster", "Waiting for the cluster");
         let mut requester = JoinRequester::new(self.core.config.timings.lease);
         let mut refusals = 0;
-        let mut is_lost = false;
+        let mut failures = 0_u32;
         loop {
-            if is_lost || self.core.leader().is_none() {
+            // A search waits for silent peers, so it gives way to a leader that has made contact.
+            if self.core.quorum.is_lost() {
+                tokio::select! {
+                    biased;
+                    () = self.core.quorum.until_restored() => {}
+                    () = find_leader(&self.core) => {}
+                }
+            } else if failures > 1 || self.core.leader().is_none() {
                 find_leader(&self.core).await;
             }
             match self
@@ -249,7 +256,7 @@ impl Lifecycle {
             {
                 Ok(_) => return Ok(()),
                 Err(SubmitError::NoQuorum) => {
-                    is_lost = true;
+                    failures = failures.saturating_add(1);
                     progress.report(&self.core.why_no_quorum());
                 }
                 // A newly elected leader may not have applied all of its predecessor's entries yet.
