@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
+use super::timeline::{FAILOVER, NEVER, Outage, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::record::{Event, Fault, Host};
 
 /// A node does not notice a shorter loss of its quorum.
@@ -83,6 +83,8 @@ impl<'a> Carriers<'a> {
             let is_interrupted = self.timeline.any(used, |outage| {
                 let is_meant = match outage.fault {
                     Fault::Frozen | Fault::FullDisk => outage.host == node,
+                    // It can hand over its connections only while the others have a quorum.
+                    Fault::StalledDisk => outage.host == node && self.has_lacked_quorum(used),
                     // The others relay for it, or replace it.
                     Fault::CutFrom(peer) if peer.is_node() && outage.host.is_node() => {
                         [peer, outage.host].contains(&node) && self.is_adapting(used)
@@ -96,6 +98,17 @@ impl<'a> Carriers<'a> {
             let mut times = recent.steps().chain([used.1]);
             is_interrupted || times.any(|time| is_isolated(time) && is_isolated(time + UNNOTICED))
         })
+    }
+
+    /// Whether no quorum of healthy nodes existed during `span`, for long enough to notice.
+    fn has_lacked_quorum(&self, span: Span) -> bool {
+        let recent = Span(span.0.saturating_sub(UNNOTICED + RECOVERY), span.1);
+        let nodes = self.timeline.plan.setup.nodes;
+        // A stall of all disks ends nothing (contract R8).
+        let is_down = |outage: &Outage| outage.host.is_node() && outage.fault != Fault::StalledDisk;
+        nodes > 1
+            && self.timeline.any(recent, is_down)
+            && self.timeline.time_without_quorum(&[], recent) > UNNOTICED
     }
 
     /// Whether the nodes may still be looking for a leader and relays that suit their latest change.

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::delivery::PING_TIMEOUT;
+use super::journeys::{Conversations, Journey, outcomes};
 use super::report::{Anomaly, Report};
 use super::rooms::is_unsaved;
 use super::timeline::{STEP, Span, Timeline};
-use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SERVICE_LIMIT};
-use crate::campaign::record::{Belief, Event, Fault, Host, Session};
+use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
+use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 
@@ -35,7 +36,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     "B6: a gateway that ignores pings never counts as hung",
                 ),
                 (
-                    waited_for_burst(timeline, chance),
+                    waited_for_burst(timeline, chance) || waited_for_backlog(timeline, chance),
                     "B6: a gateway that froze with a burst looked like one that handles it",
                 ),
                 (
@@ -84,6 +85,32 @@ fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
         matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
             && burst <= froze + PING_TIMEOUT
             && span.length() <= SERVICE_LIMIT + granted.length()
+    })
+}
+
+/// The same for the burst that a node delivers when it thaws. The gateway gets a second for each message.
+fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
+    let conversations = Conversations::new(timeline.entries);
+    let journeys = conversations.journeys();
+    let freezes = |is_node: bool| {
+        let outages = timeline.outages.iter();
+        outages.filter(move |outage| {
+            outage.fault == Fault::Frozen
+                && outage.host != Host::Server
+                && outage.host.is_node() == is_node
+        })
+    };
+    freezes(true).any(|node| {
+        let thawed = node.span.1;
+        let is_backlog = |journey: &&&Journey| {
+            matches!(journey.sent.origin, Place::Server(Some(uplink)) if Host::Node(uplink.node) == node.host)
+                && node.span.contains(journey.sent.at)
+                && outcomes(journey).all(|at| at > thawed + PING_TIMEOUT)
+        };
+        let backlog = journeys.values().filter(is_backlog).count() as u32;
+        span.contains(thawed)
+            && freezes(false).any(|copy| Span(copy.span.0, copy.span.0 + PING_TIMEOUT).contains(thawed))
+            && span.length() <= SERVICE_LIMIT + SECOND * backlog
     })
 }
 

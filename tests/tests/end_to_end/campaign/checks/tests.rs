@@ -218,6 +218,35 @@ fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
 }
 
 #[test]
+fn a_thawed_nodes_backlog_excuses_a_second_for_each_of_its_messages() {
+    let with_outage_until = |end| {
+        let freezes = [
+            (30, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (35, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (40, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (45, Event::Healed(Host::Copy(0), Fault::Frozen)),
+        ];
+        report(
+            |second, event| (30..end).contains(&second) && matches!(event, Event::Arrived(..)),
+            &freezes,
+        )
+    };
+    assert!(!with_outage_until(69).contains("violation: not served"));
+    assert_finds(&with_outage_until(73), "not served");
+}
+
+#[test]
+fn a_stalled_disk_excuses_a_second_outcome_only_while_another_node_is_down() {
+    let mut added = vec![
+        (45, Event::Fault(Host::Node(0), Fault::StalledDisk)),
+        (50, Event::Bounced(message(50), String::new())),
+    ];
+    assert_finds(&report(|_, _| false, &added), "arrived and bounced");
+    added.push((40, Event::Fault(Host::Node(2), Fault::Killed)));
+    assert!(!report(|_, _| false, &added).contains("violation: arrived and bounced"));
+}
+
+#[test]
 fn the_return_of_the_server_excuses_status_only_briefly() {
     let with_outage_until = |end| {
         let freeze = [
