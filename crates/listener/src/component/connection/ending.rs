@@ -94,11 +94,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             let has_left = has_write_failed || has_input_ended || ending.cause == CloseCause::Left;
-            // The ping may have ended it. These stanzas then wait for its next connection.
-            if has_left && pings.withhold_stanzas() {
+            if pings.close(has_left) {
                 ending.writer.abandon();
             }
-            pings.close(has_left);
         }
         let facts = EndFacts {
             at: system::now(),

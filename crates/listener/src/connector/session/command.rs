@@ -13,12 +13,35 @@ use super::{CommandSocket, CommandState, ComponentReadState, ConnectorSession, I
 use crate::component::HANDSHAKE;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
-use crate::meter::COMMAND_NOT_RUNNING;
+use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING};
+use crate::timers::{FIRST_REPLY_WAIT, PING_GRACE};
 use crate::xmpp::StanzaCondition;
 
 /// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not
 /// end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
+
+impl CommandState {
+    /// What the node is told. It learns at once that the command has connected or left, because it
+    /// judges pings by that, and may be holding stanzas for a first reply.
+    pub(super) fn problem(&self) -> Option<&str> {
+        let problem = self.unfitness.as_deref();
+        let says_unconnected = problem.is_some_and(|text| text.contains(COMMAND_NOT_CONNECTED));
+        match (self.socket, says_unconnected) {
+            (CommandSocket::Open, true) => None,
+            (CommandSocket::Absent, false) if self.left_at.is_some() => Some(COMMAND_NOT_CONNECTED),
+            _ => problem,
+        }
+    }
+
+    /// The first ping is written, and ends at the offset `written`.
+    pub(super) fn await_first_reply(&mut self, written: u64, now: Instant) {
+        if self.resume_at.is_none() {
+            self.resume_at = Some(now + FIRST_REPLY_WAIT);
+            self.open_ping = Some((now, written));
+        }
+    }
+}
 
 impl ConnectorSession {
     /// Registers an instance for a command that is not running yet.
@@ -65,16 +88,44 @@ impl ConnectorSession {
 
     /// The command has connected with `header`, and has proved its secret.
     pub(in crate::connector) fn attach(&mut self, header: &ComponentHeader) {
+        let left_at = self.command.as_ref().and_then(|command| command.left_at);
+        if left_at.is_some_and(|at| self.has_ended_on_ping(at)) {
+            self.drop_waiting_pings();
+        }
         if let Some(command) = &mut self.command {
-            command.socket = CommandSocket::Open;
+            (command.socket, command.left_at) = (CommandSocket::Open, None);
+            command.open_ping = None;
             self.input = ElementReader::new(header.framer());
             self.inbound.set_handshake(HANDSHAKE);
         }
     }
 
+    /// The node sent these before it knew that a ping may end the command.
+    fn drop_waiting_pings(&mut self) {
+        let ping_in = self.ping_matcher();
+        self.inbound.take_all();
+        self.inbound.resume();
+        let waiting = self.inbound.take_unwritten();
+        ElementReader::new(self.header.framer()).read(&waiting, |element| {
+            if ping_in(element).is_none() {
+                self.inbound.push(element.bytes());
+            }
+        });
+    }
+
     /// If the command has ended its connection, the bytes to close it with.
     pub(in crate::connector) fn take_closing_bytes(&mut self) -> Option<BytesMut> {
         self.command.as_mut()?.closing_bytes.take()
+    }
+
+    /// Whether the command has got only a ping, and has not outlived it (contract B6).
+    pub(in crate::connector) fn has_ended_on_ping(&self, now: Instant) -> bool {
+        self.command.as_ref().is_some_and(|command| {
+            command.open_ping.is_some_and(|(at, written)| {
+                written == self.inbound.written()
+                    && command.left_at.unwrap_or(now) < at + PING_GRACE
+            })
+        })
     }
 
     /// Asks the node to drain the instance within `limit`.
@@ -127,6 +178,7 @@ impl ConnectorSession {
         closing_bytes.extend_from_slice(b"</stream:stream>");
         if let Some(command) = &mut self.command {
             (command.socket, command.closing_bytes) = (CommandSocket::Absent, Some(closing_bytes));
+            command.left_at = Some(now);
         }
         self.input = ElementReader::new(self.header.framer());
         self.inbound.skip_partly_written();

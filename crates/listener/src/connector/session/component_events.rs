@@ -14,7 +14,7 @@ use super::{
 use crate::component::PingReply;
 use crate::connector::failure::COMPONENT_DROPPED;
 use crate::connector::failure::StreamFailure;
-use crate::timers::{FIRST_REPLY_WAIT, KEEPALIVE, SESSION_STOP_TIMEOUT};
+use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::xml::{Outcome, XmlError};
 use crate::xmpp::{StanzaCondition, StanzaFault};
 
@@ -68,7 +68,8 @@ impl ConnectorSession {
         let outcome = self.input.read(bytes, |element| {
             let stanza = element.stanza;
             let reply = ping_in(element);
-            if reply.is_some() {
+            if let Some(command) = self.command.as_mut().filter(|_| reply.is_some()) {
+                command.open_ping = None;
                 self.inbound.resume();
             }
             self.backlog.note_written(reply, now);
@@ -211,7 +212,7 @@ impl ConnectorSession {
     pub(in crate::connector) fn wrote_to_component(&mut self, count: usize, now: Instant) {
         self.inbound.wrote(count);
         if let Some(command) = self.command.as_mut().filter(|_| self.inbound.is_paused()) {
-            command.resume_at.get_or_insert(now + FIRST_REPLY_WAIT);
+            command.await_first_reply(self.inbound.written(), now);
         }
         (self.keepalive_at, self.stalled_since) = (now + KEEPALIVE, None);
     }

@@ -117,6 +117,10 @@ struct CommandState {
     closing_bytes: Option<BytesMut>,
     /// Until then, the stanzas behind its first ping wait for the reply (contract B6).
     resume_at: Option<Instant>,
+    /// When that ping was written, and how much had been written by then, while it has no reply.
+    open_ping: Option<(Instant, u64)>,
+    /// When the command ended its connection, until it has another.
+    left_at: Option<Instant>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -324,7 +328,7 @@ impl ConnectorSession {
         if let Some(command) = &self.command
             && self.capabilities.has_checks
         {
-            link.report(command.unfitness.as_deref());
+            link.report(command.problem());
         }
         if !link.is_resumable && link.is_closed() && link.unwritten.is_empty() {
             self.close_by.get_or_insert(now + PLAIN_CLOSE_TIMEOUT);

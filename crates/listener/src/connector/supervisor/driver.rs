@@ -15,7 +15,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep}
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::exit::describe_exit;
+use super::exit::{describe_exit, was_stopped};
 use super::fitness::Fitness;
 use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
@@ -331,6 +331,14 @@ impl<P: Program> SupervisorDriver<P> {
         };
         self.supervisor.command_exited(now);
         self.check_signals();
+        if !was_stopped(status) && self.signal_error.is_none() && self.restarts_after_ping(now) {
+            tracing::warn!(
+                event = "command_restarting",
+                domain = %self.domain, %status,
+                "The command has exited right after its first ping: starting it again"
+            );
+            return self.fitness.exited(status);
+        }
         if self.signal_error.is_none() {
             self.explain(&describe_exit(status));
         }
@@ -344,6 +352,18 @@ impl<P: Program> SupervisorDriver<P> {
             "The command has exited: giving up the role"
         );
         self.fitness.exited(status);
+    }
+
+    /// A run that has got only a ping has no users, so the next can take its waiting stanzas.
+    fn restarts_after_ping(&mut self, now: Instant) -> bool {
+        let Some(relay) = &mut self.relay else {
+            return false;
+        };
+        let restarts = relay.session.has_ended_on_ping(now) && self.supervisor.request_restart();
+        if restarts && relay.has_component() {
+            relay.session.component_gone(now);
+        }
+        restarts
     }
 
     fn released(&mut self) {

@@ -1,6 +1,7 @@
 //! A command's exit status as the text that its connector sends to the node. Released connectors
 //! send the same words.
 
+use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
 const EXITED: &str = "its command exited with status ";
@@ -18,6 +19,12 @@ pub(super) fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
+/// Whether one of the [`STOP_SIGNALS`] has ended the command.
+pub(super) fn was_stopped(status: ExitStatus) -> bool {
+    let signal = (status.signal()).or_else(|| Some(status.code()? - SIGNAL_OFFSET));
+    signal.is_some_and(|signal| STOP_SIGNALS.contains(&signal))
+}
+
 /// Whether a connector's `cause` says that its command has failed, and was not just stopped.
 #[must_use]
 pub fn is_command_failure(cause: &str) -> bool {
@@ -32,8 +39,6 @@ pub fn is_command_failure(cause: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::ExitStatusExt;
-
     use super::*;
 
     #[test]
@@ -46,6 +51,10 @@ mod tests {
             for raw in codes.map(|code| code << 8).into_iter().chain(signals) {
                 let cause = describe_exit(ExitStatus::from_raw(raw));
                 assert_eq!(is_command_failure(&cause), expected, "{cause}");
+                assert_eq!(
+                    was_stopped(ExitStatus::from_raw(raw)),
+                    !expected && raw != 0
+                );
             }
         }
         assert!(!is_command_failure("its command exited"));

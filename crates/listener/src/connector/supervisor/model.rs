@@ -43,6 +43,8 @@ struct World {
     lease: Option<CommandLease>,
     command: Option<Running>,
     starts_in_round: u32,
+    /// The round's first run has ended on a ping.
+    may_restart: bool,
     released_at: Option<Instant>,
     shutdown_at: Option<Instant>,
     has_exited: bool,
@@ -63,6 +65,7 @@ impl World {
             lease: None,
             command: None,
             starts_in_round: 0,
+            may_restart: false,
             released_at: None,
             shutdown_at: None,
             has_exited: false,
@@ -166,12 +169,14 @@ impl World {
                 );
                 (self.registration, self.lease, self.starts_in_round) =
                     (Registration::Open, None, 0);
+                self.may_restart = false;
             }
             SupervisorAction::Start => {
                 self.starts_in_round += 1;
                 assert!(before == Registration::Open && self.lease.is_some());
                 assert!(!matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now));
-                assert!(self.starts_in_round == 1 && self.shutdown_at.is_none());
+                assert!(self.starts_in_round <= 1 + u32::from(self.may_restart));
+                assert!(self.command.is_none() && self.shutdown_at.is_none());
                 self.command = Some(Running {
                     unconnected_since: Some(self.now),
                     has_exited: false,
@@ -233,7 +238,7 @@ impl World {
             StopReason::LeaseEnds => {
                 matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now + 2 * SECOND)
             }
-            StopReason::CannotStart => !self.is_usable && self.starts_in_round == 0,
+            StopReason::CannotStart => !self.is_usable && self.command.is_none(),
             StopReason::Shutdown => self.shutdown_at.is_some(),
         }
     }
@@ -285,6 +290,14 @@ impl World {
                 self.supervisor.command_exited(now);
             }
             (6, _) => self.command_gone(),
+            (32..35, Some(command)) if !command.has_exited && !command.is_unkillable => {
+                command.has_exited = true;
+                self.supervisor.command_exited(now);
+                self.may_restart |= self.supervisor.request_restart();
+                if self.random.bool() {
+                    self.command_gone();
+                }
+            }
             (7, Some(command)) => drop(command.unconnected_since.get_or_insert(now)),
             (8..14, Some(command)) => command.unconnected_since = None,
             (14..24, Some(command)) if command.terminated_at.is_some() => self.command_gone(),

@@ -24,6 +24,7 @@ mod verdict;
 
 use std::ffi::OsString;
 use std::fs::File;
+use std::task::Poll;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
@@ -35,13 +36,14 @@ use super::fixture::Connector;
 
 const BOT: &str = "bot.host.test";
 
-/// Only SIGKILL ends it, and its child.
+/// SIGTERM does not end it, nor its child. SIGALRM makes it fail.
 const SCRIPT: &str = r#"
 exec 9>>"$0"
 flock -n 9 || echo "two copies run"
 trap '' TERM
 sleep 600 &
 trap 'echo "got SIGTERM" >&2' TERM
+trap 'kill -9 $!; exit 1' ALRM
 echo "running as $$"
 while :; do wait; done
 "#;
@@ -56,7 +58,15 @@ fn simulated_script(arguments: Vec<OsString>) -> u8 {
     }
     process.write_stderr(&format!("running as {}\n", process.id()));
     loop {
-        simulation::wait(None, |cx| process.poll_signal(Signal::TERM.as_raw(), cx));
+        let fails = simulation::wait(None, |cx| {
+            match process.poll_signal(Signal::ALARM.as_raw(), cx) {
+                Poll::Ready(()) => Poll::Ready(true),
+                Poll::Pending => (process.poll_signal(Signal::TERM.as_raw(), cx)).map(|()| false),
+            }
+        });
+        if fails == Some(true) {
+            return 1;
+        }
         process.write_stderr("got SIGTERM\n");
     }
 }

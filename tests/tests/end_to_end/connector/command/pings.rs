@@ -5,16 +5,19 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use rustix::process::Signal;
 use switchyard_tests::client::response;
-use switchyard_tests::{Cluster, Component, SECRET};
+use switchyard_tests::{Cluster, Component, SECRET, os};
 
 use super::{BOT, Copy};
 use crate::connector::fixture::{start, talk};
 
 const SPARED: &str = "disconnects when it is pinged";
 
+fn table() -> String {
+    format!("[[component]]\ndomain = '{BOT}'\npassword = '{SECRET}'")
+}
+
 fn start_declared() -> Result<Cluster> {
-    let table = format!("[[component]]\ndomain = '{BOT}'\npassword = '{SECRET}'");
-    start(1, &table)
+    start(1, &table())
 }
 
 /// Takes messages from `user`, a second apart, until a ping comes. The last message is under way.
@@ -41,30 +44,72 @@ fn talk_for_a_while(bot: &mut Component, user: &mut Component) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn contract_b6_a_command_that_exits_on_a_ping_gets_none_after_two_runs() -> Result<()> {
-    simulate!();
-    start_declared()?.run(|cluster| {
-        let (mut copy, mut user) = (Copy::start(cluster, &[0])?, cluster[0].connect("a.test")?);
-        for _ in 0..2 {
-            copy.next_run(true)?;
-            user.send_message(BOT, "hello")?;
-            user.receive_within(Duration::from_secs(2))?;
-            let mut bot = copy.connector.connect(BOT)?;
-            read_until_ping(&mut bot, &mut user)?;
-            drop(bot);
-            copy.signal_command(Signal::KILL)?;
-            // It goes to the next run, or bounces.
-            if let Some(bounce) = user.receive_within(Duration::from_secs(8))? {
-                ensure!(bounce.stanza_error().is_some());
+/// Runs commands that fail on a ping, while `user` sends 40 messages. Returns the number of failures.
+fn run_brittle(copies: &mut [Copy], user: &mut Component, exit_time: Duration) -> Result<usize> {
+    const STEP: Duration = Duration::from_millis(50);
+    let (mut bot, mut failures) = (None::<(usize, Component)>, 0);
+    let mut replies = Vec::new();
+    for step in 0..1200 {
+        if step % 15 == 0 && step < 600 {
+            user.send_message(BOT, &(step / 15).to_string())?;
+        }
+        if let Some(stanza) = user.receive_within(STEP)? {
+            ensure!(stanza.stanza_error().is_none(), "{stanza:?}");
+            replies.push(stanza.body().parse::<usize>()?);
+        }
+        let started = copies.iter().position(|copy| copy.pids().len() > copy.runs);
+        if let Some(index) = started.filter(|_| step % 10 == 9) {
+            bot = Some((index, copies[index].activated()?));
+        }
+        while let Some((index, running)) = &mut bot
+            && let Some(stanza) = running.receive_within(STEP / 10)?
+        {
+            if stanza.child("ping").is_none() {
+                running.send_message(user.domain(), &stanza.body())?;
                 continue;
             }
-            ensure!(cluster[0].log().contains(SPARED), "the message is lost");
-            let mut bot = copy.activated()?;
-            bot.receive_message("hello")?;
-            return talk_for_a_while(&mut bot, &mut user);
+            let copy = &copies[*index];
+            (bot, failures) = (None, failures + 1);
+            os::thread::sleep(exit_time);
+            copy.signal_command(Signal::ALARM)?;
         }
-        talk_for_a_while(&mut copy.activated()?, &mut user)
+    }
+    ensure!(replies == Vec::from_iter(0..40), "{replies:?}");
+    Ok(failures)
+}
+
+#[test]
+fn contract_b6_a_command_that_exits_on_a_ping_costs_no_message() -> Result<()> {
+    simulate!();
+    let setups: [&[usize]; 3] = [&[0], &[0, 0], &[0, 1]];
+    for (nodes, exit_ms) in setups.into_iter().flat_map(|it| [(it, 0), (it, 1500)]) {
+        start(3, &table())?.run(|cluster| {
+            let copies = nodes.iter().map(|node| Copy::start(cluster, &[*node]));
+            let mut copies = copies.collect::<Result<Vec<_>>>()?;
+            let mut user = cluster[2].connect("a.test")?;
+            let failures = run_brittle(&mut copies, &mut user, Duration::from_millis(exit_ms))?;
+            ensure!((2..=2 * nodes.len()).contains(&failures), "{failures}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_b6_a_command_that_fails_at_each_start_gets_one_more_before_its_standby() -> Result<()> {
+    simulate!();
+    start_declared()?.run(|cluster| {
+        let (mut first, mut standby) = (Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?);
+        let mut user = cluster[0].connect("a.test")?;
+        ensure!(user.receive_within(Duration::from_secs(2))?.is_none());
+        for _ in 0..2 {
+            let bot = first.activated()?;
+            ensure!(user.receive_within(Duration::from_millis(50))?.is_none());
+            drop(bot);
+            first.signal_command(Signal::ALARM)?;
+        }
+        standby.next_run(true)?;
+        first.has_not_started_again()
     })
 }
 

@@ -86,6 +86,16 @@ impl ComponentRun {
         self.pinged_at.get_or_insert(now);
     }
 
+    pub(super) const fn is_pinged(&self) -> bool {
+        self.pinged_at.is_some()
+    }
+
+    /// Whether its first ping could be the cause if it ended now.
+    pub(super) fn was_just_pinged(&self, now: Instant) -> bool {
+        matches!(self.phase, RunPhase::Connected(_))
+            && self.pinged_at.is_some_and(|at| now - at < PING_GRACE)
+    }
+
     pub(super) const fn note_reply(&mut self) {
         (self.first_ping, self.phase) = (FirstPing::AsUsual, RunPhase::Tolerant);
     }
@@ -124,10 +134,11 @@ impl PingIntolerance {
         if run.has_replied() {
             return false;
         }
+        let follows_ping = run.was_just_pinged(now);
         let RunPhase::Connected(since) = std::mem::replace(&mut run.phase, RunPhase::Absent) else {
             return false;
         };
-        let follows_ping = run.pinged_at.take().is_some_and(|at| now - at < PING_GRACE);
+        run.pinged_at = None;
         let (before, age) = (self.first_ping(name, now), now - since);
         let after = match before {
             FirstPing::Delayed(_) if follows_ping && run.first_ping >= before => FirstPing::Never,

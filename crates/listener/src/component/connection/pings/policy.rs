@@ -116,13 +116,23 @@ impl PingPolicy {
     ///
     /// A script that has sent a request may read only once, so nothing waits for it.
     pub(super) fn holds_stanzas(&mut self, has_any: impl FnOnce() -> bool, now: Instant) -> bool {
-        let may_hold = self.must_hold || self.written == 0;
-        if self.deferred_since.is_some() && may_hold && !self.has_replied() && has_any() {
+        if self.deferred_since.is_some() && self.may_hold() && has_any() {
             self.is_urgent |= self.must_hold;
             (self.deferred_since, self.held_until) = (None, Some(now + FIRST_REPLY_WAIT));
         }
         self.held_until.take_if(|until| *until <= now);
         self.held_until.is_some()
+    }
+
+    /// The first ping goes out before there are stanzas. Those that come next wait as well.
+    pub(super) fn hold_after_ping(&mut self, now: Instant) {
+        if self.may_hold() {
+            self.held_until = Some(now + FIRST_REPLY_WAIT);
+        }
+    }
+
+    const fn may_hold(&self) -> bool {
+        (self.must_hold || self.written == 0) && !self.has_replied()
     }
 
     /// The next ping may end the component, so no stanza must share its write.
@@ -225,7 +235,7 @@ impl PingPolicy {
             let earliest = now.checked_sub(interval * (TRAFFIC_BURST - 1));
             self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + interval);
         }
-        if self.scheduler.sent() == 0 {
+        if std::mem::take(&mut self.must_hold) || self.scheduler.sent() == 0 {
             self.written = 0;
         }
         self.is_urgent = false;

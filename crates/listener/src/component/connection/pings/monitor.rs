@@ -1,0 +1,219 @@
+//! Samples an instance's silence, and decides when it is hung.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Pings;
+use crate::component::registrar::{ConnectionId, Registrar};
+use crate::meter::PingStanding;
+use crate::outbox::Outbox;
+use crate::timers::{LAST_REPLY_TIMEOUT, SURVEY_INTERVAL};
+use crate::wire::StanzaAcks;
+use crate::xmpp::Component;
+
+/// The range of the time between two samples.
+const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
+/// A resumable client may stop reading its component when so many bytes await the node's
+/// acknowledgement.
+const CLIENT_WINDOW: u64 = 1024 * 1024;
+/// It stops waiting when it has not read for this long. A shorter pause is ordinary routing.
+const LAST_REPLY_BLOCKED: Duration = Duration::from_secs(2);
+
+impl Pings {
+    /// Returns when the instance must be ended. Must run in the reader's task, so that it sees the
+    /// reader only while that waits.
+    pub(in crate::component::connection) async fn until_hung(
+        &self,
+        registrar: &impl Registrar,
+        (component, connection): (&Component, ConnectionId),
+        outbox: &Outbox,
+        acks: Option<&StanzaAcks>,
+        mut reloads: watch::Receiver<()>,
+    ) {
+        let mut survey_at = Instant::now();
+        let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
+        loop {
+            if self.state.lock().is_idle {
+                self.sleep_while_idle(registrar, component, &mut reloads)
+                    .await;
+                survey_at = Instant::now();
+            }
+            let tick = (self.state.lock().policy.timeout / 10).clamp(TICK.0, TICK.1);
+            sleep(tick).await;
+            let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
+            let is_blocked = outbox.is_reader_busy()
+                || acks.is_some_and(|it| input.note(it.input_counts(), bytes_in) >= CLIENT_WINDOW);
+            if survey_at <= Instant::now() {
+                survey_at = Instant::now() + SURVEY_INTERVAL;
+                self.survey(registrar, (component, connection), outbox);
+            }
+            let options = outbox.instance_options();
+            let (standing, stall, wanted) = self.change(|state| {
+                let (policy, now) = (&mut state.policy, Instant::now());
+                policy.surroundings.needs_replacement = options.needs_replacement;
+                if bytes_in == before && !is_blocked {
+                    policy.note_pause(now);
+                }
+                // A reload does not cancel the first ping, so that a hang is detected once pings
+                // are on again.
+                let may_ping = state.run.may_ping(now);
+                state.is_off =
+                    !may_ping || options.ping_timeout.is_none() && policy.scheduler.sent() > 0;
+                state.blocked_for = match is_blocked {
+                    true => state.blocked_for + tick,
+                    false => Duration::ZERO,
+                };
+                let Some(timeout) = options.ping_timeout.filter(|_| may_ping) else {
+                    state.is_idle = !may_ping && state.run.delay_end().is_none();
+                    self.unconfirmed.set_enabled(false);
+                    return (PingStanding::Unknown, Duration::ZERO, None);
+                };
+                policy.timeout = timeout;
+                if !is_blocked {
+                    policy.add_silence(tick, state.position, now);
+                    state.is_idle = !policy.needs_samples(state.position, now);
+                }
+                (policy.standing(), policy.stall(), policy.wanted_sibling())
+            });
+            // This comes first, so that two stuck instances do not count on each other.
+            outbox.meter().set_ping_standing(standing);
+            outbox.meter().set_stall(stall);
+            let has_replacement =
+                wanted.is_some_and(|wanted| registrar.has_instance_with(component, wanted));
+            let mut state = self.lock();
+            if options.ping_timeout.is_some() && state.policy.must_end(has_replacement) {
+                state.is_hung = true;
+                return;
+            }
+        }
+    }
+
+    /// Waits until the instance is sent something or replies, or its surroundings may have changed.
+    async fn sleep_while_idle(
+        &self,
+        registrar: &impl Registrar,
+        component: &Component,
+        reloads: &mut watch::Receiver<()>,
+    ) {
+        let has_sibling = self.state.lock().policy.surroundings.has_sibling;
+        tokio::select! {
+            biased;
+            () = self.activity.notified() => {}
+            () = registrar.until_several_instances(component, !has_sibling) => {}
+            Ok(()) = reloads.changed() => {}
+        }
+        let mut state = self.lock();
+        state.is_idle = false;
+        // The delay of a first ping starts now, as it would have after samples.
+        state.policy.note_pause(Instant::now());
+    }
+
+    /// Tells the policy what could replace the instance.
+    fn survey(
+        &self,
+        registrar: &impl Registrar,
+        (component, connection): (&Component, ConnectionId),
+        outbox: &Outbox,
+    ) {
+        let (mut around, is_untested) = {
+            let policy = &self.lock().policy;
+            (policy.surroundings, policy.is_untested())
+        };
+        let is_starting = outbox.meter().is_command_starting();
+        around.is_starting = is_starting == Some(true);
+        around.has_sibling = registrar.has_several_instances(component);
+        around.is_serving = is_untested
+            && around.has_sibling
+            && (!around.runs_command || is_starting == Some(false))
+            && registrar.takes_traffic(component, connection);
+        self.lock().policy.surroundings = around;
+    }
+
+    /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot
+    /// bounce what this one has written.
+    pub(in crate::component::connection) async fn check_once_more(&self) {
+        let began = Instant::now();
+        self.change(|state| state.policy.is_urgent = state.policy.has_replied());
+        let is_waiting = || {
+            let state = self.state.lock();
+            let awaits_reply = state
+                .policy
+                .scheduler
+                .replied_at
+                .is_some_and(|at| at < began);
+            awaits_reply && !state.is_off && state.blocked_for < LAST_REPLY_BLOCKED
+        };
+        let replied = async {
+            while is_waiting() {
+                sleep(TICK.0).await;
+            }
+        };
+        let has_passed = timeout(LAST_REPLY_TIMEOUT, replied).await.is_ok();
+        self.state.lock().passed_last_check = has_passed;
+    }
+}
+
+/// Estimates how many bytes of a resumable client the node has not acknowledged.
+#[derive(Default)]
+struct UnacknowledgedInput {
+    /// Stanza counts that are not acknowledged, each with the bytes that had been read by then.
+    samples: VecDeque<(u32, u64)>,
+    acknowledged_bytes: u64,
+}
+
+impl UnacknowledgedInput {
+    /// Takes the result of [`StanzaAcks::input_counts`] after `bytes` of input.
+    fn note(&mut self, (requested, acknowledged): (u32, u32), bytes: u64) -> u64 {
+        if self.samples.back().is_none_or(|it| it.0 != requested) {
+            self.samples.push_back((requested, bytes));
+        }
+        let is_acknowledged = |it: &mut (u32, u64)| acknowledged.wrapping_sub(it.0) <= u32::MAX / 2;
+        while let Some((_, bytes)) = self.samples.pop_front_if(is_acknowledged) {
+            self.acknowledged_bytes = bytes;
+        }
+        let newest = self.samples.back();
+        newest.map_or(0, |(_, bytes)| bytes - self.acknowledged_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::component::connection::pings::{ComponentRun, FirstPing, PingKey};
+    use crate::settings::OutboxLimits;
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_b6_a_reader_that_is_busy_for_a_moment_does_not_skip_the_last_check() {
+        let component = Component {
+            domain: "gw.test".parse().unwrap(),
+            is_subdomain: false,
+            hidden: false,
+        };
+        let (key, outbox) = (PingKey::random(), Outbox::new(OutboxLimits::default()));
+        for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
+            let run = ComponentRun::new(FirstPing::AsUsual, false, false, Instant::now());
+            let past = (run, Arc::default());
+            let pings = Pings::new(&component, &[], key, Duration::MAX, false, past, &outbox);
+            pings.note_responsive(0, Duration::ZERO);
+            sleep(TICK.1).await;
+            pings.lock().blocked_for = blocked_for;
+            pings.check_once_more().await;
+            assert_eq!(pings.lock().passed_last_check, passes, "{blocked_for:?}");
+        }
+    }
+
+    #[test]
+    fn unacknowledged_input_is_counted_across_the_wrap() {
+        let mut input = UnacknowledgedInput::default();
+        assert_eq!(input.note((u32::MAX, u32::MAX), 100), 0);
+        assert_eq!(input.note((4, u32::MAX), 500), 400);
+        assert_eq!(input.note((9, 3), 800), 700);
+        assert_eq!(input.note((9, 4), 820), 300);
+        assert_eq!(input.note((9, 9), 840), 0);
+    }
+}
