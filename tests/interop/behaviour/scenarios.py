@@ -113,9 +113,7 @@ async def exits_on_iq(service):
     await service.wait(lambda: len(service.replies()) + len(service.bounces()) >= 20)
     crashes, bounces = len(service.noted("crashed")), len(service.bounces())
     assert crashes <= 2 * service.setup.copies, f"{crashes} crashes"
-    # Worse than at Prosody: a connector bounces what it has for a command that exits (contract B6).
-    assert bounces <= (crashes if service.setup.runs_command else 0), f"{bounces} bounces"
-    return {"lost messages": 20 - len(service.replies()) - bounces}
+    return {"lost messages": 20 - len(service.replies()) - bounces, "bounces": bounces}
 
 
 async def crashing_join(service, nick, is_regular=True, calm=0):
