@@ -437,7 +437,11 @@ impl Supervisor {
     fn voluntary_end(&self) -> Option<(Instant, StopReason)> {
         let round = &self.round;
         let (exit_delay, shutdown) = match (round.unconnected_since, self.instance) {
-            (Some(_), _) if round.restart == Restart::Due => (LAST_INPUT, self.shutdown_at),
+            (Some(since), _) if round.restart == Restart::Due => {
+                let unconnected = round.exited_at.map_or(Duration::ZERO, |at| at - since);
+                let left = self.connect_timeout.saturating_sub(unconnected);
+                (LAST_INPUT.min(left), self.shutdown_at)
+            }
             (Some(_), _) => (Duration::ZERO, self.shutdown_at),
             (None, InstancePhase::Draining { until }) => (LAST_INPUT, Some(until)),
             (None, _) => (LAST_INPUT, None),
