@@ -29,8 +29,8 @@ impl Rooms {
     /// this, so that the leave takes effect even while it is queued.
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant).cloned() {
-            // The leave goes to the instance that has the role or the share.
-            match self.is_at_inactive(&join) || self.may_lag_behind_share(&join, now) {
+            // The leave goes to the instance that has the role.
+            match self.is_at_inactive(&join) {
                 true => self.merge(JoinChange::End(join.id, NO_STREAM), now),
                 false => self.end(&join, now),
             }

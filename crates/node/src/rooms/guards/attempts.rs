@@ -168,7 +168,7 @@ impl Replays {
             withheld: None,
         };
         if replay.is_unsent {
-            self.suspects.entry(member.stream).or_default().add(join.id);
+            self.suspects.entry(member.stream).or_default().add(earlier);
         }
         if replay.is_checked {
             let check = self

@@ -104,33 +104,30 @@ impl CrashCount {
             .filter(|known| Duration::from_millis(known.get().into()).abs_diff(delay) <= tolerance)
     }
 
-    /// The number of crashes, if the join must end for them. With `has_excuse`, another suspect is
-    /// the more likely cause of the last.
-    pub(crate) fn fatal(self, has_excuse: bool) -> Option<u8> {
-        let limit = MAX_CRASHES + u8::from(has_excuse);
-        if self.immediate >= limit {
+    /// The number of crashes, if the join must end for them.
+    pub(crate) fn fatal(self) -> Option<u8> {
+        if self.immediate >= MAX_CRASHES {
             return Some(self.immediate);
         }
         if self.failures >= MAX_CRASHES {
             return Some(self.failures);
         }
-        (self.has_same_delay(limit) || self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs)
+        (self.has_same_delay(MAX_CRASHES) || self.short_runs >= MAX_SHORT_RUNS)
+            .then_some(self.short_runs)
     }
 }
 
 /// How far a stream had got with its suspects when it ended.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct LostSuspects {
-    pub(crate) has_unanswered: bool,
-    has_answered: bool,
+    has_sent: bool,
     has_unsent: bool,
 }
 
 impl LostSuspects {
     pub(crate) const fn add(&mut self, exposure: Exposure) {
         match exposure {
-            Exposure::Sent => self.has_unanswered = true,
-            Exposure::Answered => self.has_answered = true,
+            Exposure::Sent | Exposure::Answered => self.has_sent = true,
             Exposure::Unsent => self.has_unsent = true,
         }
     }
@@ -138,7 +135,7 @@ impl LostSuspects {
     /// Whether the crash counts only against them. Unsent ones could take the blame for another
     /// join's crashes, one after the other.
     pub(crate) const fn explain_crash(self) -> bool {
-        (self.has_unanswered || self.has_answered) && !self.has_unsent
+        self.has_sent && !self.has_unsent
     }
 }
 
@@ -154,12 +151,13 @@ pub(crate) struct Verdict {
 /// The suspects that one stream has yet to get, oldest first.
 ///
 /// In a long queue their probations overlap, and a crash ends several and repeats the wait of all.
-/// So the newest, which are the most likely causes, follow the first, and the very newest has the
-/// full spacing on both sides.
+/// So the most likely causes follow the first: the join at which the last instance stopped, and the
+/// newest. That join and the very newest have the full spacing on both sides.
 #[derive(Default)]
 pub(crate) struct SuspectQueue {
     waiting: BTreeSet<JoinId>,
     total: u32,
+    /// Leaves out `stopped_at`, unless that was the first.
     sent: u32,
     /// The last one that was sent, until the instance responds to it.
     unanswered: Option<JoinId>,
@@ -168,12 +166,19 @@ pub(crate) struct SuspectQueue {
     /// When it was sent, was read, or got that response.
     since: Option<Instant>,
     newest: Option<JoinId>,
+    /// The oldest that the last instance had got and not accepted.
+    stopped_at: Option<JoinId>,
 }
 
 impl SuspectQueue {
-    pub(super) fn add(&mut self, id: JoinId) {
+    /// `earlier` is the suspect as its last instance had it.
+    pub(super) fn add(&mut self, earlier: &Join) {
+        let id = earlier.id;
         self.total += u32::from(self.waiting.insert(id));
         self.newest = self.newest.max(Some(id));
+        if earlier.phase != JoinPhase::Joined && earlier.exposure == Exposure::Sent {
+            self.stopped_at = Some(self.stopped_at.map_or(id, |known| known.min(id)));
+        }
     }
 
     pub(super) fn remove(&mut self, id: JoinId) {
@@ -187,7 +192,8 @@ impl SuspectQueue {
 
     pub(crate) fn first(&self) -> Option<JoinId> {
         match (1..=LIKELY_CAUSES).contains(&self.sent) && self.is_long() {
-            true => self.waiting.last().copied(),
+            true => (self.stopped_at.filter(|id| self.waiting.contains(id)))
+                .or_else(|| self.waiting.last().copied()),
             false => self.waiting.first().copied(),
         }
     }
@@ -195,7 +201,8 @@ impl SuspectQueue {
     pub(crate) fn sent(&mut self, id: JoinId, now: Instant) {
         self.waiting.remove(&id);
         (self.unanswered, self.since) = (Some(id), Some(now));
-        (self.is_read, self.sent) = (false, self.sent + 1);
+        let is_extra = self.sent > 0 && self.stopped_at == Some(id);
+        (self.is_read, self.sent) = (false, self.sent + u32::from(!is_extra));
     }
 
     pub(crate) fn unread(&self) -> Option<JoinId> {

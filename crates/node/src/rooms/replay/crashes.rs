@@ -49,32 +49,23 @@ impl Rooms {
         if is_bystander && crashes.immediate > 0 && suspects.explain_crash() {
             return Some(before);
         }
-        let has_excuse =
-            before.is_suspect() && suspects.has_unanswered && join.exposure == Exposure::Answered;
-        let Some(count) = crashes.fatal(has_excuse) else {
+        let Some(count) = crashes.fatal() else {
             return Some(crashes);
         };
         self.end_for_crashes(join, count, now);
         None
     }
 
-    /// Ends `join`, which has no instance to go to, if it alone has reached its limit. A restart of
-    /// this node would excuse the last crash. Among several, only a replay can choose.
+    /// Ends `join`, which has no instance to go to, if it has reached its limit. A restart of this node
+    /// would excuse the last crash.
     pub(in crate::rooms) fn ends_before_replay(
         &mut self,
         join: &Join,
         view: &DomainView<'_>,
         now: Instant,
     ) -> bool {
-        let is_at_limit = |join: &Join| self.count_after_loss(join, now).fatal(false).is_some();
-        let domain = self.domains.get(&join.occupant.domain);
-        let ids = domain.into_iter().flat_map(|state| state.joins.keys());
-        let mut others = ids
-            .filter_map(|id| self.record.get(*id))
-            .filter(|other| other.id != join.id && other.location.stream == join.location.stream);
         join.location.connection.0 == self.own
-            && is_at_limit(join)
-            && !others.any(is_at_limit)
+            && self.count_after_loss(join, now).fatal().is_some()
             && self.count_crash(join, view, now).is_none()
     }
 
@@ -100,7 +91,7 @@ impl Rooms {
         for join in joins {
             let age = self.age_of_phase(join, now);
             // The timing singles out a join, which spares the others.
-            if CrashCount::after_loss(join, age).fatal(false).is_some() {
+            if CrashCount::after_loss(join, age).fatal().is_some() {
                 return;
             }
             // Restarts look the same. They must not empty the rooms of a service whose joins are all
@@ -115,7 +106,7 @@ impl Rooms {
         }
         for (mut join, crashes) in counted {
             join.location.crashes = crashes;
-            match crashes.fatal(false) {
+            match crashes.fatal() {
                 Some(count) => self.end_for_crashes(&join, count, now),
                 None => self.put(join, now),
             }
@@ -190,8 +181,8 @@ impl Rooms {
             && self.count_after_loss(join, now).immediate > 0
     }
 
-    /// Whether `join` may just have crashed its second instance, which the table still lists. A move
-    /// of its share would hide that crash.
+    /// Whether `join` may just have crashed an instance that the table still lists. A move of its share
+    /// would hide that crash.
     pub(in crate::rooms) fn is_on_probation(
         &self,
         join: &Join,
@@ -199,25 +190,11 @@ impl Rooms {
         now: Instant,
     ) -> bool {
         let crashes = join.location.crashes.immediate;
-        crashes > 0
-            && join.location.moves == u32::from(crashes)
-            && join.exposure == Exposure::Sent
-            && (join.phase == JoinPhase::Replayed || self.age_of_phase(join, now) < PROBATION)
+        let has_only_crashed = crashes > 0 && join.location.moves == u32::from(crashes);
+        join.exposure == Exposure::Sent
+            && (self.age_of_phase(join, now) < PROBATION
+                || has_only_crashed && join.phase == JoinPhase::Replayed)
             && is_rebalanced(join, view)
-    }
-
-    /// Whether a probation can be keeping `join` at an instance that no longer takes its traffic.
-    pub(in crate::rooms) fn may_lag_behind_share(&self, join: &Join, now: Instant) -> bool {
-        let (crashes, state) = (
-            join.location.crashes,
-            self.domains.get(&join.occupant.domain),
-        );
-        let members = state.into_iter().flat_map(|state| &state.members);
-        (crashes.immediate > 0 || crashes.is_suspect())
-            && join.exposure != Exposure::Unsent
-            && (join.phase == JoinPhase::Replayed
-                || self.age_of_phase(join, now) <= PROBATION + TICK)
-            && members.filter(|member| member.is_active).count() > 1
     }
 
     /// The suspects that the stream of `join` had when it ended.

@@ -301,6 +301,25 @@ fn contract_j7_the_newest_of_many_suspects_takes_no_other_with_it() {
 }
 
 #[test]
+fn contract_j7_a_join_among_many_suspects_gets_no_fourth_crash() {
+    for seed in 0..60 {
+        let mut random = Rng::with_seed(seed);
+        let others = Vec::from_iter((0..random.usize(10..120)).map(|it| format!("user{it}")));
+        let mut users = Vec::from_iter(others.iter().map(String::as_str));
+        users.insert(random.usize(..others.len()), "bad");
+        let mut takeover = Takeover::of(&users, "").started();
+        let crash = [Crash::BeforeWriting, Crash::After(random.u32(1..5))][seed as usize % 2];
+        // The instance that the fixture starts with counts as the first.
+        assert_eq!(run(&mut takeover, crash, random.bool()), 2, "seed {seed}");
+        assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
+        let is_told = |user: &&String| takeover.presence(user).contains(&"removed");
+        let told = others.iter().filter(is_told).count();
+        assert_eq!(takeover.rooms.len() + told, others.len(), "seed {seed}");
+        assert!(told <= 2 + others.len() / 4, "seed {seed}: {told}");
+    }
+}
+
+#[test]
 fn contract_j7_a_join_ends_after_three_failures_whatever_their_delays() {
     for seed in 0..200 {
         let mut random = Rng::with_seed(seed);
