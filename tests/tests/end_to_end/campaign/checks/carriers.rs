@@ -96,7 +96,14 @@ impl<'a> Carriers<'a> {
             let is_isolated = |time| self.timeline.is_isolated(carrier.node, time);
             let recent = Span(used.0.saturating_sub(UNNOTICED + RECOVERY), used.1);
             let mut times = recent.steps().chain([used.1]);
-            is_interrupted || times.any(|time| is_isolated(time) && is_isolated(time + UNNOTICED))
+            // The quorum that a thawed node completes needs an election first.
+            let has_just_thawed = self.timeline.any(recent, |outage| {
+                (outage.host, outage.fault) == (node, Fault::Frozen)
+                    && carrier.span.overlaps(outage.span)
+            });
+            is_interrupted
+                || has_just_thawed && self.has_lacked_quorum(used)
+                || times.any(|time| is_isolated(time) && is_isolated(time + UNNOTICED))
         })
     }
 

@@ -84,7 +84,7 @@ fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
         );
         matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
             && burst <= froze + PING_TIMEOUT
-            && span.length() <= SERVICE_LIMIT + granted.length()
+            && timeline.time_not_busy(span) <= SERVICE_LIMIT + granted.length()
     })
 }
 
