@@ -85,9 +85,8 @@ impl Egress {
     }
 
     pub(in crate::router) fn is_announcement(&self, delivery: &Delivery) -> bool {
-        delivery
-            .origin
-            .as_ref()
-            .is_some_and(|origin| Arc::ptr_eq(&origin.sender, &self.replayer))
+        // A stanza that waits for a ping's reply has a copy of its sender, with the same outbox.
+        let origin = delivery.origin.as_ref();
+        origin.is_some_and(|origin| Arc::ptr_eq(&origin.sender.outbox, &self.replayer.outbox))
     }
 }
