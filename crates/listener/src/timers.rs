@@ -95,8 +95,9 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MAX_IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// A ping is overdue after this time.
 pub(crate) const PING_GRACE: Duration = Duration::from_secs(1);
-/// How long the first stanza waits for the reply to the first ping.
-pub(crate) const FIRST_REPLY_WAIT: Duration = Duration::from_millis(200);
+/// How long the first stanza waits for the reply to the first ping. A program that the ping ends may
+/// take as long to exit.
+pub(crate) const FIRST_REPLY_WAIT: Duration = PING_GRACE;
 /// The time between two checks of whether another instance can replace a hung one.
 pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for a last reply. The default `ping_timeout` ends the wait

@@ -45,7 +45,11 @@ fn talk_for_a_while(bot: &mut Component, user: &mut Component) -> Result<()> {
 }
 
 /// Runs commands that fail on a ping, while `user` sends 40 messages. Returns the number of failures.
-fn run_brittle(copies: &mut [Copy], user: &mut Component, exit_time: Duration) -> Result<usize> {
+fn run_brittle(
+    copies: &mut [Copy],
+    user: &mut Component,
+    [close_ms, exit_ms]: [u64; 2],
+) -> Result<usize> {
     const STEP: Duration = Duration::from_millis(50);
     let (mut bot, mut failures) = (None::<(usize, Component)>, 0);
     let mut replies = Vec::new();
@@ -69,8 +73,9 @@ fn run_brittle(copies: &mut [Copy], user: &mut Component, exit_time: Duration) -
                 continue;
             }
             let copy = &copies[*index];
+            os::thread::sleep(Duration::from_millis(close_ms));
             (bot, failures) = (None, failures + 1);
-            os::thread::sleep(exit_time);
+            os::thread::sleep(Duration::from_millis(exit_ms));
             copy.signal_command(Signal::ALARM)?;
         }
     }
@@ -82,12 +87,15 @@ fn run_brittle(copies: &mut [Copy], user: &mut Component, exit_time: Duration) -
 fn contract_b6_a_command_that_exits_on_a_ping_costs_no_message() -> Result<()> {
     simulate!();
     let setups: [&[usize]; 3] = [&[0], &[0, 0], &[0, 1]];
-    for (nodes, exit_ms) in setups.into_iter().flat_map(|it| [(it, 0), (it, 1500)]) {
+    for (nodes, delays) in setups
+        .into_iter()
+        .flat_map(|it| [(it, [0, 0]), (it, [600, 1500])])
+    {
         start(3, &table())?.run(|cluster| {
             let copies = nodes.iter().map(|node| Copy::start(cluster, &[*node]));
             let mut copies = copies.collect::<Result<Vec<_>>>()?;
             let mut user = cluster[2].connect("a.test")?;
-            let failures = run_brittle(&mut copies, &mut user, Duration::from_millis(exit_ms))?;
+            let failures = run_brittle(&mut copies, &mut user, delays)?;
             ensure!((2..=2 * nodes.len()).contains(&failures), "{failures}");
             Ok(())
         })?;
