@@ -54,8 +54,12 @@ pub(crate) struct CrashCount {
     pub(crate) immediate: u8,
     /// Within a minute of that.
     pub(crate) short_runs: u8,
-    /// The milliseconds from the acceptance to the end, if all of those took about the same time.
+    /// The milliseconds from the acceptance to the last end, if that can be a pattern.
     pub(crate) delay_ms: Option<NonZeroU16>,
+    /// How many in a row took about that time.
+    pub(crate) same_delays: u8,
+    /// It has left its last instance with its share, too soon to tell whether that survives it.
+    pub(crate) has_moved_early: bool,
     /// Those of the join's first instances that have failed. Only an instance's own node knows that,
     /// so this can include the current one.
     pub(crate) failures: u8,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use switchyard_tests::Host;
 use switchyard_tests::os::thread::sleep;
-use switchyard_tests::{Host, simulation};
 
-use super::{MUC, ROOMS, connect, join, notice, start, wait_for_record};
+use super::{MUC, ROOMS, connect, notice, start, wait_for_record};
 use crate::resumable::Resumable;
 
 #[test]
@@ -34,30 +34,6 @@ fn contract_j2_a_room_message_bounces_at_the_copy_that_its_join_has_just_left() 
         near_old.send_message(ROOMS, "other")?;
         old.receive_message("other")?;
         near_old.receive_error("late", "remote-server-timeout", "wait")?;
-        Ok(())
-    })
-}
-
-#[test]
-fn contract_j7_a_new_join_follows_its_share_only_after_its_instance_has_survived_it() -> Result<()>
-{
-    simulate!();
-    let host = Host::start("")?;
-    start(&host, "sender", 600_000)?.run(|cluster| {
-        let mut first = connect(cluster, 0)?;
-        for user in 0..10 {
-            join(
-                &host,
-                &mut first,
-                &format!("user{user}"),
-                &format!("room/{user}"),
-            )?;
-        }
-        let mut second = connect(cluster, 1)?;
-        if simulation::is_active() {
-            ensure!(second.receive_within(Duration::from_secs(1))?.is_none());
-        }
-        ensure!(second.receive()?.child("x").is_some());
         Ok(())
     })
 }

@@ -9,6 +9,9 @@
 //!
 //! A connector knows whether its command has failed, and then the delay does not matter. Nor does
 //! it if a service was stable until the join came.
+//!
+//! A join can leave an instance with its share of the traffic, and still crash it afterwards. Nothing
+//! connects that crash with the join, so such a move counts like one, except as the last.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -25,6 +28,9 @@ pub(crate) const PROBATION: Duration = Duration::from_millis(1500);
 const TOLERANCE: Duration = Duration::from_millis(600);
 /// A crash this close to the end of the probation can fall on either side of it.
 const JITTER: Duration = Duration::from_millis(250);
+/// The longest delay that starts a pattern after a replay. Replays arrive together, so with longer
+/// ones a rolling restart would make suspects of them all.
+const MAX_REPLAY_DELAY: Duration = Duration::from_secs(6);
 /// Crashes after varying delays cannot be told from restarts, so a join gets more of those.
 const MAX_SHORT_RUNS: u8 = 10;
 pub(crate) const SHORT_RUN: Duration = Duration::from_secs(60);
@@ -41,16 +47,27 @@ const LIKELY_CAUSES: u32 = 8;
 
 impl CrashCount {
     pub(crate) const fn is_suspect(self) -> bool {
-        self.immediate >= MAX_CRASHES - 1 || self.has_same_delay(MAX_CRASHES - 1)
+        self.immediate >= MAX_CRASHES - 1 || self.same_delays >= MAX_CRASHES - 1
     }
 
-    const fn has_same_delay(self, times: u8) -> bool {
-        self.delay_ms.is_some() && self.short_runs >= times
+    fn delay(self) -> Option<Duration> {
+        self.delay_ms
+            .map(|ms| Duration::from_millis(ms.get().into()))
+    }
+
+    /// For how long an instance must have had the join before its share can take it away.
+    pub(crate) fn trial_time(self) -> Duration {
+        match self.delay() {
+            _ if self.failures >= MAX_CRASHES - 1 => SHORT_RUN,
+            Some(delay) if self.is_suspect() => delay + TOLERANCE,
+            _ if self.immediate > 0 => PROBATION,
+            _ => Duration::ZERO,
+        }
     }
 
     /// How long a new instance must run before it gets this suspect.
     pub(crate) fn head_start(self) -> Duration {
-        self.delay_ms.map_or(Duration::ZERO, |_| MAX_SPACING)
+        MAX_SPACING * u32::from(self.same_delays >= MAX_CRASHES - 1)
     }
 
     /// The count of `join` after its instance has ended. By then it had been in its phase for `age`.
@@ -64,13 +81,41 @@ impl CrashCount {
             (_, Exposure::Unsent) => return before,
             _ => before.immediate.saturating_add(1),
         };
-        let short_runs = before.short_runs.saturating_add(1);
+        let (delay_ms, same_delays) = before.delay_pattern(join, age).unwrap_or_default();
         Self {
             immediate,
-            short_runs,
-            delay_ms: before.common_delay(join, age),
+            short_runs: before.short_runs.saturating_add(1),
+            delay_ms,
+            same_delays,
+            has_moved_early: false,
             failures: before.failures,
         }
+    }
+
+    /// The count of `join` when it leaves a working instance, which has had it in its phase for `age`.
+    pub(crate) fn after_move(join: &Join, age: Duration) -> Self {
+        let (mut count, if_lost) = (join.location.crashes, Self::after_loss(join, age));
+        if if_lost == count || if_lost == Self::default() {
+            return if_lost;
+        }
+        let presumed = |count: u8| count.max(MAX_CRASHES - 1);
+        let run = count.observed_delay(join, age).map(|(delay, _)| delay);
+        match count.delay() {
+            Some(delay) if run > Some(delay + TOLERANCE) => {
+                (count.delay_ms, count.same_delays) = (None, 0);
+            }
+            // A suspect returns late, which a longer delay would cost too many users after a restart.
+            Some(delay) if delay <= MAX_REPLAY_DELAY => {
+                count.same_delays = presumed(count.same_delays)
+            }
+            _ => {}
+        }
+        count.has_moved_early = run <= Some(MAX_REPLAY_DELAY);
+        if count.failures > 0 && join.location.moves == u32::from(count.failures) {
+            count.failures = presumed(count.failures);
+        }
+        count.immediate = count.immediate.max(1).min(if_lost.immediate);
+        count
     }
 
     /// The count of `join` after its instance has failed. `None` unless that can be due to the join,
@@ -85,35 +130,40 @@ impl CrashCount {
         })
     }
 
-    /// The delay that the latest end has in common with all earlier ones.
-    fn common_delay(self, join: &Join, age: Duration) -> Option<NonZeroU16> {
-        let (delay, tolerance) = match (join.phase, join.exposure) {
+    /// The time since the instance has accepted `join`, and how exact that is.
+    fn observed_delay(self, join: &Join, age: Duration) -> Option<(Duration, Duration)> {
+        match (join.phase, join.exposure) {
             (JoinPhase::Joined, Exposure::Sent) if self.is_suspect() => {
-                (PROBATION + age, TOLERANCE)
+                Some((PROBATION + age, TOLERANCE))
             }
-            (JoinPhase::Joined, Exposure::Sent) => (age, TOLERANCE),
-            (JoinPhase::Replayed, Exposure::Answered) => (PROBATION, JITTER),
-            _ => return None,
-        };
-        // Only the user's own join has a time of its own. Replays arrive together, so a rolling
-        // restart would make suspects of them all.
-        if join.location.moves == 0 && delay + JITTER >= PROBATION {
-            return NonZeroU16::new(delay.as_millis().try_into().ok()?);
+            (JoinPhase::Joined, Exposure::Sent) => Some((age, TOLERANCE)),
+            (JoinPhase::Replayed, Exposure::Answered) => Some((PROBATION, JITTER)),
+            _ => None,
         }
-        self.delay_ms
-            .filter(|known| Duration::from_millis(known.get().into()).abs_diff(delay) <= tolerance)
+    }
+
+    /// The delay of the latest end, and how many in a row have had it.
+    fn delay_pattern(self, join: &Join, age: Duration) -> Option<(Option<NonZeroU16>, u8)> {
+        let (delay, tolerance) = self.observed_delay(join, age)?;
+        if self
+            .delay()
+            .is_some_and(|known| known.abs_diff(delay) <= tolerance)
+        {
+            return Some((self.delay_ms, self.same_delays.saturating_add(1)));
+        }
+        let is_short = delay <= MAX_REPLAY_DELAY;
+        let count = 1 + u8::from(self.has_moved_early && is_short);
+        let can_start = is_short || join.location.moves == 0;
+        let delay_ms = NonZeroU16::new(delay.as_millis().try_into().ok()?);
+        (can_start && delay + JITTER >= PROBATION).then_some((delay_ms, count))
     }
 
     /// The number of crashes, if the join must end for them.
     pub(crate) fn fatal(self) -> Option<u8> {
-        if self.immediate >= MAX_CRASHES {
-            return Some(self.immediate);
+        match self.immediate.max(self.failures).max(self.same_delays) {
+            count @ MAX_CRASHES.. => Some(count),
+            _ => (self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs),
         }
-        if self.failures >= MAX_CRASHES {
-            return Some(self.failures);
-        }
-        (self.has_same_delay(MAX_CRASHES) || self.short_runs >= MAX_SHORT_RUNS)
-            .then_some(self.short_runs)
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::instances::{Failure, InstanceStreamId};
 use crate::rooms::guards::attempts::TICK;
-use crate::rooms::guards::suspects::{LostSuspects, PROBATION, SHORT_RUN, Verdict};
+use crate::rooms::guards::suspects::{LostSuspects, SHORT_RUN, Verdict};
 use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase};
 use crate::rooms::state::Rooms;
 use crate::rooms::view::DomainView;
@@ -25,19 +25,16 @@ impl Rooms {
         view: &DomainView<'_>,
         now: Instant,
     ) -> Option<CrashCount> {
-        let crashes = self.count_after_loss(join, now);
         if is_rebalanced(join, view) {
-            // Only an instance that has outlived the join shows that it is harmless.
-            return Some(match crashes.immediate {
-                0 => CrashCount::default(),
-                _ => join.location.crashes,
-            });
+            return Some(CrashCount::after_move(join, self.age_of_phase(join, now)));
         }
+        let crashes = self.count_after_loss(join, now);
         if crashes == join.location.crashes {
             return Some(crashes);
         }
-        // The cluster has failed the instance, which says nothing about the join.
-        let is_excused = self.is_lost_in_outage(join) || !(view.has_node_survived)(&join.location);
+        // The cluster may have failed the instance. The first end counts anyway, as one does no harm.
+        let is_excused = join.location.moves > 0
+            && (self.is_lost_in_outage(join) || !(view.has_node_survived)(&join.location));
         if is_excused && crashes != CrashCount::default() {
             return Some(join.location.crashes);
         }
@@ -181,7 +178,7 @@ impl Rooms {
             && self.count_after_loss(join, now).immediate > 0
     }
 
-    /// Whether `join` may just have crashed an instance that the table still lists. A move of its share
+    /// Whether `join` has crashed an instance before, and may yet crash this one. A move of its share
     /// would hide that crash.
     pub(in crate::rooms) fn is_on_probation(
         &self,
@@ -189,11 +186,10 @@ impl Rooms {
         view: &DomainView<'_>,
         now: Instant,
     ) -> bool {
-        let crashes = join.location.crashes.immediate;
-        let has_only_crashed = crashes > 0 && join.location.moves == u32::from(crashes);
-        join.exposure == Exposure::Sent
-            && (self.age_of_phase(join, now) < PROBATION
-                || has_only_crashed && join.phase == JoinPhase::Replayed)
+        let trial_time = join.location.crashes.trial_time();
+        !trial_time.is_zero()
+            && join.exposure == Exposure::Sent
+            && (join.phase == JoinPhase::Replayed || self.age_of_phase(join, now) < trial_time)
             && is_rebalanced(join, view)
     }
 

@@ -107,6 +107,20 @@ fn contract_j7_an_instance_that_ends_with_its_node_quorum_or_uplink_does_not_cou
 }
 
 #[test]
+fn contract_j7_the_first_crash_counts_also_without_an_uplink() {
+    let mut room = room_of(0);
+    let open = room.uplink.take();
+    room.user_sends(&join("bad", ""));
+    for crash in 1..=3 {
+        room.stream = None;
+        room.step();
+        assert_eq!(room.rooms.len(), usize::from(crash < 3));
+        (room.stream, room.uplink) = (Some(2 + crash), open);
+        room.wait(1);
+    }
+}
+
+#[test]
 fn contract_j3_a_join_that_waited_through_a_gap_gets_a_check_and_a_later_one_does_not() {
     let mut room = room_of(1);
     (room.stream, room.uplink) = (None, Some(uplink(0, 2, 2)));
