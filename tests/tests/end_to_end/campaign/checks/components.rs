@@ -91,8 +91,13 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         !timeline.quorum_reaches(&[Host::Server], *time) || is_failing_over(timeline, *time)
     });
     let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
-        && (timeline.uplinks.iter().any(|(_, open)| open.1 <= gap.1)
-            || gap.steps().any(|time| is_failing_over(timeline, time)));
+        && (timeline.uplinks.iter().any(|(uplink, open)| {
+            // A frozen server does not notice that a sick holder has closed its connection.
+            let is_unnoticed = open.contains(gap.1)
+                && timeline.has(Host::Server, Fault::Frozen, gap.1)
+                && !timeline.is_healthy(Host::Node(uplink.node), gap.1);
+            open.1 <= gap.1 || is_unnoticed
+        }) || gap.steps().any(|time| is_failing_over(timeline, time)));
     [
         (
             lost_node,
