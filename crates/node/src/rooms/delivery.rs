@@ -149,7 +149,12 @@ impl Rejoin {
                 || delivery.stanzas().iter().any(is_stranded)
                 || gates.any(|gate| gate.is_some())
                 || outbox.is_at_hard_limit() && !is_steady(rooms);
-            let stray = stray_leaves(router, rooms, (&requests, &delivery), stream);
+            let stray = leaves_in(&requests, &delivery, |occupant| {
+                is_stray_leave(router, rooms, occupant, stream)
+            });
+            let unrecorded = leaves_in(&requests, &delivery, |occupant| {
+                !rooms.notices.has_just_ended(occupant, now)
+            });
             let result = match domains.first().filter(|_| is_diverted) {
                 Some(domain) => T::divert(delivery, outbox, |kept| {
                     hold(router, rooms, (domain, stream), kept)
@@ -162,6 +167,9 @@ impl Rejoin {
                 }
                 for (occupant, leave) in stray {
                     rooms.keep_leave(occupant, &leave, now);
+                }
+                for leave in unrecorded {
+                    rooms.publish_leave(location, leave, (now, time));
                 }
             }
             result
@@ -203,32 +211,40 @@ fn catch_up(
     });
 }
 
-/// The leaves in `delivery` whose joins were at another instance than `stream`. That one would keep
-/// their users in the room, unless it is inactive and has been told already.
-fn stray_leaves(
+/// Whether the join of `occupant` was at another instance than `stream`, which gets its leave. That
+/// one would keep the user in the room, unless it is inactive and has been told already.
+fn is_stray_leave(
     router: &dyn RoomRouter,
     rooms: &Rooms,
-    (requests, delivery): (&[(Arc<Occupant>, UserRequest)], &FramedDelivery),
+    occupant: &Occupant,
     stream: InstanceStreamId,
+) -> bool {
+    let mut is_stray = false;
+    if let Some((_, last)) = rooms.notices.last_join(occupant)
+        && last.stream != stream
+    {
+        router.view(&occupant.domain, &mut |view| {
+            let instance = view.current_instance(&last);
+            is_stray = instance.is_some_and(|it| it.is_active || !it.is_connected);
+        });
+    }
+    is_stray
+}
+
+/// The leaves in `delivery`, whose `requests` these are, of the occupants that `is_wanted` selects.
+fn leaves_in(
+    requests: &[(Arc<Occupant>, UserRequest)],
+    delivery: &FramedDelivery,
+    is_wanted: impl Fn(&Occupant) -> bool,
 ) -> Vec<(Arc<Occupant>, Bytes)> {
-    let is_stray = |(occupant, request): &(Arc<Occupant>, UserRequest)| {
-        let mut is_stray = false;
-        if matches!(request, UserRequest::Leave)
-            && let Some((_, last)) = rooms.notices.last_join(occupant)
-            && last.stream != stream
-        {
-            router.view(&occupant.domain, &mut |view| {
-                let instance = view.current_instance(&last);
-                is_stray = instance.is_some_and(|it| it.is_active || !it.is_connected);
-            });
-        }
-        is_stray
+    let is_wanted = |(occupant, request): &(Arc<Occupant>, UserRequest)| {
+        matches!(request, UserRequest::Leave) && is_wanted(occupant)
     };
-    if !requests.iter().any(is_stray) {
+    if !requests.iter().any(is_wanted) {
         return Vec::new();
     }
     let leave_in = |stanza: &Stanza| {
-        let (occupant, _) = UserRequest::parse(&delivery.bytes, stanza).filter(is_stray)?;
+        let (occupant, _) = UserRequest::parse(&delivery.bytes, stanza).filter(is_wanted)?;
         Some((
             occupant,
             delivery.bytes.slice_ref(stanza.span.of(&delivery.bytes)),

@@ -131,6 +131,11 @@ impl Join {
         (self.phase, self.exposure) == (JoinPhase::Refused, Exposure::Unsent)
     }
 
+    /// Whether it only stands for a leave that has reached its instance, and ended no known join.
+    pub(super) fn is_published_leave(&self) -> bool {
+        (self.phase, self.exposure) == (JoinPhase::Refused, Exposure::Answered)
+    }
+
     /// Its stream, and the bare JID of its user.
     pub(super) fn stream_and_user(&self) -> (InstanceStreamId, Box<str>) {
         (self.location.stream, self.occupant.bare_user().into())

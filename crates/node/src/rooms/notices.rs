@@ -27,6 +27,8 @@ const MAX_KEPT_BYTES: usize = 8 * 1024 * 1024;
 const KEPT_OVERHEAD: usize = 256;
 const MAX_ENDED: usize = 4096;
 const MAX_UNANSWERED: usize = 256;
+/// A leave that arrives this soon after the end of a join has caused that end on its way.
+const LEAVE_TRANSIT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct Notices {
@@ -45,6 +47,7 @@ pub(super) struct Notices {
 
 struct EndedJoin {
     id: JoinId,
+    at: Instant,
     location: JoinLocation,
     /// Present while the other occupants may still list it.
     nick: Option<Arc<str>>,
@@ -54,9 +57,10 @@ struct EndedJoin {
 
 impl Notices {
     /// `was_listed` is true if a room had once accepted `join`.
-    pub(super) fn ended(&mut self, join: &Join, was_listed: bool) {
+    pub(super) fn ended(&mut self, join: &Join, was_listed: bool, now: Instant) {
         let ended = EndedJoin {
             id: join.id,
+            at: now,
             location: join.location,
             nick: was_listed.then(|| join.presence.nick.clone()).flatten(),
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
@@ -100,6 +104,11 @@ impl Notices {
                 false => self.unanswered.push_back((reached, occupant)),
             }
         }
+    }
+
+    pub(super) fn has_just_ended(&self, occupant: &Occupant, now: Instant) -> bool {
+        let ended = self.ended.get(occupant);
+        ended.is_some_and(|ended| now < ended.at + LEAVE_TRANSIT)
     }
 
     /// The last join of `occupant`, if it has ended recently.

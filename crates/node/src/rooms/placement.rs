@@ -20,6 +20,8 @@ use crate::instances::InstanceStreamId;
 
 /// How long a join stays in the record without the room's confirmation.
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a published leave stays there, so that the other nodes get more than its end.
+const PUBLICATION_TIME: Duration = Duration::from_secs(2);
 /// How long a replayed join is retried. IRC servers keep a lost client's nickname for up to five
 /// minutes.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(7 * 60);
@@ -166,6 +168,7 @@ impl Rooms {
         let is_here = is_connected && instance.is_some_and(|it| it.is_local);
         let timeout = match join.phase {
             _ if view.is_impaired => None,
+            _ if join.is_published_leave() => Some(PUBLICATION_TIME),
             JoinPhase::Joined => None,
             JoinPhase::Replayed => is_connected.then_some(REPLAY_TIMEOUT),
             JoinPhase::Requested | JoinPhase::Refused => Some(UNCONFIRMED_TIMEOUT),

@@ -273,7 +273,7 @@ impl Rooms {
             MergeResult::Unchanged => {}
             MergeResult::Stored(earlier) => self.stored(id, earlier, now),
             MergeResult::Ended(join) => {
-                self.notices.ended(&join, was_confirmed);
+                self.notices.ended(&join, was_confirmed, now);
                 self.note_verdict(&join, now);
                 // It was replayed here before this node knew of its end.
                 if exempt != Some(join.location.stream) && self.is_local(&join) {

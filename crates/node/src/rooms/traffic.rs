@@ -30,19 +30,21 @@ impl Rooms {
     pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant).cloned() {
             // The leave goes to the instance that has the role.
-            match self.is_at_inactive(&join) {
+            match self.may_miss_leave(&join) {
                 true => self.merge(JoinChange::End(join.id, NO_STREAM), now),
                 false => self.end(&join, now),
             }
         }
     }
 
-    /// Whether the instance of `join` takes no new traffic. A join stays there while the one that
-    /// does is awaited.
-    fn is_at_inactive(&self, join: &Join) -> bool {
+    /// Whether the instance of `join` takes no new traffic, or its node is out of reach. A join stays
+    /// there while the one that does is awaited.
+    fn may_miss_leave(&self, join: &Join) -> bool {
         let domain = self.domains.get(&join.occupant.domain);
         let mut members = domain.into_iter().flat_map(|state| &state.members);
-        members.any(|member| member.is_at(&join.location) && !member.is_active)
+        members.any(|member| {
+            member.is_at(&join.location) && (!member.is_active || member.has_lost_its_node())
+        })
     }
 
     /// Ends the joins whose users left before this node had filled its record.
@@ -277,7 +279,7 @@ impl Rooms {
         now: Instant,
     ) -> bool {
         match notice.kind {
-            _ if join.is_unsent_leave() => {}
+            _ if join.is_unsent_leave() || join.is_published_leave() => {}
             RoomNoticeKind::Error(error) => return self.refused(join, &notice, error, now),
             RoomNoticeKind::Present if !is_self => {
                 if let Some(replay) = self.replays.joins.get_mut(&join.id) {

@@ -10,7 +10,7 @@ use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
 use tokio::time::Instant;
 
-use super::join::{Exposure, Join, JoinChange, JoinId, JoinPhase};
+use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
 use super::view::{DomainView, RoomInstance};
@@ -61,6 +61,31 @@ impl Rooms {
                 location,
             };
             self.put(unsent, now);
+        }
+    }
+
+    /// The instance at `location` has got a leave that ends no known join. A node that is cut off may
+    /// have that join, and would replay it when it returns. So all nodes learn of the leave as a newer
+    /// join, which soon ends.
+    pub(super) fn publish_leave(
+        &mut self,
+        location: JoinLocation,
+        (occupant, leave): (Arc<Occupant>, Bytes),
+        (now, time): (Instant, u64),
+    ) {
+        let leave = Presence::stored(leave);
+        // Presence for a contact has no nickname.
+        if leave.nick.is_some() && self.record.find(&occupant).is_none() {
+            let published = Join {
+                id: self.record.next_id(self.own, time),
+                occupant,
+                edit: (0, self.own),
+                phase: JoinPhase::Refused,
+                exposure: Exposure::Answered,
+                presence: Presence::stored(leave.leave()),
+                location,
+            };
+            self.put(published, now);
         }
     }
 

@@ -13,6 +13,7 @@ use super::{
     start_nodes, wait_for_record,
 };
 use crate::events;
+use crate::resumable::Resumable;
 use crate::simulated::simulated;
 
 /// Waits for one session check for each of `users`.
@@ -212,6 +213,65 @@ fn contract_j1_a_replaced_uplink_delivers_no_join_that_a_leave_may_have_overtake
             ensure!(is_removal(&notice, "left"), "{notice:?}");
             wait_for_record(cluster, 1)
         })
+    })
+}
+
+#[test]
+fn contract_j1_a_join_that_only_an_isolated_node_has_is_not_replayed_after_its_leave() -> Result<()>
+{
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let isolated = holder(cluster, 1)?;
+            let others = [(isolated + 1) % 3, (isolated + 2) % 3];
+            let mut service = Resumable::connect(cluster[isolated].config().spare, ROOMS)?;
+            for other in others {
+                let [from, to] = [isolated, other].map(|node| Machine::named(cluster[node].name()));
+                simulation::network().cut(from.id(), to.id());
+                simulation::network().cut(to.id(), from.id());
+            }
+            host.send(ROOMS, &super::join_request("left"))?;
+            let request = service.receive()?;
+            service.send(&[super::notice(&request, "", "")])?;
+            host.receive()?;
+            eventually("a successor", 3 * TIMEOUT, || host.wait_for(ROOMS, 2))?;
+            service.resume(cluster[others[0]].config().spare, &[])?;
+            host.send(
+                ROOMS,
+                &presence("left", "room/left", "type='unavailable'/>"),
+            )?;
+            while service.receive()?.attribute("type") != "unavailable" {}
+            thread::sleep(Duration::from_secs(10));
+            simulation::network().heal_all();
+            thread::sleep(Duration::from_secs(30));
+            wait_for_record(cluster, 0)
+        })
+    })
+}
+
+#[test]
+fn contract_j1_a_thawed_node_tells_its_instance_of_the_users_who_have_left() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "standby", 500)?.run(|cluster| {
+        let holder = holder(cluster, 1)?;
+        let frozen = (holder + 1) % 3;
+        let mut old = connect(cluster, frozen)?;
+        let mut standby = connect(cluster, holder)?;
+        join(&host, &mut old, "left", "room/left")?;
+        wait_for_record(cluster, 1)?;
+        cluster[frozen].pause()?;
+        cluster[holder].wait_for_log("Peer is unreachable")?;
+        thread::sleep(Duration::from_secs(3));
+        host.send(
+            ROOMS,
+            &presence("left", "room/left", "type='unavailable'/>"),
+        )?;
+        cluster[holder].wait_for_log("Node declared dead")?;
+        while standby.receive_within(Duration::from_secs(2))?.is_some() {}
+        cluster[frozen].resume()?;
+        ensure!(old.receive()?.attribute("type") == "unavailable");
+        Ok(())
     })
 }
 
