@@ -137,7 +137,12 @@ impl CrashCount {
                 Some((PROBATION + age, TOLERANCE))
             }
             (JoinPhase::Joined, Exposure::Sent) => Some((age, TOLERANCE)),
-            (JoinPhase::Replayed, Exposure::Answered) => Some((PROBATION, JITTER)),
+            // Its probation can have been about to end.
+            (JoinPhase::Replayed, Exposure::Answered)
+                if age + JITTER >= self.head_start() + PROBATION =>
+            {
+                Some((PROBATION, JITTER))
+            }
             _ => None,
         }
     }

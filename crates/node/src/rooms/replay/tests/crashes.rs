@@ -87,7 +87,8 @@ fn contract_j7_the_third_crash_ends_a_join_before_any_instance_returns() {
         takeover.stream = Some(2 + crash);
         takeover.step();
         takeover.room_sends(&present("amy", ""));
-        takeover.wait(3);
+        // With equal delays, Amy would be a suspect too, and go first.
+        takeover.wait(3 + 2 * crash as u32);
     }
     assert!(!takeover.presence("amy").contains(&"removed"));
 }
@@ -178,6 +179,30 @@ fn contract_j7_restarts_on_a_timer_end_no_join() {
             }
         }
         assert!(!takeover.presence("amy").contains(&"removed"), "{period}");
+    }
+}
+
+#[test]
+fn contract_j7_quick_restarts_on_a_timer_end_none_of_many_joins() {
+    let names = Vec::from_iter((0..40).map(|number| format!("user{number}")));
+    for period in 8..30 {
+        let users = Vec::from_iter(names.iter().map(String::as_str));
+        let mut takeover = Takeover::of(&users, "").started();
+        for step in 1..=8 * period + 80 {
+            for stanza in std::mem::take(&mut takeover.inbox) {
+                let tree = Tree::read(stanza.as_bytes()).unwrap();
+                let (user, _) = tree.attribute("from").unwrap().split_once('@').unwrap();
+                if tree.attribute("type").is_none() {
+                    takeover.room_sends(&present(user, ""));
+                }
+            }
+            match step % period == 0 && step <= 8 * period {
+                true => takeover.replace(),
+                false => takeover.step(),
+            }
+        }
+        assert!(!takeover.to_users.concat().contains("'333'"), "{period}");
+        assert_eq!(takeover.rooms.len(), names.len(), "{period}");
     }
 }
 
