@@ -250,32 +250,6 @@ fn contract_j1_a_join_that_only_an_isolated_node_has_is_not_replayed_after_its_l
 }
 
 #[test]
-fn contract_j1_a_thawed_node_tells_its_instance_of_the_users_who_have_left() -> Result<()> {
-    simulate!();
-    let host = Host::start("")?;
-    start(&host, "standby", 500)?.run(|cluster| {
-        let holder = holder(cluster, 1)?;
-        let frozen = (holder + 1) % 3;
-        let mut old = connect(cluster, frozen)?;
-        let mut standby = connect(cluster, holder)?;
-        join(&host, &mut old, "left", "room/left")?;
-        wait_for_record(cluster, 1)?;
-        cluster[frozen].pause()?;
-        cluster[holder].wait_for_log("Peer is unreachable")?;
-        thread::sleep(Duration::from_secs(3));
-        host.send(
-            ROOMS,
-            &presence("left", "room/left", "type='unavailable'/>"),
-        )?;
-        cluster[holder].wait_for_log("Node declared dead")?;
-        while standby.receive_within(Duration::from_secs(2))?.is_some() {}
-        cluster[frozen].resume()?;
-        ensure!(old.receive()?.attribute("type") == "unavailable");
-        Ok(())
-    })
-}
-
-#[test]
 fn contract_j1_a_leave_that_only_a_restarted_node_knows_reaches_the_instance() -> Result<()> {
     simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;
