@@ -139,7 +139,8 @@ fn count_crashes(
                 if request.child("x").is_some() && request.attribute("type").is_empty() {
                     stream.send(&notice(&request, "", ""))?;
                     if request.attribute("from").starts_with("bad") {
-                        copy.crashes_at = copy.crashes_at.or(Some(Instant::now() + delay));
+                        copy.crashes_at
+                            .get_or_insert_with(|| Instant::now() + delay);
                     }
                 }
             }

@@ -104,9 +104,10 @@ impl CrashCount {
             Some(delay) if run > Some(delay + TOLERANCE) => {
                 (count.delay_ms, count.same_delays) = (None, 0);
             }
-            // A suspect returns late, which a longer delay would cost too many users after a restart.
+            // This makes it a suspect, which is replayed late. With longer delays, every restart would
+            // do that to all who joined in the minute before.
             Some(delay) if delay <= MAX_REPLAY_DELAY => {
-                count.same_delays = presumed(count.same_delays)
+                count.same_delays = presumed(count.same_delays);
             }
             _ => {}
         }

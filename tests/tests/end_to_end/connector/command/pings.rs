@@ -69,7 +69,7 @@ fn run_brittle(
             && let Some(stanza) = running.receive_within(STEP / 10)?
         {
             if stanza.child("ping").is_none() {
-                running.send_message(user.domain(), &stanza.body())?;
+                running.send_message(user.domain(), stanza.body())?;
                 continue;
             }
             let copy = &copies[*index];
