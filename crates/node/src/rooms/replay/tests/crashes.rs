@@ -213,7 +213,8 @@ fn contract_j7_a_rolling_restart_delays_no_older_join() {
         assert!(takeover.inbox.concat().contains("<presence"), "{round}");
         takeover.room_sends(&present("amy", ""));
         assert_eq!(takeover.presence("amy"), vec!["present"; round]);
-        takeover.wait(if round == 1 { 70 } else { 10 });
+        // Equal intervals make it a suspect, and the tests above show that it stays.
+        takeover.wait([70, 10, 12, 9, 11, 10][round - 1]);
         takeover.replace();
     }
 }
