@@ -4,6 +4,7 @@ mod congestion;
 mod crashes;
 mod gaps;
 mod impaired;
+mod late_crashes;
 mod logins;
 mod moves;
 mod reloads;

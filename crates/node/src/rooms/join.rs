@@ -1,6 +1,6 @@
 //! One user's join of one room, as nodes record and exchange it.
 
-use std::num::NonZeroU16;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,7 +47,18 @@ pub(crate) enum Exposure {
     Answered,
 }
 
-/// How many instances in a row have ended soon after they got a join (contract J7).
+/// Whether the current instance gets a join as a suspect, and for which kind of crash.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Trial {
+    #[default]
+    None,
+    Immediate,
+    Delayed,
+}
+
+/// How many instances in a row have ended after they got a join (contract J7).
+///
+/// Between two moves, a change must make this greater, because the greater one wins a merge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CrashCount {
     /// Before they accepted it, or right afterwards.
@@ -55,14 +66,16 @@ pub(crate) struct CrashCount {
     /// Within a minute of that.
     pub(crate) short_runs: u8,
     /// The milliseconds from the acceptance to the last end, if that can be a pattern.
-    pub(crate) delay_ms: Option<NonZeroU16>,
-    /// How many in a row took about that time.
+    pub(crate) delay_ms: Option<NonZeroU32>,
+    /// How many took about that time.
     pub(crate) same_delays: u8,
-    /// It has left its last instance with its share, too soon to tell whether that survives it.
-    pub(crate) has_moved_early: bool,
-    /// Those of the join's first instances that have failed. Only an instance's own node knows that,
-    /// so this can include the current one.
+    /// How many have failed within a minute.
     pub(crate) failures: u8,
+    /// The current instance is among them. Only its own node sees that, so it counts before the move.
+    pub(crate) has_failed: bool,
+    /// The instances that the join has left with its share since that pattern began, and that still run.
+    pub(crate) survivors: u8,
+    pub(crate) trial: Trial,
 }
 
 /// The stream that has a join.

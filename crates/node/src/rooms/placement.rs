@@ -11,7 +11,6 @@ use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
-use super::guards::attempts::TICK;
 use super::join::{Exposure, Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
@@ -42,6 +41,7 @@ impl Rooms {
     /// Checks the joins of `domain` that are due, or all of them if its instances have changed.
     pub(crate) fn reconcile(&mut self, domain: &Domain, view: &DomainView<'_>, now: Instant) {
         self.expire_injected_leaves(now);
+        self.recount_last_end(domain, now);
         let Some(state) = self.domains.get_mut(domain) else {
             return;
         };
@@ -237,6 +237,7 @@ impl Rooms {
             .filter(stays)
             .or_else(|| view.target_instance(&join.occupant));
         let deferred = self.update_progress(join.id, |it| it.deferred_since.take());
+        let stays_until = self.stays_until(join, view, now);
         match wanted.filter(|it| it.is_local) {
             Some(member) if view.is_impaired && member.rejoin.is_none() => None,
             Some(member) if member.stream == join.location.stream => {
@@ -249,7 +250,7 @@ impl Rooms {
                 None
             }
             Some(_) if self.awaits_uplink(join, view, now) || join.awaits_verdict(view) => None,
-            Some(_) if self.is_on_probation(join, view, now) => Some(now + TICK),
+            Some(_) if stays_until.is_some() => stays_until,
             Some(member) => {
                 let (since, placed) = (deferred.unwrap_or(now), join.location.revision);
                 if view.revision > placed
@@ -306,7 +307,9 @@ impl Rooms {
         let Some(crashes) = crashes else {
             return;
         };
-        let waits = crashes.is_suspect() && (is_new_stream || join.exposure == Exposure::Unsent);
+        let extra_wait = self.wait_after_move(join, view, now) * u32::from(is_new_stream);
+        let waits = !extra_wait.is_zero()
+            || crashes.is_suspect() && (is_new_stream || join.exposure == Exposure::Unsent);
         let moved = Join {
             exposure: if waits {
                 Exposure::Unsent
@@ -328,8 +331,11 @@ impl Rooms {
         self.gates.close(join.id);
         let protection = self.record.protection(&join.occupant.room);
         self.replays.start((join, &moved), member, protection, now);
+        if let Some(replay) = self.replays.joins.get_mut(&join.id) {
+            replay.head_start += extra_wait;
+        }
         match waits {
-            true => drop(self.check_suspect(&moved, now)),
+            true => drop(self.check_unsent(&moved, now)),
             false => self.send_replay(&moved, now),
         }
     }

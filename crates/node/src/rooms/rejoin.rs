@@ -185,19 +185,19 @@ impl Rejoin {
         }
     }
 
-    /// Counts the `failure` of `instance` against its new joins (contract J7).
-    pub(crate) fn count_failure(
+    /// See [`Rooms::count_end`].
+    pub(crate) fn count_end(
         &self,
         router: &dyn RoomRouter,
         instance: &LocalInstance,
-        failure: Failure,
+        failure: Option<Failure>,
     ) {
         let stream = instance.stream().id(self.cluster.topology.own_node());
         self.with_rooms(router, |joins| {
             for domain in self.cluster.domains_of(&instance.name) {
                 joins
                     .rooms
-                    .count_failure(&domain, stream, failure, Instant::now());
+                    .count_end(&domain, stream, failure, Instant::now());
             }
         });
     }

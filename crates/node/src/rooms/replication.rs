@@ -1,7 +1,7 @@
 //! Copies the record of room joins to the other nodes (contract J4).
 
 use std::convert::Infallible;
-use std::num::NonZeroU16;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
 use super::guards::gate_order::GateOrder;
-use super::join::{CrashCount, Exposure};
+use super::join::{CrashCount, Exposure, Trial};
 use super::presence::{PasswordUse, Protection};
 use super::proto::joins_client::JoinsClient;
 use super::proto::joins_server::{Joins, JoinsServer};
@@ -260,10 +260,16 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         hold_ms: millis(it.location.hold),
         crashes: it.location.crashes.immediate.into(),
         short_runs: it.location.crashes.short_runs.into(),
-        crash_delay_ms: (it.location.crashes.delay_ms).map_or(0, |delay| delay.get().into()),
+        crash_delay_ms: (it.location.crashes.delay_ms).map_or(0, NonZeroU32::get),
         same_delays: it.location.crashes.same_delays.into(),
-        has_moved_early: it.location.crashes.has_moved_early,
         failures: it.location.crashes.failures.into(),
+        has_failed: it.location.crashes.has_failed,
+        survivors: it.location.crashes.survivors.into(),
+        trial: i32::from(match it.location.crashes.trial {
+            Trial::None => join::Trial::None,
+            Trial::Immediate => join::Trial::Immediate,
+            Trial::Delayed => join::Trial::Delayed,
+        }),
         waited: Vec::new(),
         waited_moves: 0,
         exposure: i32::from(match it.exposure {
@@ -333,6 +339,11 @@ fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChan
         is_members_only: room.members_only,
         is_advertised: room.advertised,
     };
+    let trial = match it.trial() {
+        join::Trial::None => Trial::None,
+        join::Trial::Immediate => Trial::Immediate,
+        join::Trial::Delayed => Trial::Delayed,
+    };
     let join = Join {
         id,
         exposure: match it.exposure() {
@@ -370,10 +381,12 @@ fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChan
             crashes: CrashCount {
                 immediate: it.crashes.try_into().unwrap_or(u8::MAX),
                 short_runs: it.short_runs.try_into().unwrap_or(u8::MAX),
-                delay_ms: it.crash_delay_ms.try_into().ok().and_then(NonZeroU16::new),
+                delay_ms: NonZeroU32::new(it.crash_delay_ms),
                 same_delays: it.same_delays.try_into().unwrap_or(u8::MAX),
-                has_moved_early: it.has_moved_early,
                 failures: it.failures.try_into().unwrap_or(u8::MAX),
+                has_failed: it.has_failed,
+                survivors: it.survivors.try_into().unwrap_or(u8::MAX),
+                trial,
             },
         },
     };

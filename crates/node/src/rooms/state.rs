@@ -11,6 +11,7 @@ use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::guards::attempts::Replays;
+use super::guards::former::{FormerInstances, LastEnd};
 use super::guards::gate_order::GateOrder;
 use super::guards::gates::Gates;
 use super::guards::sessions::SessionChecks;
@@ -88,6 +89,7 @@ pub(super) struct DomainState {
     pub(super) creates_open_rooms: Option<InstanceStreamId>,
     /// The last streams that have ended.
     pub(super) lost_streams: Vec<(InstanceStreamId, LostSuspects)>,
+    pub(super) last_end: Option<LastEnd>,
     pub(super) verdict: Option<Verdict>,
     /// The joins that have moved away from a resumable stream, as they were there. Each counts until
     /// its time.
@@ -123,6 +125,7 @@ pub(super) struct JoinProgress {
     pub(super) update: Option<Presence>,
     /// A shutdown notice, and when the user gets it if the stream is still open.
     pub(super) withheld: Option<(Instant, Option<Bytes>)>,
+    pub(super) former_instances: FormerInstances,
 }
 
 impl JoinProgress {
@@ -310,6 +313,12 @@ impl Rooms {
         let Some(join) = self.record.get(id).cloned() else {
             return;
         };
+        if let Some(earlier) = &earlier
+            && earlier.id == id
+            && earlier.location.stream != join.location.stream
+        {
+            self.note_former_instance((earlier, &join), now);
+        }
         let domain = self.domains.entry(join.occupant.domain.clone());
         let place = |join: &Join| (join.id, join.phase, join.location.stream);
         if earlier.as_ref().map(place) != Some(place(&join)) {
@@ -341,6 +350,7 @@ impl Rooms {
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,
+                        former_instances: std::mem::take(&mut it.former_instances),
                         ..JoinProgress::default()
                     };
                 });
@@ -416,7 +426,7 @@ impl Rooms {
         }
     }
 
-    fn is_local(&self, join: &Join) -> bool {
+    pub(super) fn is_local(&self, join: &Join) -> bool {
         let domain = self.domains.get(&join.occupant.domain);
         let mut members = domain.into_iter().flat_map(|it| &it.members);
         members.any(|it| it.is_local && it.stream == join.location.stream)

@@ -7,7 +7,7 @@ use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
 use super::guards::attempts::TICK;
-use super::guards::suspects::SHORT_RUN;
+use super::guards::crash_count::MAX_DELAY;
 use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase};
 use super::presence::{
     Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
@@ -245,6 +245,13 @@ impl Rooms {
             return true;
         }
         let is_current = join.as_ref().is_some_and(|it| it.location.stream == stream);
+        if let Some(join) = &join
+            && is_self
+            && !is_current
+            && notice.kind == RoomNoticeKind::Present
+        {
+            self.update_progress(join.id, |it| it.former_instances.accepted(stream, now));
+        }
         let key = (stream, occupant);
         let mut injected = self.injected_leaves.get_mut(&key);
         if let (None, Some(injected)) = (&join, &mut injected)
@@ -309,7 +316,7 @@ impl Rooms {
                     it.withheld.get_or_insert(withheld);
                 });
                 // An orderly restart is not the fault of the latest joins.
-                if join.phase == JoinPhase::Joined && self.age_of_phase(&join, now) < SHORT_RUN {
+                if join.phase == JoinPhase::Joined && self.age_of_phase(&join, now) <= MAX_DELAY {
                     self.set_exposure(&join, Exposure::Answered, now);
                 }
                 self.check_soon(&join, now);

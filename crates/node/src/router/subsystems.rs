@@ -67,10 +67,10 @@ impl InstanceRouter for Switch {
         self.dispatcher.rejoin.note_refusal(name, outbox);
     }
 
-    fn failed(&self, instance: &LocalInstance, failure: Failure) {
+    fn ended(&self, instance: &LocalInstance, failure: Option<Failure>) {
         self.dispatcher
             .rejoin
-            .count_failure(&self.dispatcher, instance, failure);
+            .count_end(&self.dispatcher, instance, failure);
     }
 
     fn report_open_requests(&self, instance: &LocalInstance) {

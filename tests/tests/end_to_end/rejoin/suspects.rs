@@ -8,8 +8,7 @@ use switchyard_tests::client::response;
 use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::{Cluster, Component, Host, HostFailure};
 
-use super::{MUC, ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes};
-use crate::simulated::simulated;
+use super::{ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes};
 
 const USERS: usize = 80;
 const SECOND: Duration = Duration::from_secs(1);
@@ -96,92 +95,6 @@ fn contract_j7_irregular_crashes_of_a_stable_gateway_end_only_the_new_join() -> 
             );
         }
         while !is_removal(&host.receive()?, "bad") {}
-        Ok(())
-    })
-}
-
-/// A copy under a supervisor. A leave does not cancel its crash.
-struct SupervisedCopy {
-    stream: Option<Component>,
-    starts_at: Instant,
-    crashes_at: Option<Instant>,
-}
-
-/// Runs `copies` for 40 seconds. Each crashes `delay` after the join of `bad`. Returns how often.
-fn count_crashes(
-    cluster: &Cluster,
-    copies: Vec<Option<Component>>,
-    delay: Duration,
-) -> Result<u32> {
-    let start = Instant::now();
-    let mut copies = Vec::from_iter(copies.into_iter().map(|stream| SupervisedCopy {
-        stream,
-        starts_at: start + SECOND / 2,
-        crashes_at: None,
-    }));
-    let mut crashes = 0;
-    while start.elapsed() < 40 * SECOND {
-        for (node, copy) in copies.iter_mut().enumerate() {
-            if copy
-                .crashes_at
-                .take_if(|at| *at <= Instant::now())
-                .is_some()
-            {
-                (copy.stream, copy.starts_at) = (None, Instant::now() + SECOND / 2);
-                crashes += 1;
-            }
-            if copy.stream.is_none() && copy.starts_at <= Instant::now() {
-                copy.stream = Some(connect(cluster, node)?);
-            }
-            while let Some(stream) = &mut copy.stream
-                && let Some(request) = stream.receive_within(SECOND / 100)?
-            {
-                if request.child("x").is_some() && request.attribute("type").is_empty() {
-                    stream.send(&notice(&request, "", ""))?;
-                    if request.attribute("from").starts_with("bad") {
-                        copy.crashes_at
-                            .get_or_insert_with(|| Instant::now() + delay);
-                    }
-                }
-            }
-        }
-        thread::sleep(SECOND / 50);
-    }
-    Ok(crashes)
-}
-
-#[test]
-fn contract_j7_a_late_crash_ends_its_join_after_three_under_every_policy() -> Result<()> {
-    simulated(|| {
-        let cases = ["standby", "sender", "recipient"].into_iter();
-        for (policy, millis) in cases.flat_map(|it| [(it, 900), (it, 3000), (it, 5000)]) {
-            for is_old in [false, true] {
-                let host = Host::start("")?;
-                start_nodes(3, &host, policy, 600_000)?.run(|cluster| {
-                    let mut gateway = connect(cluster, 0)?;
-                    join(&host, &mut gateway, "amy", "one/amy")?;
-                    if is_old {
-                        join(&host, &mut gateway, "bad", "two/bad")?;
-                    }
-                    thread::sleep(10 * SECOND);
-                    let mut copies = vec![Some(gateway), None];
-                    if is_old {
-                        copies[0] = None;
-                    } else {
-                        copies[1] = Some(connect(cluster, 1)?);
-                        let rest = format!("><x xmlns='{MUC}'/></presence>");
-                        host.send(ROOMS, &presence("bad", "two/bad", &rest))?;
-                    }
-                    let crashes = count_crashes(cluster, copies, Duration::from_millis(millis))?;
-                    let case = format!("{policy}, {millis} ms, old: {is_old}");
-                    ensure!((2..=3).contains(&crashes), "{case}: {crashes}");
-                    let told = Vec::from_iter(std::iter::from_fn(|| host.receive_within(SECOND)));
-                    let is_told = |user| told.iter().any(|stanza| is_removal(stanza, user));
-                    ensure!(is_told("bad") && !is_told("amy"), "{case}: {told:?}");
-                    Ok(())
-                })?;
-            }
-        }
         Ok(())
     })
 }

@@ -52,8 +52,8 @@ pub(crate) trait InstanceRouter: Send + Sync {
     /// Waits for such an uplink, at most for its hold.
     fn await_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, ()>;
 
-    /// Reports that `instance` has failed, before another instance can take over.
-    fn failed(&self, instance: &LocalInstance, failure: Failure);
+    /// Reports that `instance` has ended for good, before another instance can take over.
+    fn ended(&self, instance: &LocalInstance, failure: Option<Failure>);
 
     /// Reports a login that ends before its `<handshake/>`, and has received nothing from `outbox`.
     fn refused(&self, name: &Name, outbox: &Outbox);

@@ -52,10 +52,11 @@ impl Instances {
 
     async fn close(&self, component: &Component, id: ConnectionId, why: Option<Suspension>) {
         if let Some(instance) = self.find(component, id) {
+            let failure = Failure::of(&instance, why);
             if instance.outbox.meter().is_logging_in() {
                 self.0.router.refused(&instance.name, &instance.outbox);
-            } else if let Some(failure) = Failure::of(&instance, why) {
-                self.0.router.failed(&instance, failure);
+            } else if failure.is_some() || why.is_none() {
+                self.0.router.ended(&instance, failure);
             }
         }
         let _departed = self.0.call(id, |it, cx| it.closed(id, why, cx)).await;

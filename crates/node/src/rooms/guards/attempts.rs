@@ -89,8 +89,10 @@ pub(crate) struct Replay {
     pub(crate) is_queued: bool,
     /// The client itself still waits for the room.
     pub(crate) is_awaited: bool,
-    /// It is a suspect that waits for its turn.
+    /// It waits for its turn (contract J7).
     pub(crate) is_unsent: bool,
+    /// The time after `started` before which that turn cannot come.
+    pub(crate) head_start: Duration,
     /// The instance has responded to its ping, or has accepted a later join.
     pub(crate) is_reached: bool,
     /// Its room has a [`RoomCheck`].
@@ -161,13 +163,14 @@ impl Replays {
             is_queued: false,
             is_awaited: earlier.phase == JoinPhase::Requested,
             is_unsent: join.exposure == Exposure::Unsent,
+            head_start: join.location.crashes.head_start(),
             is_reached: false,
             is_checked: protection.is_protected(),
             has_company: false,
             accepted_at: None,
             withheld: None,
         };
-        if replay.is_unsent {
+        if replay.is_unsent && join.location.crashes.is_suspect() {
             self.suspects.entry(member.stream).or_default().add(earlier);
         }
         if replay.is_checked {

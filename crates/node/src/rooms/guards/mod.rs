@@ -4,15 +4,19 @@
 //! | File | Keeps track of |
 //! |---|---|
 //! | `attempts.rs` | each replayed join, and what the instance has sent meanwhile |
+//! | `crash_count.rs` | the evidence that a join crashes instances |
+//! | `former.rs` | the instances that a join has left, and may yet crash |
 //! | `gate_order.rs` | the order of the stanzas that have waited at an earlier gate |
 //! | `gates.rs` | the stanzas that wait for a join |
 //! | `logins.rs` | the users whose private messages must wait too |
 //! | `pacing.rs` | the attempts at an instance that has not written since |
 //! | `room_check.rs` | whether a room has kept its password or members-only setting |
 //! | `sessions.rs` | the users who may have gone offline in a gap of the uplink |
-//! | `suspects.rs` | the joins that may be crashing the instance |
+//! | `suspects.rs` | the order in which an instance gets such joins |
 
 pub(super) mod attempts;
+pub(super) mod crash_count;
+pub(super) mod former;
 pub(super) mod gate_order;
 pub(super) mod gates;
 pub(super) mod logins;

@@ -1,39 +1,13 @@
-//! Finds the join that makes instances crash (contract J7).
-//!
-//! Each crash counts against all joins that the instance had just been given. After two, such a
-//! join is a *suspect*. Suspects are replayed one at a time, so that the third crash has few.
-//!
-//! A crash that comes later looks like a restart, unless it always follows the join after the same
-//! delay. Such a suspect is replayed late and its user gets the response late, so a restart that
-//! follows a timer or waits for the users has another delay the third time.
-//!
-//! A connector knows whether its command has failed, and then the delay does not matter. Nor does
-//! it if a service was stable until the join came.
-//!
-//! A join can leave an instance with its share of the traffic, and still crash it afterwards. Nothing
-//! connects that crash with the join, so such a move counts like one, except as the last.
+//! Replays the suspects of a crash one at a time, so that the next crash has few (contract J7).
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU16;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::rooms::join::{CrashCount, Exposure, Join, JoinId, JoinPhase};
+use super::crash_count::{JITTER, PROBATION, SHORT_RUN};
+use crate::rooms::join::{Exposure, Join, JoinId, JoinPhase};
 
-const MAX_CRASHES: u8 = 3;
-/// A crash this soon after a room's acceptance still counts against the join.
-pub(crate) const PROBATION: Duration = Duration::from_millis(1500);
-/// Delays that differ by this much are the same.
-const TOLERANCE: Duration = Duration::from_millis(600);
-/// A crash this close to the end of the probation can fall on either side of it.
-const JITTER: Duration = Duration::from_millis(250);
-/// The longest delay that starts a pattern after a replay. Replays arrive together, so with longer
-/// ones a rolling restart would make suspects of them all.
-const MAX_REPLAY_DELAY: Duration = Duration::from_secs(6);
-/// Crashes after varying delays cannot be told from restarts, so a join gets more of those.
-const MAX_SHORT_RUNS: u8 = 10;
-pub(crate) const SHORT_RUN: Duration = Duration::from_secs(60);
 /// The longest time between two suspects.
 const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
 /// A queue shares this time for the pauses after the suspects that its instance has read.
@@ -44,134 +18,6 @@ const TOTAL_PAUSE_AFTER_VERDICT: Duration = Duration::from_secs(2);
 const TOTAL_WAIT: Duration = Duration::from_secs(120);
 /// How many of the newest suspects pass the others in a long queue.
 const LIKELY_CAUSES: u32 = 8;
-
-impl CrashCount {
-    pub(crate) const fn is_suspect(self) -> bool {
-        self.immediate >= MAX_CRASHES - 1 || self.same_delays >= MAX_CRASHES - 1
-    }
-
-    fn delay(self) -> Option<Duration> {
-        self.delay_ms
-            .map(|ms| Duration::from_millis(ms.get().into()))
-    }
-
-    /// For how long an instance must have had the join before its share can take it away.
-    pub(crate) fn trial_time(self) -> Duration {
-        match self.delay() {
-            _ if self.failures >= MAX_CRASHES - 1 => SHORT_RUN,
-            Some(delay) if self.is_suspect() => delay + TOLERANCE,
-            _ if self.immediate > 0 => PROBATION,
-            _ => Duration::ZERO,
-        }
-    }
-
-    /// How long a new instance must run before it gets this suspect.
-    pub(crate) fn head_start(self) -> Duration {
-        MAX_SPACING * u32::from(self.same_delays >= MAX_CRASHES - 1)
-    }
-
-    /// The count of `join` after its instance has ended. By then it had been in its phase for `age`.
-    pub(crate) fn after_loss(join: &Join, age: Duration) -> Self {
-        let before = join.location.crashes;
-        let immediate = match (join.phase, join.exposure) {
-            (JoinPhase::Joined, _) if age >= SHORT_RUN => return Self::default(),
-            (JoinPhase::Joined, exposure) if age >= PROBATION || exposure != Exposure::Sent => 0,
-            // It has passed its probation.
-            (JoinPhase::Joined, _) if before.is_suspect() => 1,
-            (_, Exposure::Unsent) => return before,
-            _ => before.immediate.saturating_add(1),
-        };
-        let (delay_ms, same_delays) = before.delay_pattern(join, age).unwrap_or_default();
-        Self {
-            immediate,
-            short_runs: before.short_runs.saturating_add(1),
-            delay_ms,
-            same_delays,
-            has_moved_early: false,
-            failures: before.failures,
-        }
-    }
-
-    /// The count of `join` when it leaves a working instance, which has had it in its phase for `age`.
-    pub(crate) fn after_move(join: &Join, age: Duration) -> Self {
-        let (mut count, if_lost) = (join.location.crashes, Self::after_loss(join, age));
-        if if_lost == count || if_lost == Self::default() {
-            return if_lost;
-        }
-        let presumed = |count: u8| count.max(MAX_CRASHES - 1);
-        let run = count.observed_delay(join, age).map(|(delay, _)| delay);
-        match count.delay() {
-            Some(delay) if run > Some(delay + TOLERANCE) => {
-                (count.delay_ms, count.same_delays) = (None, 0);
-            }
-            // This makes it a suspect, which is replayed late. With longer delays, every restart would
-            // do that to all who joined in the minute before.
-            Some(delay) if delay <= MAX_REPLAY_DELAY => {
-                count.same_delays = presumed(count.same_delays);
-            }
-            _ => {}
-        }
-        count.has_moved_early = run <= Some(MAX_REPLAY_DELAY);
-        if count.failures > 0 && join.location.moves == u32::from(count.failures) {
-            count.failures = presumed(count.failures);
-        }
-        count.immediate = count.immediate.max(1).min(if_lost.immediate);
-        count
-    }
-
-    /// The count of `join` after its instance has failed. `None` unless that can be due to the join,
-    /// like the end of every instance that had it before.
-    pub(crate) fn after_failure(join: &Join, age: Duration) -> Option<Self> {
-        let before = join.location.crashes;
-        let is_exposed = join.phase != JoinPhase::Refused
-            && Self::after_loss(join, age).short_runs > before.short_runs;
-        (is_exposed && join.location.moves == u32::from(before.failures)).then(|| Self {
-            failures: before.failures.saturating_add(1),
-            ..before
-        })
-    }
-
-    /// The time since the instance has accepted `join`, and how exact that is.
-    fn observed_delay(self, join: &Join, age: Duration) -> Option<(Duration, Duration)> {
-        match (join.phase, join.exposure) {
-            (JoinPhase::Joined, Exposure::Sent) if self.is_suspect() => {
-                Some((PROBATION + age, TOLERANCE))
-            }
-            (JoinPhase::Joined, Exposure::Sent) => Some((age, TOLERANCE)),
-            // Its probation can have been about to end.
-            (JoinPhase::Replayed, Exposure::Answered)
-                if age + JITTER >= self.head_start() + PROBATION =>
-            {
-                Some((PROBATION, JITTER))
-            }
-            _ => None,
-        }
-    }
-
-    /// The delay of the latest end, and how many in a row have had it.
-    fn delay_pattern(self, join: &Join, age: Duration) -> Option<(Option<NonZeroU16>, u8)> {
-        let (delay, tolerance) = self.observed_delay(join, age)?;
-        if self
-            .delay()
-            .is_some_and(|known| known.abs_diff(delay) <= tolerance)
-        {
-            return Some((self.delay_ms, self.same_delays.saturating_add(1)));
-        }
-        let is_short = delay <= MAX_REPLAY_DELAY;
-        let count = 1 + u8::from(self.has_moved_early && is_short);
-        let can_start = is_short || join.location.moves == 0;
-        let delay_ms = NonZeroU16::new(delay.as_millis().try_into().ok()?);
-        (can_start && delay + JITTER >= PROBATION).then_some((delay_ms, count))
-    }
-
-    /// The number of crashes, if the join must end for them.
-    pub(crate) fn fatal(self) -> Option<u8> {
-        match self.immediate.max(self.failures).max(self.same_delays) {
-            count @ MAX_CRASHES.. => Some(count),
-            _ => (self.short_runs >= MAX_SHORT_RUNS).then_some(self.short_runs),
-        }
-    }
-}
 
 /// How far a stream had got with its suspects when it ended.
 #[derive(Clone, Copy, Default)]

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use crate::instances::InstanceStreamId;
 use crate::rooms::guards::attempts::{CreatedRoom, TICK};
+use crate::rooms::guards::crash_count::PROBATION;
 use crate::rooms::guards::room_check::Acceptance;
-use crate::rooms::guards::suspects::PROBATION;
 use crate::rooms::join::{Exposure, Join, JoinPhase};
 use crate::rooms::presence::{MAX_STANZA, RoomNotice};
 use crate::rooms::state::Rooms;

@@ -1,14 +1,16 @@
 //! Ends the joins that make instances crash, and replays suspects one at a time (contract J7).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchyard_listener::{Domain, Stanza, StanzaKind, jid};
 use switchyard_registry::{ConnectionKey, Policy};
 use tokio::time::Instant;
 
-use crate::instances::{Failure, InstanceStreamId};
+use crate::instances::InstanceStreamId;
 use crate::rooms::guards::attempts::TICK;
-use crate::rooms::guards::suspects::{LostSuspects, SHORT_RUN, Verdict};
+use crate::rooms::guards::crash_count::{Run, SHORT_RUN};
+use crate::rooms::guards::suspects::{LostSuspects, Verdict};
 use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase};
 use crate::rooms::state::Rooms;
 use crate::rooms::view::DomainView;
@@ -25,27 +27,25 @@ impl Rooms {
         view: &DomainView<'_>,
         now: Instant,
     ) -> Option<CrashCount> {
+        let (before, run) = (join.location.crashes, self.run_of(join, now));
         if is_rebalanced(join, view) {
-            return Some(CrashCount::after_move(join, self.age_of_phase(join, now)));
-        }
-        let crashes = self.count_after_loss(join, now);
-        if crashes == join.location.crashes {
-            return Some(crashes);
+            return Some(before.after_move(run));
         }
         // The cluster may have failed the instance. The first end counts anyway, as one does no harm.
         let is_excused = join.location.moves > 0
             && (self.is_lost_in_outage(join) || !(view.has_node_survived)(&join.location));
-        if is_excused && crashes != CrashCount::default() {
-            return Some(join.location.crashes);
+        if is_excused || run == Run::Unsent {
+            return Some(before.after_excused_loss(run));
         }
         // This must look at the other suspects before the first of them ends.
-        let (before, suspects) = (join.location.crashes, self.lost_suspects(join));
+        let suspects = self.lost_suspects(join);
         // A join that has seen nothing but crashes can be a second cause.
         let is_bystander =
             !before.is_suspect() && join.location.moves > u32::from(before.immediate);
-        if is_bystander && crashes.immediate > 0 && suspects.explain_crash() {
-            return Some(before);
+        if is_bystander && run.is_immediate() && suspects.explain_crash() {
+            return Some(before.after_excused_loss(run));
         }
+        let crashes = before.after_loss(run);
         let Some(count) = crashes.fatal() else {
             return Some(crashes);
         };
@@ -61,53 +61,10 @@ impl Rooms {
         view: &DomainView<'_>,
         now: Instant,
     ) -> bool {
+        let crashes = join.location.crashes.after_loss(self.run_of(join, now));
         join.location.connection.0 == self.own
-            && self.count_after_loss(join, now).fatal().is_some()
+            && crashes.fatal().is_some()
             && self.count_crash(join, view, now).is_none()
-    }
-
-    /// `stream`, an instance of this node, has failed.
-    pub(in crate::rooms) fn count_failure(
-        &mut self,
-        domain: &Domain,
-        stream: InstanceStreamId,
-        failure: Failure,
-        now: Instant,
-    ) {
-        let state = self.domains.get(domain);
-        let Some(state) = state.filter(|state| !state.is_cut_off && state.impaired_until.is_none())
-        else {
-            return;
-        };
-        let joins = state.joins.keys().filter_map(|id| self.record.get(*id));
-        let joins = joins.filter(|join| join.location.stream == stream);
-        let was_stable = joins.clone().any(|join| {
-            join.phase == JoinPhase::Joined && self.age_of_phase(join, now) >= SHORT_RUN
-        });
-        let mut counted = Vec::new();
-        for join in joins {
-            let age = self.age_of_phase(join, now);
-            // The timing singles out a join, which spares the others.
-            if CrashCount::after_loss(join, age).fatal().is_some() {
-                return;
-            }
-            // Restarts look the same. They must not empty the rooms of a service whose joins are all
-            // new, or that has announced its shutdown.
-            let is_plausible = (was_stable || join.location.moves > 0)
-                && (join.phase, join.exposure) != (JoinPhase::Joined, Exposure::Answered);
-            if (failure == Failure::Reported || is_plausible)
-                && let Some(crashes) = CrashCount::after_failure(join, age)
-            {
-                counted.push((join.clone(), crashes));
-            }
-        }
-        for (mut join, crashes) in counted {
-            join.location.crashes = crashes;
-            match crashes.fatal() {
-                Some(count) => self.end_for_crashes(&join, count, now),
-                None => self.put(join, now),
-            }
-        }
     }
 
     /// Nothing was written to `connection`, which may have been given joins.
@@ -131,7 +88,7 @@ impl Rooms {
         }
     }
 
-    fn end_for_crashes(&mut self, join: &Join, count: u8, now: Instant) {
+    pub(super) fn end_for_crashes(&mut self, join: &Join, count: u8, now: Instant) {
         self.gates.reject_rerouted(join.id, now);
         self.end_with_reason(join, CRASHED, now);
         self.output
@@ -154,10 +111,11 @@ impl Rooms {
         }
     }
 
-    fn count_after_loss(&self, join: &Join, now: Instant) -> CrashCount {
+    /// How far the instance of `join` has got with it, or had got when it was lost.
+    pub(super) fn run_of(&self, join: &Join, now: Instant) -> Run {
         let progress = self.progress.get(&join.id);
         let lost_at = progress.and_then(|progress| progress.lost_at);
-        CrashCount::after_loss(join, self.age_of_phase(join, lost_at.unwrap_or(now)))
+        Run::of(join, self.age_of_phase(join, lost_at.unwrap_or(now)))
     }
 
     fn is_lost_in_outage(&self, join: &Join) -> bool {
@@ -175,22 +133,31 @@ impl Rooms {
     ) -> bool {
         view.is_cut_off()
             && self.is_lost_in_outage(join)
-            && self.count_after_loss(join, now).immediate > 0
+            && (join.location.crashes.after_loss(self.run_of(join, now))).immediate > 0
     }
 
-    /// Whether `join` has crashed an instance before, and may yet crash this one. A move of its share
-    /// would hide that crash.
-    pub(in crate::rooms) fn is_on_probation(
+    /// Until when `join` stays with a working instance that has lost its share. It may yet crash that
+    /// one, and would crash the next as well.
+    pub(in crate::rooms) fn stays_until(
         &self,
         join: &Join,
         view: &DomainView<'_>,
         now: Instant,
-    ) -> bool {
-        let trial_time = join.location.crashes.trial_time();
-        !trial_time.is_zero()
-            && join.exposure == Exposure::Sent
-            && (join.phase == JoinPhase::Replayed || self.age_of_phase(join, now) < trial_time)
-            && is_rebalanced(join, view)
+    ) -> Option<Instant> {
+        let time = join.location.crashes.time_to_stay(self.run_of(join, now));
+        (!time.is_zero() && is_rebalanced(join, view)).then(|| now + time)
+    }
+
+    /// How long the next instance must wait for a join whose user has made it move before that.
+    /// A longer wait would harm an innocent user more than another crash harms the service.
+    pub(in crate::rooms) fn wait_after_move(
+        &self,
+        join: &Join,
+        view: &DomainView<'_>,
+        now: Instant,
+    ) -> Duration {
+        let time = (join.location.crashes).time_to_wait(self.run_of(join, now));
+        time * u32::from(time <= SHORT_RUN && is_rebalanced(join, view))
     }
 
     /// The suspects that the stream of `join` had when it ended.
@@ -214,8 +181,30 @@ impl Rooms {
         found
     }
 
-    /// Sends the suspect `join` if it is its turn, and returns when it needs the next check.
-    pub(in crate::rooms) fn check_suspect(&mut self, join: &Join, now: Instant) -> Instant {
+    /// Sends `join` if it is its turn, and returns when it needs the next check.
+    pub(in crate::rooms) fn check_unsent(&mut self, join: &Join, now: Instant) -> Instant {
+        let replay = self.replays.joins.get(&join.id);
+        let earliest = replay.map_or(now, |replay| replay.started + replay.head_start);
+        let turn = match join.location.crashes.is_suspect() {
+            true => self.turn_of_suspect(join, now).max(earliest),
+            false => earliest,
+        };
+        if now < turn {
+            return turn;
+        }
+        if let Some(queue) = self.replays.suspects.get_mut(&join.location.stream)
+            && queue.first() == Some(join.id)
+        {
+            queue.sent(join.id, now);
+        }
+        self.set_exposure(join, Exposure::Sent, now);
+        self.send_replay(join, now);
+        self.wake_next_suspect(join, now);
+        now + TICK
+    }
+
+    /// The earliest time at which the suspects before `join` can let it go.
+    fn turn_of_suspect(&mut self, join: &Join, now: Instant) -> Instant {
         let queue = self.replays.suspects.get_mut(&join.location.stream);
         let Some(queue) = queue.filter(|queue| queue.first() == Some(join.id)) else {
             return now + TICK;
@@ -226,18 +215,9 @@ impl Rooms {
             queue.restart_wait(now);
             return now + TICK;
         }
-        let replay = self.replays.joins.get(&join.id);
-        let earliest = replay.map(|replay| replay.started + join.location.crashes.head_start());
         let domain = self.domains.get(&join.occupant.domain);
         let next_at = queue.next_at(domain.and_then(|domain| domain.verdict));
-        if let Some(at) = next_at.max(earliest).filter(|at| now < *at) {
-            return at;
-        }
-        queue.sent(join.id, now);
-        self.set_exposure(join, Exposure::Sent, now);
-        self.send_replay(join, now);
-        self.wake_next_suspect(join, now);
-        now + TICK
+        next_at.unwrap_or(now)
     }
 
     /// `stream` sends `stanza`. False if it only repeats a report on an earlier attempt.

@@ -7,6 +7,7 @@
 
 mod admission;
 mod crashes;
+mod failures;
 mod protection;
 #[cfg(test)]
 mod tests;
@@ -58,7 +59,7 @@ impl Rooms {
         self.gates.expire(join, now);
         let replay = self.replays.joins.get(&join.id)?;
         if replay.is_unsent {
-            return Some(self.check_suspect(join, now));
+            return Some(self.check_unsent(join, now));
         }
         if replay.accepted_at.is_some() {
             return Some(self.check_accepted(join, now));

@@ -30,13 +30,13 @@ fn fail(takeover: &mut Takeover) {
     );
     takeover
         .rooms
-        .count_failure(&domain, stream, takeover.failure, takeover.now + STEP);
+        .count_end(&domain, stream, Some(takeover.failure), takeover.now + STEP);
 }
 
 /// Runs gateways that crash on the joins of users named `bad…`, and returns how many have.
 fn run(takeover: &mut Takeover, crash: Crash, changes_nodes: bool) -> u32 {
     let (mut crashes, mut dies_at) = (0, None);
-    for step in 0..1600 {
+    for step in 0..8000 {
         let mut responses = Vec::new();
         for stanza in std::mem::take(&mut takeover.inbox) {
             let tree = Tree::read(stanza.as_bytes()).unwrap();
@@ -162,8 +162,44 @@ fn contract_j7_a_join_ends_after_three_crashes_that_follow_it_with_the_same_dela
 }
 
 #[test]
+fn contract_j7_an_old_join_that_crashes_only_when_replayed_ends_after_three() {
+    for seconds in [3, 6, 8, 30, 59, 61, 590] {
+        let mut takeover = Takeover::of(&["amy", "bad", "bob"], "");
+        takeover.stream = Some(1);
+        takeover.wait(700);
+        takeover.replace();
+        let crashes = run(&mut takeover, Crash::After(4 * seconds), false);
+        assert_eq!(crashes, 3, "{seconds} s");
+        assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
+        assert_eq!(takeover.rooms.len(), 2, "{seconds} s");
+    }
+}
+
+#[test]
+fn contract_j7_three_failures_of_a_command_end_old_joins_too() {
+    let mut takeover = Takeover::of(&["bad"], "");
+    takeover.stream = Some(1);
+    takeover.wait(700);
+    takeover.replace();
+    takeover.failure = Failure::Reported;
+    assert_eq!(run(&mut takeover, Crash::Varying([12, 80, 40]), true), 3);
+    assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
+}
+
+#[test]
+fn contract_j7_scheduled_restarts_delay_no_join() {
+    let mut takeover = Takeover::of(&["amy"], "").started();
+    for round in 1..=5 {
+        assert!(takeover.inbox.concat().contains("<presence"), "{round}");
+        takeover.room_sends(&present("amy", ""));
+        takeover.wait(601);
+        takeover.replace();
+    }
+}
+
+#[test]
 fn contract_j7_restarts_on_a_timer_end_no_join() {
-    for period in 8..60 {
+    for period in (8..60).chain([230, 250, 2000]) {
         let mut takeover = Takeover::of(&[], "").started();
         takeover.user_sends(&join("amy", ""));
         for step in 1..=8 * period {
