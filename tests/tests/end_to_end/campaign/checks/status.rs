@@ -111,7 +111,8 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
 /// second fault shows only once there is traffic.
 fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
     let is_reached = |time| timeline.quorum_reaches(&[Host::Server], time);
-    is_reached(at) && !Span::before(at, DETECTION).steps().all(is_reached)
+    let steps = Span::before(at, DETECTION).steps().chain([at]);
+    steps.skip_while(|time| is_reached(*time)).any(is_reached)
 }
 
 /// When each message was sent, and when its reply arrived.

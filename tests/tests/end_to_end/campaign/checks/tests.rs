@@ -266,6 +266,24 @@ fn the_return_of_the_server_excuses_status_only_briefly() {
     assert_finds(&with_outage_until(80), "status is ok");
 }
 
+#[test]
+fn a_second_outage_of_the_server_excuses_status_only_until_it_can_be_noticed() {
+    let with_second_until = |end| {
+        let freezes = [
+            (50, Event::Fault(Host::Server, Fault::Frozen)),
+            (65, Event::Healed(Host::Server, Fault::Frozen)),
+            (67, Event::Fault(Host::Server, Fault::Frozen)),
+            (end, Event::Healed(Host::Server, Fault::Frozen)),
+        ];
+        report(
+            |second, event| (50..end).contains(&second) && matches!(event, Event::Arrived(..)),
+            &freezes,
+        )
+    };
+    assert!(!with_second_until(75).contains("violation: status"));
+    assert_finds(&with_second_until(80), "status is ok");
+}
+
 /// A run on the second copy that crashes on its input in this second.
 fn poisoning(second: u32) -> [(u32, Event); 2] {
     let run = RunId(100 + second);
