@@ -224,8 +224,10 @@ fn is_stray_leave(
         && last.stream != stream
     {
         router.view(&occupant.domain, &mut |view| {
-            let instance = view.current_instance(&last);
-            is_stray = instance.is_some_and(|it| it.is_active || !it.is_connected);
+            is_stray = match view.current_instance(&last) {
+                Some(instance) => instance.is_active || !instance.is_connected,
+                None => view.may_return(&last),
+            };
         });
     }
     is_stray

@@ -89,12 +89,12 @@ impl Rooms {
         }
     }
 
-    /// Sends the unsent `leave` if its instance is here, and drops it if that has gone.
+    /// Sends the unsent `leave` if its instance is here, and drops it if that has gone for good.
     pub(super) fn check_unsent_leave(&mut self, leave: &Join, view: &DomainView<'_>, now: Instant) {
         let is_due = match view.current_instance(&leave.location) {
             Some(instance) => instance.is_local && instance.is_connected,
             // An older table may not list the instance yet.
-            None => view.revision >= leave.location.revision,
+            None => view.revision >= leave.location.revision && !view.may_return(&leave.location),
         };
         if is_due {
             self.merge(JoinChange::End(leave.id, NO_STREAM), now);

@@ -88,6 +88,15 @@ impl DomainView<'_> {
         self.members.iter().find(|it| it.is_at(location))
     }
 
+    /// Whether the stream at `location`, which is not listed, can return with its rooms. A plain one
+    /// does with a node that was cut off, and a resumable one for its share (contract C3).
+    pub(super) fn may_return(&self, location: &JoinLocation) -> bool {
+        match location.is_plain() {
+            true => !(self.has_node_survived)(location),
+            false => self.policy != Policy::Standby,
+        }
+    }
+
     pub(super) fn target_instance(&self, occupant: &Occupant) -> Option<&RoomInstance> {
         self.members.get((self.serving)(occupant)?)
     }
