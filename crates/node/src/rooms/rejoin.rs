@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Domain, LogLimit, Outbox, jid};
 use switchyard_registry::Name;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::guards::gates::ReleasedDelivery;
 use super::presence::Occupant;
@@ -26,6 +26,8 @@ use crate::undeliverable::{Rejections, Undeliverable};
 const MAX_BATCH: usize = 128;
 /// Of the joins that one crash ends, the newest so many get an event.
 const MAX_EVENTS: usize = 50;
+/// How long a login waits for the saved joins. One silent member delays them by half a second.
+const RESTORE_WAIT: Duration = Duration::from_millis(1500);
 
 /// What rooms need from the router.
 pub(crate) trait RoomRouter: Send + Sync {
@@ -73,6 +75,8 @@ pub(crate) struct Rejoin {
     len: AtomicUsize,
     /// Whether a replayed join is under way here.
     pub(super) is_replaying: AtomicBool,
+    /// Whether this node has started with saved joins, and has yet to fill its record.
+    pub(super) is_restoring: AtomicBool,
     /// When this node last joined the cluster again, after it had been declared dead.
     pub(super) returned_at: Mutex<Option<Instant>>,
     /// The time in the id of the newest join that another node has acknowledged.
@@ -108,6 +112,7 @@ impl Rejoin {
             cluster,
             len: AtomicUsize::new(0),
             is_replaying: AtomicBool::new(false),
+            is_restoring: AtomicBool::new(false),
             returned_at: Mutex::new(None),
             copied_until: AtomicU64::new(0),
             changes: Signal::default(),
@@ -135,6 +140,18 @@ impl Rejoin {
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
         }
+    }
+
+    /// Waits briefly until the record is filled. A new instance would get messages before their joins.
+    pub(crate) async fn await_record(&self) {
+        let restored = async {
+            while let seen = self.changes.count()
+                && self.is_restoring.load(Ordering::Acquire)
+            {
+                self.changes.changed(seen).await;
+            }
+        };
+        let _gave_up = timeout(RESTORE_WAIT, restored).await;
     }
 
     pub(crate) fn recorded_joins(&self) -> usize {

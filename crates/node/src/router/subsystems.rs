@@ -63,6 +63,10 @@ impl InstanceRouter for Switch {
         self.uplinks.await_uplink(name, is_resuming).boxed()
     }
 
+    fn await_room_joins(&self) -> BoxFuture<'_, ()> {
+        self.dispatcher.rejoin.await_record().boxed()
+    }
+
     fn refused(&self, name: &Name, outbox: &Outbox) {
         self.dispatcher.rejoin.note_refusal(name, outbox);
     }

@@ -52,6 +52,9 @@ pub(crate) trait InstanceRouter: Send + Sync {
     /// Waits for such an uplink, at most for its hold.
     fn await_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, ()>;
 
+    /// Waits briefly if the node has yet to restore its room joins (contract J4).
+    fn await_room_joins(&self) -> BoxFuture<'_, ()>;
+
     /// Reports that `instance` has ended for good, before another instance can take over.
     fn ended(&self, instance: &LocalInstance, failure: Option<Failure>);
 

@@ -75,6 +75,12 @@ impl Instances {
             _ => Intent::New(None),
         };
         let is_resuming = matches!(intent, Intent::Resume(_));
+        if matches!(intent, Intent::New(_))
+            && request.outbox.instance_options().rejoin
+            && this.registry.has_valid_lease()
+        {
+            this.router.await_room_joins().await;
+        }
         let refusal = match this.reservation(&name) {
             _ if matches!(intent, Intent::Release(_)) => None,
             Some(conflict) => Some(Err(conflict)),

@@ -11,6 +11,7 @@ mod writer;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -75,10 +76,13 @@ impl RecordKeeper {
     ) -> Self {
         replication.rejoin.state.lock().rooms.early_leaves = Some(Vec::new());
         let saver = RecordSaver::new(replication.clone(), registry.clone(), data_dir);
+        let saved = saver.load().await;
+        let has_joins = saved.as_ref().is_some_and(SavedRecord::has_joins);
+        (replication.rejoin.is_restoring).store(has_joins, Ordering::Release);
         Self {
             replication,
             registry,
-            phase: Arc::new(Mutex::new(RecordPhase::Starting(saver.load().await))),
+            phase: Arc::new(Mutex::new(RecordPhase::Starting(saved))),
             saver: Arc::new(saver),
         }
     }
@@ -282,6 +286,7 @@ impl RecordKeeper {
             rooms.note_start(is_full_restart);
             joins.checked = None;
         });
+        rejoin.is_restoring.store(false, Ordering::Release);
         rejoin.changes.raise();
         if had_joins && !restores && rejoin.recorded_joins() == 0 {
             self.saver
