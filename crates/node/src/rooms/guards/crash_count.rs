@@ -147,7 +147,7 @@ impl CrashCount {
 
     /// The count for the next instance, if the current one has ended at `run`.
     pub(crate) fn after_loss(self, run: Run) -> Self {
-        let mut count = self.after_excused_loss(run);
+        let mut count = self.after_excused_loss(run).outlived_by(run);
         if run == Run::Unsent {
             return count;
         }
@@ -162,7 +162,11 @@ impl CrashCount {
 
     /// The same if that end has another explanation.
     pub(crate) fn after_excused_loss(self, run: Run) -> Self {
-        let mut count = self.outlived_by(run);
+        // A node that was cut off sees the end late, so only a long run disproves anything.
+        let mut count = match run.is_short() {
+            true => self,
+            false => self.outlived_by(run),
+        };
         if !self.has_failed {
             count.failures = 0;
         }
