@@ -5,8 +5,8 @@ pub use crate::component::{
     CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
 };
 pub use crate::connector::{
-    COMPONENT_DROPPED, CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus,
-    ConnectorStep, SteppedConnector, boot_time, is_command_failure,
+    COMPONENT_DROPPED, CheckResults, CommandExit, CommandStage, CommandStatus, ConnectorState,
+    ConnectorStatus, ConnectorStep, SteppedConnector, boot_time,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};

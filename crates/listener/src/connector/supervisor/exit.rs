@@ -6,8 +6,9 @@ use std::process::ExitStatus;
 
 const EXITED: &str = "its command exited with status ";
 const KILLED: &str = "its command was killed by ";
+const SIGKILL: i32 = 9;
 /// SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM, with which an operator ends a process.
-const STOP_SIGNALS: [i32; 5] = [1, 2, 3, 9, 15];
+const STOP_SIGNALS: [i32; 5] = [1, 2, 3, SIGKILL, 15];
 /// Shells and the JVM exit with the sum of this and the signal.
 const SIGNAL_OFFSET: i32 = 128;
 
@@ -25,16 +26,36 @@ pub(super) fn was_stopped(status: ExitStatus) -> bool {
     signal.is_some_and(|signal| STOP_SIGNALS.contains(&signal))
 }
 
-/// Whether a connector's `cause` says that its command has failed, and was not just stopped.
-#[must_use]
-pub fn is_command_failure(cause: &str) -> bool {
-    let number_after = |prefix: &str| {
-        let mut words = cause.strip_prefix(prefix)?.split(' ');
-        words.find_map(|word| word.parse::<u8>().ok().map(i32::from))
-    };
-    let is_failure = |code| code != 0 && !STOP_SIGNALS.contains(&(code - SIGNAL_OFFSET));
-    number_after(EXITED).is_some_and(is_failure)
-        || number_after(KILLED).is_some_and(|signal| !STOP_SIGNALS.contains(&signal))
+/// What the exit of a command says about it (contract J7).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandExit {
+    /// With an error status, or a signal such as SIGSEGV.
+    Failed,
+    /// With status 0, or SIGKILL, which also comes from the kernel when memory runs out.
+    Unexplained,
+    /// With another of the signals that an operator sends.
+    Stopped,
+}
+
+impl CommandExit {
+    /// `None` unless a connector's `cause` describes an exit.
+    #[must_use]
+    pub fn parse(cause: &str) -> Option<Self> {
+        let number_after = |prefix: &str| {
+            let mut words = cause.strip_prefix(prefix)?.split(' ');
+            words.find_map(|word| word.parse::<u8>().ok().map(i32::from))
+        };
+        let signal = match number_after(EXITED) {
+            Some(0) => return Some(Self::Unexplained),
+            Some(code) => code - SIGNAL_OFFSET,
+            None => number_after(KILLED)?,
+        };
+        Some(match signal {
+            SIGKILL => Self::Unexplained,
+            _ if STOP_SIGNALS.contains(&signal) => Self::Stopped,
+            _ => Self::Failed,
+        })
+    }
 }
 
 #[cfg(test)]
@@ -45,18 +66,23 @@ mod tests {
     fn contract_j7_a_command_that_was_stopped_has_not_failed() {
         const CORE_DUMP: i32 = 0x80;
         for (codes, signals, expected) in [
-            ([1, 2, 139, 255], [6, 11, 11 | CORE_DUMP], true),
-            ([0, 130, 137, 143], [2, 9, 15], false),
+            (
+                &[1, 2, 139, 255][..],
+                &[6, 11, 11 | CORE_DUMP][..],
+                CommandExit::Failed,
+            ),
+            (&[0, 137], &[9], CommandExit::Unexplained),
+            (&[130, 143], &[2, 15], CommandExit::Stopped),
         ] {
-            for raw in codes.map(|code| code << 8).into_iter().chain(signals) {
+            for raw in codes.iter().map(|code| code << 8).chain(signals.to_vec()) {
                 let cause = describe_exit(ExitStatus::from_raw(raw));
-                assert_eq!(is_command_failure(&cause), expected, "{cause}");
+                assert_eq!(CommandExit::parse(&cause), Some(expected), "{cause}");
                 assert_eq!(
                     was_stopped(ExitStatus::from_raw(raw)),
-                    !expected && raw != 0
+                    expected != CommandExit::Failed && raw != 0
                 );
             }
         }
-        assert!(!is_command_failure("its command exited"));
+        assert_eq!(CommandExit::parse("its command exited"), None);
     }
 }

@@ -14,6 +14,6 @@ mod stepped;
 mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver};
-pub use exit::is_command_failure;
+pub use exit::CommandExit;
 pub(super) use role::RoleClient;
 pub use stepped::{ConnectorStep, SteppedConnector};

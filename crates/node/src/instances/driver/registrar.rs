@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchyard_listener::internal::{
-    COMPONENT_DROPPED, ConnectorReport, PingStanding, is_command_failure,
+    COMPONENT_DROPPED, CommandExit, ConnectorReport, PingStanding,
 };
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConnectionId, Permit, RegisterError,
@@ -33,7 +33,11 @@ impl Failure {
         if let Some(cause) = instance.outbox.explanation()
             && cause != COMPONENT_DROPPED
         {
-            return is_command_failure(&cause).then_some(Self::Reported);
+            return match CommandExit::parse(&cause)? {
+                CommandExit::Failed => Some(Self::Reported),
+                CommandExit::Unexplained => Some(Self::Presumed),
+                CommandExit::Stopped => None,
+            };
         }
         let has_left = suspension.is_none()
             && matches!(
