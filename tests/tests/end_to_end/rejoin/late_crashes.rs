@@ -118,7 +118,7 @@ impl<'a> Service<'a> {
                     }
                     Supervised::Running(stream, process) => {
                         if !process.step(stream, self.program)? {
-                            simulation::note(&format!("copy {node} crashes"));
+                            simulation::note(format!("copy {node} crashes"));
                             self.crashes += 1;
                             self.restart(node);
                         }
