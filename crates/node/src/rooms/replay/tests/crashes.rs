@@ -182,7 +182,7 @@ fn contract_j7_three_failures_of_a_command_end_old_joins_too() {
     takeover.wait(700);
     takeover.replace();
     takeover.failure = Failure::Reported;
-    assert_eq!(run(&mut takeover, Crash::Varying([12, 80, 40]), true), 3);
+    assert_eq!(run(&mut takeover, Crash::Varying([12, 80, 40]), false), 3);
     assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
 }
 
