@@ -25,6 +25,9 @@ pub(crate) trait StreamHandler: Send {
     /// Counts a received stanza, whatever its outcome.
     fn note_stanza(&mut self) {}
 
+    /// Sees a whole stanza before it is checked and routed.
+    fn inspect(&mut self, _buffer: &[u8], _stanza: &Stanza) {}
+
     /// Input is about to be handled. True if it must be discarded should the peer have reset the
     /// connection.
     fn note_input(&mut self) -> bool {

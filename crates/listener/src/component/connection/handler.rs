@@ -43,6 +43,15 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         }
     }
 
+    #[inline]
+    fn inspect(&mut self, buffer: &[u8], stanza: &Stanza) {
+        if let (Some(_), Some(pings)) = (&self.resumable, &self.pings)
+            && stanza.kind_attribute.map(|kind| kind.of(buffer)) == Some(b"error")
+        {
+            pings.note_error(buffer, stanza);
+        }
+    }
+
     fn note_input(&mut self) -> bool {
         self.resumable
             .as_ref()

@@ -64,6 +64,7 @@ impl<H: StreamHandler> Reader<H> {
                 continue;
             }
             self.handler.note_stanza();
+            self.handler.inspect(chunk, stanza);
             if self.framer.needs_rewrite(stanza) {
                 self.route(chunk, &stanzas[start..index]).await;
                 start = index + 1;

@@ -4,6 +4,7 @@
 //! and `monitor` measures the silence. `policy` has the timing rules.
 
 mod backlog;
+mod bounced;
 mod ids;
 mod intolerance;
 mod monitor;
@@ -23,13 +24,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::meter::COMMAND_NOT_RUNNING;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::system;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
 pub(crate) use backlog::BacklogTracker;
+use bounced::{ConnectorBounces, is_connector_bounce};
 pub(super) use ids::is_for_ping_sender;
 pub(crate) use ids::{PingKey, PingReply};
 pub(super) use intolerance::{ComponentRun, FirstPing, PingIntolerance};
@@ -47,6 +48,7 @@ pub(super) struct Pings {
     /// The stanzas that the instance has written, other than replies.
     written: AtomicU64,
     unconfirmed: Arc<Unconfirmed>,
+    bounced: Mutex<ConnectorBounces>,
     /// Notified when [`State::is_idle`] ends.
     activity: Notify,
     name: Domain,
@@ -123,6 +125,7 @@ impl Pings {
             written: AtomicU64::new(0),
             activity: Notify::new(),
             unconfirmed: Arc::new(Unconfirmed::new(Arc::clone(outbox.account()))),
+            bounced: Mutex::default(),
             name: domain.clone(),
             intolerance,
         });
@@ -137,10 +140,17 @@ impl Pings {
         self.written.store(written + 1, Ordering::Relaxed);
     }
 
+    /// A resumable client has written the error `stanza`.
+    pub(super) fn note_error(&self, buffer: &[u8], stanza: &Stanza) {
+        if is_connector_bounce(stanza.span.of(buffer)) {
+            self.bounced.lock().add(buffer, stanza);
+        }
+    }
+
     /// `xml` is the whole reply.
     pub(super) fn receive(&self, reply: PingReply, xml: &[u8]) {
         // A connector bounces the pings that its command has not read.
-        let is_bounce = || memmem::find(xml, COMMAND_NOT_RUNNING.as_bytes()).is_some();
+        let is_bounce = || is_connector_bounce(xml);
         self.change(|state| match state.run.has_replied() || !is_bounce() {
             true => state.run.note_reply(),
             false => self.end_run(state),
@@ -230,7 +240,7 @@ impl Pings {
 
     /// After [`Self::close`]: the acknowledged stanzas that the instance seems not to have handled.
     pub(super) fn take_unhandled(&self) -> Vec<Delivery> {
-        self.unconfirmed.take()
+        self.bounced.lock().remove_from(self.unconfirmed.take())
     }
 
     /// Locks the state, and tells the policy what the instance has written.
