@@ -24,6 +24,7 @@ use crate::federation::Federation;
 use crate::instances::{ClusterView, LocalComponents};
 use crate::peer::{LinkEvents, Peers};
 use crate::telemetry::meters::Meters;
+use crate::timers::LINK_DRAIN;
 use crate::topology::{LiveTopology, Topology};
 use crate::uplink::UplinkContext;
 
@@ -182,13 +183,20 @@ impl Switch {
         self.topology.is_last_node()
     }
 
-    /// Waits until the pending queues are empty, and returned batches have bounced. When `limit`
-    /// returns, bounces what is left.
+    /// Waits until the pending queues and the links are empty, and returned batches have bounced.
+    /// When `limit` returns, bounces what is left in the queues.
     pub(crate) async fn drain_queues(&self, limit: impl Future) {
         let is_empty =
             || self.dispatcher.bouncing.is_empty() && self.dispatcher.pending.total().domains == 0;
         let emptied = async {
-            while !is_empty() {
+            // A peer can return the batches on its link, and they may then have to wait.
+            let mut links_until = Instant::now() + LINK_DRAIN;
+            loop {
+                if !is_empty() {
+                    links_until = Instant::now() + LINK_DRAIN;
+                } else if self.topology.busy_links().is_empty() || Instant::now() >= links_until {
+                    return;
+                }
                 sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
