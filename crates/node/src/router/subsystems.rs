@@ -159,6 +159,10 @@ impl UplinkRouter for Switch {
         queues.has_backlog || !queues.slow.is_empty()
     }
 
+    fn is_blocked(&self, domain: &Domain) -> bool {
+        self.dispatcher.pending.is_blocked(domain)
+    }
+
     fn is_on_a_link(&self, domain: &Domain) -> bool {
         let names = self.dispatcher.cluster.topology.names_of(domain);
         self.domains().is_in_flight(&names)

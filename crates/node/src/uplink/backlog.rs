@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use switchyard_registry::Claim;
 use switchyard_registry::internal::UplinkRecord;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::context::UplinkRouter;
 use super::rows::{OwnedRow, UplinkRows};
+use crate::timers::BACKLOG_HEAD_START;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Limits the time for which a full instance delays the stanzas for its siblings.
+const MAX_RENEWALS: u32 = 13;
 
 /// Starts at a handover, and returns when this node has no stanzas for the uplink's domain.
 pub(super) async fn publish(UplinkRows { cx, uplink }: UplinkRows, router: Arc<impl UplinkRouter>) {
@@ -23,10 +26,23 @@ pub(super) async fn publish(UplinkRows { cx, uplink }: UplinkRows, router: Arc<i
         sleep(POLL_INTERVAL).await;
     }
     // An earlier holder that still has the name has older stanzas.
-    let row = OwnedRow::new(&cx, &uplink, UplinkRecord::Backlog);
-    if row.register(Claim::Exclusive).await.is_ok() {
-        while router.has_any_queue(domain) || router.is_on_a_link(domain) {
-            sleep(POLL_INTERVAL).await;
+    let mut row = OwnedRow::new(&cx, &uplink, UplinkRecord::Backlog);
+    if row.register(Claim::Exclusive).await.is_err() {
+        return;
+    }
+    let (mut renewals, mut renewed_at) = (0, Instant::now());
+    while router.has_any_queue(domain) || router.is_on_a_link(domain) {
+        sleep(POLL_INTERVAL).await;
+        // Each new row restarts the head start. Newer stanzas would wait for a full instance too.
+        if renewals < MAX_RENEWALS
+            && renewed_at.elapsed() >= BACKLOG_HEAD_START / 2
+            && router.is_blocked(domain)
+        {
+            (renewals, renewed_at) = (renewals + 1, Instant::now());
+            let next = OwnedRow::new(&cx, &uplink, UplinkRecord::Backlog);
+            if next.register(Claim::TakeOver).await.is_ok() {
+                drop(std::mem::replace(&mut row, next));
+            }
         }
     }
 }

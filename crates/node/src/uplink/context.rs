@@ -72,6 +72,9 @@ pub(crate) trait UplinkRouter: Router {
     /// Whether stanzas are queued for `domain` or for one of its instances.
     fn has_any_queue(&self, domain: &Domain) -> bool;
 
+    /// Whether stanzas for `domain` wait for an instance that is full.
+    fn is_blocked(&self, domain: &Domain) -> bool;
+
     /// Whether another node can still return stanzas for `domain`.
     fn is_on_a_link(&self, domain: &Domain) -> bool;
 

@@ -167,6 +167,13 @@ impl PendingQueues {
         }
     }
 
+    /// Whether stanzas for `domain` wait for a full receiver.
+    pub(crate) fn is_blocked(&self, domain: &Domain) -> bool {
+        let inner = self.inner.lock();
+        let queue = inner.queues.get(&domain.clone().into());
+        queue.is_some_and(|queue| queue.blocked_on.is_some()) || inner.slow.contains_key(domain)
+    }
+
     /// Whether stanzas for full receivers have used up their room.
     pub(crate) fn is_above(&self, ceiling: Ceiling) -> bool {
         self.budget(&self.inner.lock()).is_above(ceiling)
