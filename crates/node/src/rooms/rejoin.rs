@@ -142,7 +142,8 @@ impl Rejoin {
         }
     }
 
-    /// Waits briefly until the record is filled. A new instance would get messages before their joins.
+    /// Waits briefly until the record is filled. A new instance would get messages before their joins,
+    /// and the record would miss the acceptances and removals that a resumed one sends.
     pub(crate) async fn await_record(&self) {
         let restored = async {
             while let seen = self.changes.count()

@@ -79,7 +79,7 @@ impl Instances {
             _ => Intent::New(None),
         };
         let is_resuming = matches!(intent, Intent::Resume(_));
-        if matches!(intent, Intent::New(_))
+        if matches!(intent, Intent::New(_) | Intent::Resume(_))
             && request.outbox.instance_options().rejoin
             && this.registry.has_valid_lease()
         {
