@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::carriers::Carriers;
 use super::delivery::PING_TIMEOUT;
 use super::journeys::{Conversations, Journey, outcomes};
 use super::report::{Anomaly, Report};
 use super::rooms::is_unsaved;
-use super::timeline::{STEP, Span, Timeline};
+use super::timeline::{Outage, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 
@@ -51,10 +52,42 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     waited_for_longer_hold(timeline, chance),
                     "C1, C7: the standby waited for a `hold` above the default",
                 ),
+                (
+                    met_second_failure(timeline, chance),
+                    "B4, C7: a second machine failed during the recovery, which began again",
+                ),
             ],
         );
     }
     report.verified("waits", verified, 15);
+}
+
+/// Whether a machine in use failed during the recovery from an earlier failure, and the limit holds
+/// before and after that. The timeouts that detect the two run one after the other.
+fn met_second_failure(timeline: &Timeline<'_>, span: Span) -> bool {
+    let carriers = Carriers::new(timeline);
+    let is_in_use = |host: Host, at: Duration| {
+        let (moment, mut runs) = (Span::before(at, TRANSIT), timeline.runs.values());
+        let copies = (0..timeline.plan.setup.copies).map(Host::Copy);
+        match host {
+            Host::Node(node) => (copies.chain([Host::Server]))
+                .any(|client| carriers.nodes(client, moment).contains(&node)),
+            _ => runs.any(|run| run.host == host && run.span.contains(moment.0)),
+        }
+    };
+    let outages = timeline.outages.iter();
+    let failures = outages
+        .filter(|outage| outage.is_failure_of(|host| is_in_use(host, outage.span.0)))
+        .map(Outage::effect);
+    let crashes = timeline
+        .poisonings()
+        .map(|run| Span(run.span.1, run.span.1));
+    let failures = Vec::from_iter(failures.chain(crashes).filter(|it| it.overlaps(span)));
+    failures.iter().any(|Span(at, _)| {
+        failures.iter().any(|earlier| earlier.0 + STEP < *at)
+            && span.contains(*at)
+            && (*at - span.0).max(span.1 - *at) <= SERVICE_LIMIT
+    })
 }
 
 /// Whether `span` exceeds the limit only by what the file adds to `hold`, and no gateway ran for

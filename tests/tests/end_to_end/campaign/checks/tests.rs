@@ -178,6 +178,20 @@ fn a_fault_that_leaves_service_possible_does_not_extend_the_limit() {
 }
 
 #[test]
+fn only_a_second_failure_of_a_machine_in_use_restarts_the_limit() {
+    let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
+    let with_freezes = |freezes: &[(u32, Host)]| {
+        let freeze = |&(second, host)| (second, Event::Fault(host, Fault::Frozen));
+        report(is_missing, &Vec::from_iter(freezes.iter().map(freeze)))
+    };
+    let (first, holder) = ((61, Host::Copy(0)), Host::Node(UPLINK.node));
+    assert!(!with_freezes(&[first, (75, holder)]).contains("violation: not served"));
+    assert_finds(&with_freezes(&[first, (65, holder)]), "not served");
+    assert_finds(&with_freezes(&[first, (75, Host::Node(2))]), "not served");
+    assert_finds(&with_freezes(&[(75, holder)]), "not served");
+}
+
+#[test]
 fn an_outage_counts_unless_the_quorum_is_lost() {
     let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
     let stalls = [0, 1].map(|node| (60, Event::Fault(Host::Node(node), Fault::StalledDisk)));
