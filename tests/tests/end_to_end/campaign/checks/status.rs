@@ -94,17 +94,34 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             ),
             "down" | "" if works => report.judge(
                 Anomaly::new("status is down while users are served", *at, event),
-                &[(
-                    short
-                        .steps()
-                        .any(|time| !timeline.is_in_quorum(*node, time)),
-                    "A9: the node has no quorum",
-                )],
+                &[
+                    (
+                        short
+                            .steps()
+                            .any(|time| !timeline.is_in_quorum(*node, time)),
+                        "A9: the node has no quorum",
+                    ),
+                    (
+                        has_missed_move(timeline, *node, &moves, *at),
+                        "A9, C3: a node without a leader awaits an instance that has just moved",
+                    ),
+                ],
             ),
             _ => verified += usize::from(is_out || works),
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether a copy has just moved while a new partition can have cut `node` off from the leader. The
+/// node's stanzas wait until it sees the move, but too briefly for users to notice.
+fn has_missed_move(timeline: &Timeline<'_>, node: usize, moves: &[Duration], at: Duration) -> bool {
+    let is_cut_from_peer = timeline.outages.iter().any(|outage| {
+        Span::before(at, RECOVERY).contains(outage.span.0)
+            && (0..timeline.plan.setup.nodes)
+                .any(|peer| outage.separates(Host::Node(node), Host::Node(peer)))
+    });
+    is_cut_from_peer && (moves.iter()).any(|time| Span::before(at, 2 * SECOND).contains(*time))
 }
 
 /// Whether the server has only just become reachable again. Its users may still be logging in, and a

@@ -532,3 +532,17 @@ fn status_may_be_down_only_just_before_a_command_ends() {
     assert!(!with_end_at(52).contains("status is down"));
     assert_finds(&with_end_at(53), "status is down");
 }
+
+#[test]
+fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
+    let with = |cut_at, peer, moved_at| {
+        let cut = Event::Fault(Host::Node(1), Fault::CutFrom(Host::Node(peer)));
+        let moved = Event::Attached { copy: 0, node: 2 };
+        let added = [(cut_at, cut), (moved_at, moved), (50, status("down"))];
+        report(|_, _| false, &added)
+    };
+    assert!(!with(45, 0, 49).contains("violation: status is down"));
+    for report in [with(30, 0, 49), with(45, 2, 49), with(45, 0, 47)] {
+        assert_finds(&report, "status is down");
+    }
+}
