@@ -45,16 +45,17 @@ impl Occupant {
         was_join_lost || is_unsaved(timeline, since)
     }
 
-    /// Whether only a node that stays cut off can have recorded its last join.
+    /// Whether only a node that has crashed, or stays cut off, can have recorded its last join.
     fn is_unrecorded(&self, timeline: &Timeline<'_>) -> bool {
         let joined = self
             .beliefs
             .iter()
             .rfind(|(_, belief)| *belief == Belief::Joining);
         joined.is_some_and(|(at, _)| {
-            timeline.uplinks.iter().any(|(uplink, open)| {
-                open.contains(*at) && timeline.never_returns(uplink.node, *at)
-            })
+            is_unsaved(timeline, *at)
+                || timeline.uplinks.iter().any(|(uplink, open)| {
+                    open.contains(*at) && timeline.never_returns(uplink.node, *at)
+                })
         })
     }
 

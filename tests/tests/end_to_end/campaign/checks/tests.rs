@@ -546,3 +546,18 @@ fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
         assert_finds(&report, "status is down");
     }
 }
+
+#[test]
+fn a_crash_excuses_an_ended_session_in_a_room_only_if_it_has_cost_the_join() {
+    let user = Session { user: 5, login: 0 };
+    let with_crash = |second| {
+        let added = [
+            (17, Event::Believes(user, Belief::Joining)),
+            (second, Event::Fault(Host::Node(1), Fault::Killed)),
+            (40, Event::Believes(user, Belief::Offline)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_crash(17).contains("violation: in the room"));
+    assert_finds(&with_crash(25), "in the room without knowing");
+}
