@@ -206,11 +206,17 @@ fn check_discards(
                         *belief == Belief::Inside && period.contains(sent[message])
                     })
                     .expect("only occupants write to a room");
+                // A frozen server passes the notice on when it thaws.
+                let freeze = timeline.outages.iter().find(|outage| {
+                    (outage.host, outage.fault) == (Host::Server, Fault::Frozen)
+                        && outage.span.contains(*at)
+                });
+                let told_by = freeze.map_or(*at + 2 * SECOND, |outage| outage.span.1 + 2 * SECOND);
                 report.judge(
                     Anomaly::new("discarded by the room", *at, message).of(message.session),
                     &[
                         (
-                            inside.1 <= *at + 2 * SECOND,
+                            inside.1 <= told_by,
                             "J3: the join had ended, and its user knows",
                         ),
                         (

@@ -561,3 +561,18 @@ fn a_crash_excuses_an_ended_session_in_a_room_only_if_it_has_cost_the_join() {
     assert!(!with_crash(17).contains("violation: in the room"));
     assert_finds(&with_crash(25), "in the room without knowing");
 }
+
+#[test]
+fn a_frozen_server_delays_the_notice_for_a_discarded_message_only_until_it_thaws() {
+    let with_notice_at = |second| {
+        let added = [
+            (50, Event::Fault(Host::Server, Fault::Frozen)),
+            (51, Event::Discarded(message(49), RUN)),
+            (60, Event::Healed(Host::Server, Fault::Frozen)),
+            (second, Event::Believes(USER, Belief::Removed)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_notice_at(61).contains("violation: discarded"));
+    assert_finds(&with_notice_at(63), "discarded by the room");
+}
