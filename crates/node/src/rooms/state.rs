@@ -20,6 +20,7 @@ use super::join::{Join, JoinChange, JoinId, JoinPhase};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
 use super::record::{JoinRecord, MergeResult};
+use super::undelivered::NO_STREAM;
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::config::DEFAULT_JOIN_BYTES;
@@ -281,6 +282,10 @@ impl Rooms {
                 // It was replayed here before this node knew of its end.
                 if exempt != Some(join.location.stream) && self.is_local(&join) {
                     self.send_to_current(&join, join.presence.leave());
+                }
+                // A join bounces when its connection ends, and that leave can be lost with it.
+                if (exempt, join.phase) == (Some(NO_STREAM), JoinPhase::Requested) {
+                    self.note_move(&join, now);
                 }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());

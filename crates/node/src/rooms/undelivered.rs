@@ -101,7 +101,8 @@ impl Rooms {
         }
     }
 
-    /// `join` has moved away from its stream. Every node notes that, as the stream can resume on any.
+    /// `join` has moved away from its stream, or has bounced. Every node notes that, as the stream can
+    /// resume on any.
     pub(super) fn note_move(&mut self, join: &Join, now: Instant) {
         let Some(state) = self.domains.get_mut(&join.occupant.domain) else {
             return;
