@@ -106,6 +106,9 @@ pub(crate) struct Join {
     pub(crate) location: JoinLocation,
 }
 
+/// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
+pub(super) const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
+
 /// A change to the record, as nodes replicate it.
 #[derive(Clone)]
 pub(crate) enum JoinChange {

@@ -8,13 +8,12 @@ use tokio::time::Instant;
 
 use super::guards::attempts::TICK;
 use super::guards::crash_count::MAX_DELAY;
-use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase};
+use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase, NO_STREAM};
 use super::presence::{
     Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
     UserRequest,
 };
 use super::state::Rooms;
-use super::undelivered::NO_STREAM;
 use crate::instances::InstanceStreamId;
 
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this

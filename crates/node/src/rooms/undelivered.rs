@@ -10,14 +10,12 @@ use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
 use tokio::time::Instant;
 
-use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase};
+use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::Rooms;
 use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
-/// In a [`JoinChange::End`], makes the instance that has the join get `unavailable`.
-pub(super) const NO_STREAM: InstanceStreamId = InstanceStreamId(0, 0);
 /// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
 const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
 /// The same for a stream that was away at that time, and whose share waits for it (contract C3).

@@ -24,13 +24,12 @@ use tonic::{Code, Request, Response, Status};
 use self::choice::{MemberOffer, Offer, Source, choose, combine, expects_record, is_too_old};
 use self::saver::{RecordSaver, wall_clock};
 use self::writer::ChangeSource;
-use super::join::{Join, JoinChange, JoinPhase};
+use super::join::{Join, JoinChange, JoinPhase, NO_STREAM};
 use super::proto::records_client::RecordsClient;
 use super::proto::records_server::{Records, RecordsServer};
 use super::proto::{Change, CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
 use super::replication::{REQUEST_TIMEOUT, Replication, decode};
 use super::state::Rooms;
-use super::undelivered::NO_STREAM;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
