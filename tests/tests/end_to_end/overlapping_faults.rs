@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use rustix::process::Signal;
 use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::simulation::{self, Disk, Machine};
 use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
 
 use crate::resumable::Resumable;
-use crate::simulated::simulated;
+use crate::simulated::{simulated, simulated_seeds};
 use crate::uplinks::holder;
 
 const GATEWAY: &str = "gateway.host.test";
@@ -93,6 +94,34 @@ fn contract_d1_a_stopping_node_bounces_what_it_has_sent_to_a_dead_one() -> Resul
                 bounce.attribute("id") == "second" && bounce.stanza_error().is_some(),
                 "{bounce:?}"
             );
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_p2_a_stopping_node_holds_what_a_link_returns_late() -> Result<()> {
+    simulated_seeds(4, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let stopping = holder(cluster)?;
+            let [old, new] = [1, 2].map(|offset| &cluster[(stopping + offset) % 3]);
+            let mut gateway = Component::connect(old.config().spare, GATEWAY)?;
+            host.send_message(USER, GATEWAY, "first")?;
+            gateway.receive_message("first")?;
+            thread::sleep(SECOND);
+            let [from, to] = [&cluster[stopping], old].map(|node| Machine::named(node.name()));
+            simulation::network().cut(from.id(), to.id());
+            host.send_message(USER, GATEWAY, "second")?;
+            thread::sleep(SECOND / 20);
+            gateway.close()?;
+            cluster[stopping].signal(Signal::TERM)?;
+            thread::sleep(SECOND);
+            simulation::network().heal_all();
+            let bounce = host.receive_within(5 * SECOND);
+            ensure!(bounce.is_none(), "{bounce:?}");
+            Component::connect(new.config().spare, GATEWAY)?.receive_message("second")?;
+            ensure!(cluster[stopping].wait_exit()?.success());
             Ok(())
         })
     })
