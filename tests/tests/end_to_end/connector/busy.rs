@@ -46,6 +46,30 @@ fn contract_b6_a_resumption_without_a_burst_earns_no_time() -> Result<()> {
 }
 
 #[test]
+fn contract_b6_a_burst_after_a_resumption_earns_a_silent_instance_no_time() -> Result<()> {
+    simulate!();
+    start(3, &recommended())?.run(|cluster| {
+        let mut users = cluster[2].connect("users.test")?;
+        let connector = Connector::to(cluster, &[0, 1])?;
+        let mut gateway = connector.connect_to_first(GATEWAY)?;
+        let ping = gateway.receive()?;
+        gateway.send(&format!(
+            "<iq type='result' id='{}'/>",
+            ping.attribute("id")
+        ))?;
+        let message = format!("<message from='u@users.test' to='{GATEWAY}'/>");
+        users.send(&message.repeat(20))?;
+        thread::sleep(Duration::from_secs(15));
+        cluster[0].kill();
+        connector.wait_for_log("Component resumed")?;
+        users.send(&message.repeat(100))?;
+        thread::sleep(Duration::from_secs(15));
+        ensure!(cluster[1].log().contains("did not reply to pings"));
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_a9_a_frozen_instance_stays_down_when_it_resumes() -> Result<()> {
     simulate!();
     start(3, &recommended())?.run(|cluster| {

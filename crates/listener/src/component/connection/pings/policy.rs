@@ -307,7 +307,8 @@ impl PingPolicy {
         now: Instant,
     ) {
         let before = std::mem::replace(&mut self.sampled, position.stanzas);
-        if self.scheduler.silence < self.timeout {
+        // What comes later is no part of the read over which it has fallen silent.
+        if self.earlier_stall + self.scheduler.silence < self.timeout {
             let unconfirmed = position.since(self.scheduler.confirmed).stanzas;
             let new = position.stanzas.saturating_sub(before);
             self.workload.note_sent(unconfirmed, new, self.quiet);
