@@ -56,6 +56,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .type_attribute("Connection", "#[derive(serde::Serialize)]")
         .type_attribute("ConnectionsResponse", "#[derive(serde::Serialize)]")
         .field_attribute("ConnectionsResponse.unresponsive", "#[serde(skip)]")
+        .field_attribute("ConnectionsResponse.replies_to_pings", "#[serde(skip)]")
+        .field_attribute("ConnectionsResponse.closing", "#[serde(skip)]")
         .type_attribute("DisconnectResponse", "#[derive(serde::Serialize)]")
         .type_attribute("NodeTraffic", "#[derive(serde::Serialize)]")
         .type_attribute("TraceStep", "#[derive(serde::Serialize)]")

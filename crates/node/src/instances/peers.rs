@@ -12,12 +12,12 @@ use switchyard_listener::internal::system::TcpStream;
 use switchyard_registry::{DomainKey, Name, NodeId, Registration, Registry};
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use tonic::{Code, Response};
+use tonic::{Code, Response, Status};
 
 use super::lifecycle::NodeHealth;
 use super::view::ClusterView;
-use crate::telemetry::proto::ConnectionsRequest;
 use crate::telemetry::proto::traffic_client::TrafficClient;
+use crate::telemetry::proto::{ConnectionsRequest, ConnectionsResponse};
 use crate::timers::NODE_PROBE_TIMEOUT;
 
 pub(super) async fn probe(
@@ -28,8 +28,16 @@ pub(super) async fn probe(
     // Read once, because the link can open during the probes.
     let was_connected = cluster.is_connected(row);
     // A restarted node responds, but has no link to its old incarnation.
-    if was_connected && registry.responds(row.node, NODE_PROBE_TIMEOUT).await {
-        return NodeHealth::Alive;
+    if was_connected {
+        let (responds, is_closing) = tokio::join!(
+            registry.responds(row.node, NODE_PROBE_TIMEOUT),
+            timeout(NODE_PROBE_TIMEOUT, is_closing(registry, cluster, row))
+        );
+        if is_closing == Ok(true) {
+            return NodeHealth::Silent;
+        } else if responds {
+            return NodeHealth::Alive;
+        }
     }
     if refuses_connections(registry, row.node, NODE_PROBE_TIMEOUT / 2).await {
         return NodeHealth::Dead;
@@ -48,6 +56,15 @@ pub(super) async fn probe(
         }
     });
     (opened.await).map_or(NodeHealth::Silent, |()| NodeHealth::Alive)
+}
+
+/// Whether the node of `row` says that it ends its connections. The table can show that only later.
+async fn is_closing(registry: &Registry, cluster: &ClusterView, row: &Registration) -> bool {
+    let Some(channel) = channel_to(registry, cluster, row) else {
+        return false;
+    };
+    let response = ask_responsiveness(registry, channel, &row.name.domain).await;
+    response.is_ok_and(|response| response.closing)
 }
 
 /// Whether the peer port of `node` refuses a connection within `limit`. A timeout proves nothing.
@@ -91,9 +108,7 @@ pub(super) async fn is_any_responsive(
     let rows = registry.view(|table| table.rows(name));
     let queries = nodes.iter().filter_map(|(node, domain)| {
         let mut rows = rows.iter().filter(|row| row.registration.node == *node);
-        let relayed =
-            rows.find_map(|row| cluster.topology.link(&row.registration)?.relayed_channel());
-        let channel = relayed.or_else(|| registry.channel(&registry.routes().node(*node)?).ok())?;
+        let channel = rows.find_map(|row| channel_to(registry, cluster, &row.registration))?;
         Some(best_standing(registry, channel, domain))
     });
     let responses: FuturesUnordered<_> = queries.collect();
@@ -109,14 +124,7 @@ async fn best_standing(
     channel: Channel,
     domain: &DomainKey,
 ) -> Option<PingStanding> {
-    let mut client = TrafficClient::new(channel);
-    let request = ConnectionsRequest {
-        domain: Some(domain.to_string()),
-        node: registry.node_id().0,
-        only_responsiveness: true,
-        ..ConnectionsRequest::default()
-    };
-    match client.connections(request).await.map(Response::into_inner) {
+    match ask_responsiveness(registry, channel, domain).await {
         Ok(response) if response.unresponsive => None,
         Ok(response) => Some(match response.replies_to_pings {
             Some(false) => PingStanding::Overdue,
@@ -125,4 +133,25 @@ async fn best_standing(
         }),
         Err(status) => (status.code() == Code::Unimplemented).then_some(PingStanding::Unknown),
     }
+}
+
+async fn ask_responsiveness(
+    registry: &Registry,
+    channel: Channel,
+    domain: &DomainKey,
+) -> Result<ConnectionsResponse, Status> {
+    let request = ConnectionsRequest {
+        domain: Some(domain.to_string()),
+        node: registry.node_id().0,
+        only_responsiveness: true,
+        ..ConnectionsRequest::default()
+    };
+    let response = TrafficClient::new(channel).connections(request).await;
+    response.map(Response::into_inner)
+}
+
+/// The route that the link to the node of `row` takes.
+fn channel_to(registry: &Registry, cluster: &ClusterView, row: &Registration) -> Option<Channel> {
+    let relayed = (cluster.topology.link(row)).and_then(|link| link.relayed_channel());
+    relayed.or_else(|| registry.channel(&registry.routes().node(row.node)?).ok())
 }

@@ -247,6 +247,7 @@ impl Traffic for TrafficService {
                 Ok(ConnectionsResponse {
                     unresponsive: best.is_none(),
                     replies_to_pings: known.map(|best| best == PingStanding::Replying),
+                    closing: self.instances.is_closing(),
                     ..ConnectionsResponse::default()
                 })
             }

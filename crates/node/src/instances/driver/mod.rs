@@ -4,6 +4,7 @@ mod registrar;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -201,6 +202,11 @@ impl Instances {
 
     pub(crate) fn best_standing(&self, domain: &str) -> Option<PingStanding> {
         self.0.read(|_, cx| best_standing(domain, cx))
+    }
+
+    /// Whether the node is ending all connections, because it is stopped, drained or has a fault.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.0.cluster.is_stopping.load(Ordering::Relaxed)
     }
 
     /// The number of delayed kicks, and of components whose name another node has taken.

@@ -67,6 +67,7 @@ pub(crate) enum NodeHealth {
     Alive,
     /// Its peer port refuses connections.
     Dead,
+    /// It does not respond, or is ending its connections.
     Silent,
 }
 
