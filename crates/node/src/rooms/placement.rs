@@ -28,6 +28,9 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(7 * 60);
 const OVERRIDE_DELAY: Duration = Duration::from_secs(2);
 /// How long after a move the old instance can still receive stanzas that were routed before it.
 const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(3);
+/// Under shares, the nodes of copies that start together can each take a suspect. They agree on one
+/// within this time, and only then may an instance get it.
+const CLAIM_TIME: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between nodes that report a lost join, so that a user normally gets one notice.
@@ -307,7 +310,10 @@ impl Rooms {
         let Some(crashes) = crashes else {
             return;
         };
-        let extra_wait = self.wait_after_move(join, view, now) * u32::from(is_new_stream);
+        let may_have_rival = crashes.is_suspect() && view.policy != Policy::Standby;
+        let claim_time = (CLAIM_TIME * may_have_rival.into()).saturating_sub(crashes.head_start());
+        let extra_wait =
+            self.wait_after_move(join, view, now).max(claim_time) * u32::from(is_new_stream);
         let waits = !extra_wait.is_zero()
             || crashes.is_suspect() && (is_new_stream || join.exposure == Exposure::Unsent);
         let moved = Join {
