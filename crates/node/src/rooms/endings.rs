@@ -109,9 +109,16 @@ impl Rooms {
         }
     }
 
-    /// The bounces of the session checks for `occupants` have not reached their instance. They may be
-    /// outdated, so the checks are repeated.
-    pub(super) fn repeat_session_checks(&mut self, occupants: &[Arc<Occupant>], now: Instant) {
+    /// The bounces that show the sessions of `occupants` gone may not have reached their instance.
+    ///
+    /// If one has ended its join, that instance still needs the leave. Any other may be outdated, so
+    /// its check is repeated.
+    pub(super) fn session_ends_lost(&mut self, occupants: &[Arc<Occupant>], now: Instant) {
+        for occupant in occupants {
+            if let Some(nick) = self.notices.last_nick(occupant) {
+                self.keep_leave(Arc::clone(occupant), &occupant.leave(nick), now);
+            }
+        }
         for same in occupants.chunk_by(|a, b| a.domain == b.domain) {
             if let Some(domain) = self.domains.get_mut(&same[0].domain) {
                 let joins = same

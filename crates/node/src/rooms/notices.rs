@@ -49,8 +49,9 @@ struct EndedJoin {
     id: JoinId,
     at: Instant,
     location: JoinLocation,
-    /// Present while the other occupants may still list it.
     nick: Option<Arc<str>>,
+    /// The other occupants may still list it.
+    is_listed: bool,
     /// The stream whose room had accepted it, and announces its leave.
     stream: Option<InstanceStreamId>,
 }
@@ -62,7 +63,8 @@ impl Notices {
             id: join.id,
             at: now,
             location: join.location,
-            nick: was_listed.then(|| join.presence.nick.clone()).flatten(),
+            nick: join.presence.nick.clone(),
+            is_listed: was_listed,
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
         };
         self.ended.insert(Arc::clone(&join.occupant), ended);
@@ -84,15 +86,17 @@ impl Notices {
         if let Some(stream) = stream.filter(|it| ended.stream == Some(*it)) {
             self.unanswered.truncate(MAX_UNANSWERED - 1);
             self.unanswered.push_front((stream, Arc::clone(occupant)));
-        } else if let Some(nick) = ended.nick.take() {
-            self.departures.add(&occupant.room, &nick);
+        } else if std::mem::take(&mut ended.is_listed)
+            && let Some(nick) = &ended.nick
+        {
+            self.departures.add(&occupant.room, nick);
         }
     }
 
     /// The room has responded to the leave of `occupant`.
     pub(super) fn announced(&mut self, occupant: &Occupant) {
         if let Some(ended) = self.ended.get_mut(occupant) {
-            ended.nick = None;
+            ended.is_listed = false;
         }
     }
 
@@ -116,6 +120,11 @@ impl Notices {
         self.ended
             .get(occupant)
             .map(|ended| (ended.id, ended.location))
+    }
+
+    /// The nickname of the [last join](Self::last_join) of `occupant`.
+    pub(super) fn last_nick(&self, occupant: &Occupant) -> Option<&str> {
+        self.ended.get(occupant)?.nick.as_deref()
     }
 
     pub(super) fn has_ended(&self, occupant: &Occupant) -> bool {

@@ -284,7 +284,7 @@ impl Rooms {
                 }
                 // A join bounces when its connection ends, and that leave can be lost with it.
                 if (exempt, join.phase) == (Some(NO_STREAM), JoinPhase::Requested) {
-                    self.note_move(&join, now);
+                    self.note_injected_leave(&join, now);
                 }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
@@ -350,7 +350,7 @@ impl Rooms {
                 self.replays.end(&earlier);
                 self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
-                self.note_move(&earlier, now);
+                self.note_injected_leave(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,

@@ -99,9 +99,9 @@ impl Rooms {
         }
     }
 
-    /// `join` has moved away from its stream, or has bounced. Every node notes that, as the stream can
-    /// resume on any.
-    pub(super) fn note_move(&mut self, join: &Join, now: Instant) {
+    /// The stream of `join` gets `unavailable`, because the join has moved away or has bounced. Every
+    /// node notes that, as the stream can resume on any.
+    pub(super) fn note_injected_leave(&mut self, join: &Join, now: Instant) {
         let Some(state) = self.domains.get_mut(&join.occupant.domain) else {
             return;
         };

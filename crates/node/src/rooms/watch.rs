@@ -209,24 +209,24 @@ impl Rejoin {
             // Wakes [`Self::run`], which sends any output.
             self.changes.raise();
         }
-        if why.is_temporary() && self.recorded_joins() > 0 {
-            self.watch_lost_checks(bytes, stanzas, now);
+        if why.is_temporary() {
+            self.watch_session_ends(bytes, stanzas, now);
         }
         let (bytes, count) = concat(removals.iter());
         (count > 0).then(|| Delivery::reply(bytes, count))
     }
 
-    fn watch_lost_checks(&self, bytes: &[u8], stanzas: &[Stanza], now: Instant) {
+    fn watch_session_ends(&self, bytes: &[u8], stanzas: &[Stanza], now: Instant) {
         let errors = stanzas
             .iter()
             .filter(|it| it.kind == StanzaKind::Message && UserRequest::may_change_join(bytes, it));
         let gone = errors.filter_map(|it| match UserRequest::parse(bytes, it)? {
-            (occupant, UserRequest::Gone) => Some(occupant),
+            (occupant, UserRequest::Gone | UserRequest::Leave) => Some(occupant),
             _ => None,
         });
         let gone = Vec::from_iter(gone);
         if !gone.is_empty() {
-            self.state.lock().rooms.repeat_session_checks(&gone, now);
+            self.state.lock().rooms.session_ends_lost(&gone, now);
             self.changes.raise();
         }
     }

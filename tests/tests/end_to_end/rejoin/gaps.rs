@@ -116,6 +116,30 @@ fn contract_j1_a_leave_that_stopping_nodes_bounce_reaches_the_resumed_instance()
 }
 
 #[test]
+fn contract_j1_a_session_end_that_a_connection_loses_reaches_the_resumed_instance() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let (mut service, _) = resumable_room(&host, cluster, &["amy"])?;
+        let bounce = format!(
+            "<message type='error' from='amy@host.test/r' to='room@{ROOMS}'><error type='cancel'>\
+             <service-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></message>"
+        );
+        host.send(ROOMS, &bounce)?;
+        wait_for_record(cluster, 0)?;
+        service.resume(cluster[1].config().spare, &[])?;
+        let leave = service.receive()?;
+        let found = ["type", "from", "to"].map(|name| leave.attribute(name));
+        let occupant = format!("room@{ROOMS}/amy");
+        ensure!(
+            found == ["unavailable", "amy@host.test/r", &occupant],
+            "{leave:?}"
+        );
+        wait_for_record(cluster, 0)
+    })
+}
+
+#[test]
 fn contract_j1_a_thawed_node_delivers_no_join_that_a_leave_may_have_overtaken() -> Result<()> {
     simulate!();
     for policy in ["standby", "sender", "local"] {

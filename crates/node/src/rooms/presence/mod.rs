@@ -166,6 +166,12 @@ impl Occupant {
         .into()
     }
 
+    /// The presence with which the user would leave the room as `nick`.
+    pub(super) fn leave(&self, nick: &str) -> Bytes {
+        let [room, user, nick] = [&*self.room, &*self.user, nick].map(escape);
+        format!("<presence type='unavailable' from='{user}' to='{room}/{nick}'/>").into()
+    }
+
     /// An empty message, which the user's server bounces if the session no longer exists.
     pub(super) fn session_check(&self) -> Bytes {
         let [room, user] = [&*self.room, &*self.user].map(escape);
