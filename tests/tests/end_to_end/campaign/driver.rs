@@ -10,7 +10,10 @@ use super::config::SECRET;
 use super::deployment::Deployment;
 use super::models::{self, other_team};
 use super::observer::{self, Counters, StatusPoller};
-use super::plan::{Action, Packets, Peers, Plan, SECOND, StaleFile, Step, TRAFFIC_START, Target};
+use super::plan::{
+    Action, Packets, Peers, Plan, SECOND, SERVICE_LIMIT, START_TIME, StaleFile, Step,
+    TRAFFIC_START, Target,
+};
 use super::record::{Entry, Event, Fault, Host, Place, Record};
 
 const TICK: Duration = Duration::from_millis(200);
@@ -29,6 +32,8 @@ struct Driver<'a> {
     to_restart: Vec<usize>,
     restarting: Option<usize>,
     is_rotating: bool,
+    /// By then the users must be served, and the last messages can have their outcome.
+    end: Duration,
 }
 
 pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
@@ -42,13 +47,14 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         to_restart: Vec::new(),
         restarting: None,
         is_rotating: false,
+        end: plan.traffic.end,
     };
     driver.deploy()?;
     for step in &plan.steps {
         driver.run_until(step.at);
         driver.take(step)?;
     }
-    while elapsed() < plan.traffic.end.max(driver.record.busy_until()) + DRAIN_TIME {
+    while elapsed() < driver.end.max(driver.record.busy_until()) + DRAIN_TIME {
         driver.run_until(elapsed() + SECOND);
     }
     ensure!(
@@ -177,6 +183,11 @@ impl Driver<'_> {
         for host in hosts {
             self.inject(host, fault, step.lasts);
         }
+        if (fault, step.target, step.lasts) == (Fault::Frozen, Target::ActiveCopy, None)
+            && self.is_gateway_starting()
+        {
+            self.end = self.end.max(elapsed() + START_TIME + SERVICE_LIMIT);
+        }
         // An idle node does not notice the state of its disk.
         if matches!(fault, Fault::StalledDisk | Fault::FullDisk)
             && let Some(node) = self.deployment.responsive_nodes().pop()
@@ -221,6 +232,15 @@ impl Driver<'_> {
             }),
         };
         vec![Host::Node(node.unwrap_or(0))]
+    }
+
+    fn is_gateway_starting(&self) -> bool {
+        let is_starting = self.record.latest(|event| match event {
+            Event::Started { .. } => Some(true),
+            Event::Connected { .. } => Some(false),
+            _ => None,
+        });
+        is_starting == Some(true)
     }
 
     fn active_copy(&self) -> Option<usize> {

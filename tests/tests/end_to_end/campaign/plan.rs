@@ -11,6 +11,9 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const SERVICE_LIMIT: Duration = Duration::from_secs(30);
 /// The extra time that a silent gateway gets for a user's burst (contract B6).
 pub(super) const BURST_TIME: Duration = Duration::from_secs(50);
+/// A connector stops a command that has not connected for this long: the default of `--timeout`, and
+/// the time until SIGKILL.
+pub(super) const START_TIME: Duration = Duration::from_secs(62);
 /// A client repeats a join that has had no response for this long.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// By now the deployment is complete, and its idle traffic has been measured.

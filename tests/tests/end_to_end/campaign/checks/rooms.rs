@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::report::{Anomaly, Report};
-use super::service::waited_for_longer_hold;
+use super::service::{FROZEN_START, waited_for_longer_hold, waited_for_start};
 use super::timeline::{Span, TRANSIT, Timeline};
 use crate::campaign::plan::{SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Message, RunId, Session};
@@ -96,9 +96,13 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     is_resolved && waited_for_longer_hold(timeline, timeline.longest_calm(wrong)),
                     "C1, C7: the standby waited for a `hold` above the default",
                 );
+                let starting = (
+                    is_resolved && waited_for_start(timeline, timeline.longest_calm(wrong)),
+                    FROZEN_START,
+                );
                 report.judge(
                     anomaly("out of the room without knowing"),
-                    &[unsaved, busy, held],
+                    &[unsaved, busy, held, starting],
                 );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));

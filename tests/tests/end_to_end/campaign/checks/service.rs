@@ -15,6 +15,8 @@ use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
+pub(super) const FROZEN_START: &str =
+    "C7: a command that froze before it connected looked like one that starts slowly";
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let mut verified = 0;
@@ -40,6 +42,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     waited_for_burst(timeline, chance) || waited_for_backlog(timeline, chance),
                     "B6: a gateway that froze with a burst looked like one that handles it",
                 ),
+                (waited_for_start(timeline, chance), FROZEN_START),
                 (
                     waited_for_client(timeline, session, chance),
                     "U7, B4: the client repeated its join on a dead uplink, and then waited",
@@ -100,6 +103,11 @@ pub(super) fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> boo
     let is_vacant = |time: &Duration| !timeline.runs.values().any(|run| run.span.contains(*time));
     timeline.time_not_busy(span) + DEFAULT_HOLD <= SERVICE_LIMIT + hold
         && STEP * span.steps().filter(is_vacant).count() as u32 >= hold
+}
+
+/// Whether `span` exceeds the limit only by the time that a frozen command got to connect.
+pub(super) fn waited_for_start(timeline: &Timeline<'_>, span: Span) -> bool {
+    span.length() <= SERVICE_LIMIT + timeline.time_in_frozen_start(span)
 }
 
 /// Whether `span` exceeds the limit only by the time that a frozen gateway got for a burst. A working

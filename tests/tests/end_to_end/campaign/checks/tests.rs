@@ -576,3 +576,21 @@ fn a_frozen_server_delays_the_notice_for_a_discarded_message_only_until_it_thaws
     assert!(!with_notice_at(61).contains("violation: discarded"));
     assert_finds(&with_notice_at(63), "discarded by the room");
 }
+
+#[test]
+fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
+    let with_start = |started, froze, connected| {
+        let run = RunId(2);
+        let added = [
+            (started, Event::Started { run, copy: 1 }),
+            (froze, Event::Fault(Host::Copy(1), Fault::Frozen)),
+            (connected, Event::Connected { run, node: None }),
+        ];
+        let is_missing = |second, event: &Event| second > 25 && matches!(event, Event::Arrived(..));
+        report(is_missing, &added)
+    };
+    assert!(!with_start(26, 27, 109).contains("violation: not served"));
+    assert_finds(&with_start(3, 27, 109), "not served");
+    assert_finds(&with_start(26, 60, 109), "not served");
+    assert_finds(&with_start(26, 27, 26), "not served");
+}

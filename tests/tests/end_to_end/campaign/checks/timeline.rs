@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
-use crate::campaign::plan::{Behaviour, Plan, SECOND, TRAFFIC_START};
+use crate::campaign::plan::{Behaviour, Plan, SECOND, START_TIME, TRAFFIC_START};
 use crate::campaign::record::{Entry, Event, Exit, Fault, Host, RunId, Uplink};
 
 /// The end of whatever outlasts the run.
@@ -326,6 +326,19 @@ impl<'a> Timeline<'a> {
     pub(super) fn time_not_busy(&self, span: Span) -> Duration {
         let is_free = |time: &Duration| !self.busy.iter().any(|busy| busy.contains(*time));
         STEP * span.steps().filter(is_free).count() as u32
+    }
+
+    /// For how much of `span` a connector had to wait for a command that froze before it connected.
+    /// A working one can take as long to start, and check 3 forbids ending that.
+    pub(super) fn time_in_frozen_start(&self, span: Span) -> Duration {
+        let is_waiting = |time: &Duration| {
+            self.runs.values().any(|run| {
+                let end = (run.span.0 + START_TIME).min(run.span.1).min(run.connected);
+                Span(run.span.0, end).contains(*time) && self.has(run.host, Fault::Frozen, *time)
+            })
+        };
+        let steps = span.steps().filter(is_waiting).count() as u32;
+        STEP * steps * u32::from(self.plan.setup.has_connectors && self.plan.setup.is_standby())
     }
 
     /// Whether a gateway that never replies to pings hung during `span`.
