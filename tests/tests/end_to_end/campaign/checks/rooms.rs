@@ -178,10 +178,24 @@ fn disagreement(
 }
 
 pub(super) fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
-    let saving = Span(changed.saturating_sub(TRANSIT), changed + 2 * SECOND);
+    let can_save_at = |node| {
+        let stalls = timeline.outages.iter().filter(|outage| {
+            (outage.host, outage.fault) == (Host::Node(node), Fault::StalledDisk)
+                && outage.span.overlaps(Span(changed, changed + SECOND))
+        });
+        stalls.fold(changed, |at, stall| at.max(stall.span.1))
+    };
+    let saved = (0..timeline.plan.setup.nodes).map(can_save_at).min();
+    let saving = Span(
+        changed.saturating_sub(TRANSIT),
+        saved.unwrap_or(changed) + 2 * SECOND,
+    );
+    let soon = Span(saving.0, changed + 2 * SECOND);
+    let mut nodes = (0..timeline.plan.setup.nodes).map(Host::Node);
     timeline.crashed(Span(saving.0, changed + TRANSIT), Host::is_node)
-        || timeline.crashed(saving, Host::is_node)
-            && !timeline.time_without_quorum(&[], saving).is_zero()
+        || timeline.crashed(soon, Host::is_node)
+            && !timeline.time_without_quorum(&[], soon).is_zero()
+        || nodes.all(|node| timeline.crashed(saving, |host| host == node))
 }
 
 fn check_discards(

@@ -594,3 +594,24 @@ fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
     assert_finds(&with_start(26, 60, 109), "not served");
     assert_finds(&with_start(26, 27, 26), "not served");
 }
+
+#[test]
+fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
+    let user = Session { user: 5, login: 0 };
+    let with = |stalled: usize, killed: usize, second| {
+        let mut added = vec![(40, Event::Believes(user, Belief::Left(Some(UPLINK))))];
+        for host in (0..stalled).map(Host::Node) {
+            added.push((38, Event::Fault(host, Fault::StalledDisk)));
+            added.push((47, Event::Healed(host, Fault::StalledDisk)));
+        }
+        for host in (0..killed).map(Host::Node) {
+            added.push((second, Event::Fault(host, Fault::Killed)));
+            added.push((second + 1, Event::Healed(host, Fault::Killed)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with(3, 3, 47).contains("violation: in the room"));
+    for report in [with(2, 3, 47), with(3, 2, 47), with(3, 3, 50)] {
+        assert_finds(&report, "in the room without knowing");
+    }
+}
