@@ -261,9 +261,10 @@ impl JoinRecord {
             .get(join.id)
             .filter(|known| known.occupant == join.occupant);
         let earlier = same.or_else(|| self.find(&join.occupant)).cloned();
+        // The older of a user's two joins ends. Only the stream of the newer one needs no leave.
         match &earlier {
             Some(known) if known.id > join.id => {
-                self.end(join.id, join.location.stream);
+                self.end(join.id, known.location.stream);
                 return MergeResult::Unchanged;
             }
             Some(known) if known.id == join.id => {
@@ -299,7 +300,7 @@ impl JoinRecord {
                 join.presence = known.presence.clone();
             }
             Some(known) if known.id != join.id => {
-                self.end(known.id, known.location.stream);
+                self.end(known.id, join.location.stream);
                 self.index(&join, is_confirmed);
             }
             _ => {

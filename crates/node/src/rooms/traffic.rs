@@ -56,11 +56,12 @@ impl Rooms {
         }
     }
 
-    /// Ends a requested join whose presence has bounced. It may also have arrived, so its instance
-    /// gets `unavailable`.
+    /// Ends a join whose presence has bounced before a room has accepted it. It may also have arrived,
+    /// or have been replayed, so its instance gets `unavailable`.
     pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
         if let Some(join) = self.record.find(occupant)
-            && join.phase == JoinPhase::Requested
+            && (join.phase == JoinPhase::Requested
+                || join.phase == JoinPhase::Replayed && !self.record.is_confirmed(join.id))
         {
             self.merge(JoinChange::End(join.id, NO_STREAM), now);
         }

@@ -1,6 +1,11 @@
 //! Gaps of the uplink, and nodes that are lost or impaired.
 
-use super::fixture::{Takeover, join, present, uplink};
+use std::sync::Arc;
+
+use switchyard_registry::NodeId;
+
+use super::fixture::{ROOM, Takeover, join, present, uplink};
+use crate::rooms::Rooms;
 
 /// A running instance with so many users in its room.
 fn room_of(users: usize) -> Takeover {
@@ -133,5 +138,38 @@ fn contract_j3_a_join_that_waited_through_a_gap_gets_a_check_and_a_later_one_doe
         room.room_sends(&present(user, ""));
         room.wait(5);
         assert_eq!(take_checks(&mut room), checks, "{user}");
+    }
+}
+
+#[test]
+fn contract_j2_the_old_instance_gets_a_leave_if_its_user_joins_on_another_node() {
+    let (mut old, mut new) = (room_of(1), Takeover::of(&[], ""));
+    (new.rooms, new.stream) = (Rooms::new(NodeId(1)), Some(3));
+    let copy = |from: &Takeover, to: &mut Takeover| {
+        for (_, change) in from.rooms.since(0) {
+            to.rooms.merge(change, to.now);
+        }
+    };
+    copy(&old, &mut new);
+    new.user_sends(&join("user0", ""));
+    copy(&new, &mut old);
+    let sent = old.rooms.take_for_instances();
+    assert_eq!(sent.len(), 1);
+    assert!(sent[0].2.starts_with(b"<presence type='unavailable'"));
+}
+
+#[test]
+fn contract_j1_a_bounce_ends_a_replayed_join_unless_a_room_has_accepted_it() {
+    for is_accepted in [false, true] {
+        let mut room = Takeover::of(&[], "").started();
+        room.user_sends(&join("amy", ""));
+        if is_accepted {
+            room.room_sends(&present("amy", ""));
+        }
+        room.replace();
+        let occupant = room.rooms.record.in_room(ROOM).next();
+        let occupant = Arc::clone(&occupant.unwrap().occupant);
+        room.rooms.join_bounced(&occupant, room.now);
+        assert_eq!(room.rooms.len(), usize::from(is_accepted));
     }
 }
