@@ -334,6 +334,7 @@ impl Rooms {
             ..join.clone()
         };
         self.edit(moved.clone(), now);
+        self.update_progress(join.id, |it| it.may_follow_leave = !is_new_stream);
         self.gates.close(join.id);
         let protection = self.record.protection(&join.occupant.room);
         self.replays.start((join, &moved), member, protection, now);

@@ -119,6 +119,8 @@ pub(super) struct JoinProgress {
     pub(super) deferred_since: Option<Instant>,
     /// The cluster had no quorum or no uplink at `lost_at`, or its node ended the stream.
     pub(super) is_lost_in_outage: bool,
+    /// This node has replayed it to a resumed stream, which may have got the user's leave before.
+    pub(super) may_follow_leave: bool,
     /// When to ask its room for its features.
     pub(super) query_at: Option<Instant>,
     /// A new presence, which replaces the recorded one when the room accepts it.
@@ -279,7 +281,9 @@ impl Rooms {
                 self.notices.ended(&join, was_confirmed, now);
                 self.note_verdict(&join, now);
                 // It was replayed here before this node knew of its end.
-                if exempt != Some(join.location.stream) && self.is_local(&join) {
+                let needs_leave = exempt != Some(join.location.stream)
+                    || self.update_progress(id, |it| it.may_follow_leave);
+                if needs_leave && self.is_local(&join) {
                     self.send_to_current(&join, join.presence.leave());
                 }
                 // A join bounces when its connection ends, and that leave can be lost with it.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use switchyard_registry::NodeId;
 
-use super::fixture::{ROOM, Takeover, join, present, uplink};
+use super::fixture::{MUC, ROOM, Takeover, join, present, uplink};
 use crate::rooms::Rooms;
 
 /// A running instance with so many users in its room.
@@ -17,6 +17,12 @@ fn room_of(users: usize) -> Takeover {
     room.wait(5);
     assert_eq!(take_checks(&mut room), 0);
     room
+}
+
+fn copy(from: &Takeover, to: &mut Takeover) {
+    for (_, change) in from.rooms.since(0) {
+        to.rooms.merge(change, to.now);
+    }
 }
 
 fn take_checks(room: &mut Takeover) -> usize {
@@ -145,11 +151,6 @@ fn contract_j3_a_join_that_waited_through_a_gap_gets_a_check_and_a_later_one_doe
 fn contract_j2_the_old_instance_gets_a_leave_if_its_user_joins_on_another_node() {
     let (mut old, mut new) = (room_of(1), Takeover::of(&[], ""));
     (new.rooms, new.stream) = (Rooms::new(NodeId(1)), Some(3));
-    let copy = |from: &Takeover, to: &mut Takeover| {
-        for (_, change) in from.rooms.since(0) {
-            to.rooms.merge(change, to.now);
-        }
-    };
     copy(&old, &mut new);
     new.user_sends(&join("user0", ""));
     copy(&new, &mut old);
@@ -172,4 +173,21 @@ fn contract_j1_a_bounce_ends_a_replayed_join_unless_a_room_has_accepted_it() {
         room.rooms.join_bounced(&occupant, room.now);
         assert_eq!(room.rooms.len(), usize::from(is_accepted));
     }
+}
+
+#[test]
+fn contract_j1_a_join_that_is_replayed_again_after_its_leave_gets_another() {
+    let mut old = Takeover::of(&["amy"], "").started();
+    let mut new = Takeover::of(&[], "");
+    (new.rooms, new.stream) = (Rooms::new(NodeId(1)), old.stream);
+    copy(&old, &mut new);
+    old.user_sends(&format!(
+        "<presence type='unavailable' from='amy@a.test/r' to='{ROOM}/amy'/>"
+    ));
+    new.step();
+    new.room_sends(&present("amy", ""));
+    assert!(std::mem::take(&mut new.inbox)[0].contains(MUC));
+    copy(&old, &mut new);
+    new.step();
+    assert!(new.inbox.iter().any(|it| it.contains("'unavailable'")));
 }
