@@ -375,7 +375,7 @@ impl<'a> Timeline<'a> {
         });
         let start = cuts.fold(time, |start, cut| start.min(cut.span.0));
         let silence = Span(start.min(open.1.saturating_sub(FAILOVER)), open.1);
-        let may_end = silence.steps().any(|time| {
+        let may_end = silence.steps().chain([open.1]).any(|time| {
             !self.is_in_quorum(uplink.node, time)
                 || !self.can_talk(node, Host::Server, time)
                     && self.quorum_reaches(&[Host::Server], time)
