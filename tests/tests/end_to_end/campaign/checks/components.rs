@@ -88,7 +88,9 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
     });
     let gap = since(UPLINK_HOLD + FAILOVER);
     let down = gap.steps().filter(|time| {
-        !timeline.quorum_reaches(&[Host::Server], *time) || is_failing_over(timeline, *time)
+        !timeline.quorum_reaches(&[Host::Server], *time)
+            || is_failing_over(timeline, *time)
+            || awaits_last_holder(timeline, *time)
     });
     let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
         && (timeline.uplinks.iter().any(|(uplink, open)| {
@@ -122,6 +124,14 @@ fn is_failing_over(timeline: &Timeline<'_>, time: Duration) -> bool {
                     && recently.contains(outage.span.0)
             })
     })
+}
+
+/// Whether the quorum has just returned without the uplink's last holder, whose lease must expire.
+fn awaits_last_holder(timeline: &Timeline<'_>, time: Duration) -> bool {
+    let last = timeline.uplinks.iter().rfind(|(_, open)| open.0 <= time);
+    let recently = Span::before(time, FAILOVER);
+    last.is_some_and(|(uplink, open)| open.1 <= time && !timeline.is_in_quorum(uplink.node, time))
+        && !timeline.time_without_quorum(&[], recently).is_zero()
 }
 
 /// The cluster must not keep crashing a gateway with one input.

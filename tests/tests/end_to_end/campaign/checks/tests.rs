@@ -615,3 +615,23 @@ fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
         assert_finds(&report, "in the room without knowing");
     }
 }
+
+#[test]
+fn a_restart_adds_a_lease_to_an_outage_of_the_uplink_only_if_its_holder_stays_away() {
+    let without = |absent| {
+        let mut added = vec![
+            (30, Event::UplinkClosed(UPLINK)),
+            (45, Event::Fault(Host::Server, Fault::Frozen)),
+            (63, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        for node in 0..3 {
+            added.push((30, Event::Fault(Host::Node(node), Fault::Stopped)));
+            if node != absent {
+                added.push((33, Event::Healed(Host::Node(node), Fault::Stopped)));
+            }
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!without(UPLINK.node).contains("violation: a working gateway"));
+    assert_finds(&without(2), "a working gateway");
+}
