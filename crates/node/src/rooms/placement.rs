@@ -241,13 +241,18 @@ impl Rooms {
             .or_else(|| view.target_instance(&join.occupant));
         let deferred = self.update_progress(join.id, |it| it.deferred_since.take());
         let stays_until = self.stays_until(join, view, now);
+        // A join that stays although its share has moved waits for this instance's response.
+        if (stays_until.is_some() || join.awaits_verdict(view))
+            && let Some(own) = current_instance.filter(|it| it.is_local && it.rejoin.is_some())
+            && self.may_have_lost_replay(join, own)
+        {
+            self.replay_to(join, own, view, now);
+            return Some(now + RECHECK_INTERVAL);
+        }
         match wanted.filter(|it| it.is_local) {
             Some(member) if view.is_impaired && member.rejoin.is_none() => None,
             Some(member) if member.stream == join.location.stream => {
-                // A replay can be lost with the connection of a stream that resumes.
-                let is_followed = member.connection == join.location.connection
-                    && (self.replays.contains(join.id) || !member.is_connected);
-                if member.rejoin.is_none() || join.phase == JoinPhase::Replayed && !is_followed {
+                if member.rejoin.is_none() || self.may_have_lost_replay(join, member) {
                     self.replay_to(join, member, view, now);
                 }
                 None
@@ -284,6 +289,13 @@ impl Rooms {
                 Some(deadline)
             }
         }
+    }
+
+    /// A replay or its response can be lost with the connection of a stream that resumes as `member`.
+    fn may_have_lost_replay(&self, join: &Join, member: &RoomInstance) -> bool {
+        let is_followed = member.connection == join.location.connection
+            && (self.replays.contains(join.id) || !member.is_connected);
+        join.phase == JoinPhase::Replayed && !is_followed
     }
 
     /// Replays `join` to an instance of this node.
