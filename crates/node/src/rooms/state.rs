@@ -283,7 +283,8 @@ impl Rooms {
                 // It was replayed here before this node knew of its end.
                 let needs_leave = exempt != Some(join.location.stream)
                     || self.update_progress(id, |it| it.may_follow_leave);
-                if needs_leave && self.is_local(&join) {
+                let is_local = self.is_local(&join);
+                if needs_leave && is_local {
                     self.send_to_current(&join, join.presence.leave());
                 }
                 // A join bounces when its connection ends, and that leave can be lost with it.
@@ -293,6 +294,11 @@ impl Rooms {
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
                     self.output.to_users.push(notice);
+                }
+                // Its stream may have resumed since, on a node that never heard of that replay.
+                let is_own_replay = (join.phase, join.edit.1) == (JoinPhase::Replayed, self.own);
+                if needs_leave && !is_local && is_own_replay && !join.location.is_plain() {
+                    self.keep_leave(Arc::clone(&join.occupant), &join.presence.leave(), now);
                 }
             }
         }
