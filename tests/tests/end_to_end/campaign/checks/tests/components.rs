@@ -1,0 +1,59 @@
+//! Check 3: gateways that are ended or crashed.
+
+use super::*;
+
+#[test]
+fn only_the_failover_of_its_holder_adds_to_an_outage_of_the_uplink() {
+    let with = |node, server_freezes| {
+        let added = [
+            (40, Event::Fault(Host::Node(node), Fault::PoweredOff)),
+            (server_freezes, Event::Fault(Host::Server, Fault::Frozen)),
+            (75, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(0, 50).contains("by U8"));
+    assert_finds(&with(1, 50), "a working gateway");
+    assert_finds(&with(0, 65), "a working gateway");
+}
+
+#[test]
+fn only_a_gateway_that_outlives_a_join_restarts_its_count_of_crashes() {
+    let mut added = [40, 42, 50, 52].map(poisoning).concat();
+    added.push((42, Event::Crashing(RunId(142))));
+    assert_finds(&report(|_, _| false, &added), "one input");
+    added.push((44, Event::Crashing(RUN)));
+    assert!(!report(|_, _| false, &added).contains("violation: one input"));
+}
+
+#[test]
+fn a_handover_from_a_faulty_node_excuses_only_the_crashes_during_it() {
+    let with_handover = |second| {
+        let mut added = [40, 42, 50, 60].map(poisoning).concat();
+        added.push((20, Event::Fault(Host::Node(0), Fault::StalledDisk)));
+        added.push((second, Event::UplinkClosed(UPLINK)));
+        report(|_, _| false, &added)
+    };
+    assert!(!with_handover(48).contains("violation: one input"));
+    assert_finds(&with_handover(44), "one input");
+}
+
+#[test]
+fn a_restart_adds_a_lease_to_an_outage_of_the_uplink_only_if_its_holder_stays_away() {
+    let without = |absent| {
+        let mut added = vec![
+            (30, Event::UplinkClosed(UPLINK)),
+            (45, Event::Fault(Host::Server, Fault::Frozen)),
+            (63, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        for node in 0..3 {
+            added.push((30, Event::Fault(Host::Node(node), Fault::Stopped)));
+            if node != absent {
+                added.push((33, Event::Healed(Host::Node(node), Fault::Stopped)));
+            }
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!without(UPLINK.node).contains("violation: a working gateway"));
+    assert_finds(&without(2), "a working gateway");
+}

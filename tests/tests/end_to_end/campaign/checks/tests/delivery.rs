@@ -1,0 +1,185 @@
+//! Check 1: lost messages and second outcomes.
+
+use super::*;
+
+#[test]
+fn a_crash_excuses_only_the_loss_of_what_that_node_had() {
+    let with_crash = |second, node| {
+        let crash = Event::Fault(Host::Node(node), Fault::Killed);
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &[(second, crash)],
+        )
+    };
+    assert!(with_crash(50, 0).contains("excused 1 of \"lost\" by D1"));
+    assert_finds(&with_crash(50, 1), "lost");
+    assert_finds(&with_crash(55, 0), "lost");
+}
+
+#[test]
+fn a_freeze_excuses_only_what_that_node_had_not_acknowledged() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with_freeze = |second, node| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (second, Event::Fault(Host::Node(node), Fault::Frozen)),
+            (second + 2, Event::Attached { copy: 0, node: 0 }),
+            (60, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    let excused = with_freeze(50, 1);
+    assert!(
+        excused.contains("by C5") && excused.contains("by C6"),
+        "{excused}"
+    );
+    for report in [with_freeze(50, 2), with_freeze(30, 1), with_freeze(56, 1)] {
+        assert_finds(&report, "arrived and bounced");
+        assert_finds(&report, "lost");
+    }
+}
+
+#[test]
+fn a_stalled_disk_excuses_a_second_outcome_only_while_another_node_is_down() {
+    let mut added = vec![
+        (45, Event::Fault(Host::Node(0), Fault::StalledDisk)),
+        (50, Event::Bounced(message(50), String::new())),
+    ];
+    assert_finds(&report(|_, _| false, &added), "arrived and bounced");
+    added.push((40, Event::Fault(Host::Node(2), Fault::Killed)));
+    assert!(!report(|_, _| false, &added).contains("violation: arrived and bounced"));
+}
+
+#[test]
+fn the_crash_of_a_gateways_node_excuses_only_what_waited_there() {
+    let with = |cause: &[(u32, Event)]| {
+        let crash = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (55, Event::Fault(Host::Node(1), Fault::Killed)),
+            (58, Event::Admitted(USER, RUN)),
+        ];
+        let is_missing = |second, event: &Event| match event {
+            Event::Admitted(USER, _) | Event::Arrived(_, GATEWAY)
+                if second == 18 || second == 50 =>
+            {
+                true
+            }
+            _ => (51..60).contains(&second),
+        };
+        report(is_missing, &[&crash, cause].concat())
+    };
+    let freeze = |second| [(second, Event::Fault(Host::Copy(0), Fault::Frozen))];
+    assert!(with(&freeze(49)).contains("then its node was lost"));
+    assert!(with(&poisoning(1)).contains("by J2"));
+    assert_finds(&with(&freeze(53)), "lost");
+    assert_finds(&with(&[]), "lost");
+}
+
+#[test]
+fn a_frozen_node_excuses_what_a_hung_gateway_has_acknowledged_only_if_it_never_wakes() {
+    let faults = [
+        (2, Event::Attached { copy: 0, node: 1 }),
+        (49, Event::Fault(Host::Copy(0), Fault::Frozen)),
+        (55, Event::Fault(Host::Node(1), Fault::Frozen)),
+        (80, Event::Healed(Host::Node(1), Fault::Frozen)),
+    ];
+    let is_missing = |second, event: &Event| {
+        *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+    };
+    assert!(report(is_missing, &faults[..3]).contains("then its node was lost"));
+    assert_finds(&report(is_missing, &faults), "lost");
+}
+
+#[test]
+fn a_freeze_of_the_gateway_delays_the_confirmation_only_of_what_has_just_arrived() {
+    let with_freeze = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (second, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Fault(Host::Node(1), Fault::Frozen)),
+            (59, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (70, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_freeze(50).contains("by B3, B6"));
+    assert_finds(&with_freeze(56), "arrived and bounced");
+}
+
+#[test]
+fn the_restart_of_a_node_excuses_only_the_replies_written_to_its_closed_connections() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with_restart = |node, second| {
+        let added = [
+            (4, Event::Connected { run: RUN, node }),
+            (second, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (second + 5, Event::Healed(Host::Node(1), Fault::Stopped)),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with_restart(Some(1), 40).contains("as its stream ended"));
+    for (node, second) in [(Some(1), 52), (Some(2), 40), (None, 40)] {
+        assert_finds(&with_restart(node, second), "lost");
+    }
+}
+
+#[test]
+fn only_an_uplink_without_a_successor_may_bounce_what_has_just_arrived() {
+    let closing = |sent| {
+        vec![
+            (50, Event::Bounced(message(sent), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+        ]
+    };
+    let successor = vec![(50, Event::UplinkOpened(Uplink { node: 1, port: 2 }))];
+    assert!(report(|_, _| false, &closing(50)).contains("by U13"));
+    for added in [closing(49), [closing(50), successor].concat()] {
+        assert_finds(&report(|_, _| false, &added), "arrived and bounced");
+    }
+}
+
+#[test]
+fn a_node_may_give_up_a_silent_uplink_only_if_it_failed_during_the_silence() {
+    let with_freeze = |second| {
+        let mut added = Vec::from_iter((0..3).map(|node| {
+            (
+                40,
+                Event::Fault(Host::Node(node), Fault::CutFrom(Host::Server)),
+            )
+        }));
+        added.extend([
+            (second, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (second + 10, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (80, Event::UplinkClosed(UPLINK)),
+        ]);
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(!with_freeze(35).contains("violation: lost"));
+    assert_finds(&with_freeze(25), "lost");
+}
+
+#[test]
+fn a_freeze_during_a_batch_delays_the_confirmation_only_by_its_length() {
+    let with_bounce_at = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Busy(RUN, 10 * SECOND)),
+            (52, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (53, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (57, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (second, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_bounce_at(64).contains("by B3, B6"));
+    assert_finds(&with_bounce_at(67), "arrived and bounced");
+}

@@ -1,0 +1,54 @@
+//! Check 2: users who are wrong about their room.
+
+use super::*;
+
+#[test]
+fn a_crash_excuses_an_ended_session_in_a_room_only_if_it_has_cost_the_join() {
+    let user = Session { user: 5, login: 0 };
+    let with_crash = |second| {
+        let added = [
+            (17, Event::Believes(user, Belief::Joining)),
+            (second, Event::Fault(Host::Node(1), Fault::Killed)),
+            (40, Event::Believes(user, Belief::Offline)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_crash(17).contains("violation: in the room"));
+    assert_finds(&with_crash(25), "in the room without knowing");
+}
+
+#[test]
+fn a_frozen_server_delays_the_notice_for_a_discarded_message_only_until_it_thaws() {
+    let with_notice_at = |second| {
+        let added = [
+            (50, Event::Fault(Host::Server, Fault::Frozen)),
+            (51, Event::Discarded(message(49), RUN)),
+            (60, Event::Healed(Host::Server, Fault::Frozen)),
+            (second, Event::Believes(USER, Belief::Removed)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_notice_at(61).contains("violation: discarded"));
+    assert_finds(&with_notice_at(63), "discarded by the room");
+}
+
+#[test]
+fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
+    let user = Session { user: 5, login: 0 };
+    let with = |stalled: usize, killed: usize, second| {
+        let mut added = vec![(40, Event::Believes(user, Belief::Left(Some(UPLINK))))];
+        for host in (0..stalled).map(Host::Node) {
+            added.push((38, Event::Fault(host, Fault::StalledDisk)));
+            added.push((47, Event::Healed(host, Fault::StalledDisk)));
+        }
+        for host in (0..killed).map(Host::Node) {
+            added.push((second, Event::Fault(host, Fault::Killed)));
+            added.push((second + 1, Event::Healed(host, Fault::Killed)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with(3, 3, 47).contains("violation: in the room"));
+    for report in [with(2, 3, 47), with(3, 2, 47), with(3, 3, 50)] {
+        assert_finds(&report, "in the room without knowing");
+    }
+}

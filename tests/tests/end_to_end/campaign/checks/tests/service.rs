@@ -1,0 +1,104 @@
+//! Check 4: users who wait.
+
+use super::*;
+
+#[test]
+fn a_fault_that_leaves_service_possible_does_not_extend_the_limit() {
+    let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
+    let crash = (80, Event::Fault(Host::Node(2), Fault::Killed));
+    assert_finds(&report(is_missing, &[crash]), "not served");
+}
+
+#[test]
+fn only_a_second_failure_of_a_machine_in_use_restarts_the_limit() {
+    let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
+    let with_freezes = |freezes: &[(u32, Host)]| {
+        let freeze = |&(second, host)| (second, Event::Fault(host, Fault::Frozen));
+        report(is_missing, &Vec::from_iter(freezes.iter().map(freeze)))
+    };
+    let (first, holder) = ((61, Host::Copy(0)), Host::Node(UPLINK.node));
+    assert!(!with_freezes(&[first, (75, holder)]).contains("violation: not served"));
+    assert_finds(&with_freezes(&[first, (65, holder)]), "not served");
+    assert_finds(&with_freezes(&[first, (75, Host::Node(2))]), "not served");
+    assert_finds(&with_freezes(&[(75, holder)]), "not served");
+}
+
+#[test]
+fn an_outage_counts_unless_the_quorum_is_lost() {
+    let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
+    let stalls = [0, 1].map(|node| (60, Event::Fault(Host::Node(node), Fault::StalledDisk)));
+    let one_stall = report(is_missing, &stalls[..1]);
+    assert_finds(&one_stall, "not served");
+    assert_finds(&one_stall, "status is ok");
+    assert!(!report(is_missing, &stalls).contains("not served"));
+}
+
+#[test]
+fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
+    let is_missing =
+        |second, event: &Event| (50..90).contains(&second) && matches!(event, Event::Arrived(..));
+    let with_freeze = |from, until| {
+        let added = [
+            (from, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (until, Event::Healed(Host::Copy(0), Fault::Frozen)),
+        ];
+        report(is_missing, &added)
+    };
+    assert!(!with_freeze(50, 90).contains("violation: not served"));
+    for (from, until) in [(50, 55), (55, 90), (30, 90)] {
+        assert_finds(&with_freeze(from, until), "not served");
+    }
+}
+
+#[test]
+fn a_thawed_nodes_backlog_excuses_a_second_for_each_of_its_messages() {
+    let with_outage_until = |end| {
+        let freezes = [
+            (30, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (35, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (40, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (45, Event::Healed(Host::Copy(0), Fault::Frozen)),
+        ];
+        report(
+            |second, event| (30..end).contains(&second) && matches!(event, Event::Arrived(..)),
+            &freezes,
+        )
+    };
+    assert!(!with_outage_until(69).contains("violation: not served"));
+    assert_finds(&with_outage_until(73), "not served");
+}
+
+#[test]
+fn a_crash_excuses_only_the_wait_for_a_join_of_its_last_moment() {
+    let with_crash = |second| {
+        let added = [
+            (17, Event::Believes(USER, Belief::Joining)),
+            (second, Event::Fault(Host::Node(1), Fault::Killed)),
+            (62, Event::Discarded(message(62), RUN)),
+        ];
+        report(
+            |second, event| second > 60 && matches!(event, Event::Arrived(_, SERVER)),
+            &added,
+        )
+    };
+    assert!(!with_crash(17).contains("violation: not served"));
+    assert_finds(&with_crash(20), "not served");
+}
+
+#[test]
+fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
+    let with_start = |started, froze, connected| {
+        let run = RunId(2);
+        let added = [
+            (started, Event::Started { run, copy: 1 }),
+            (froze, Event::Fault(Host::Copy(1), Fault::Frozen)),
+            (connected, Event::Connected { run, node: None }),
+        ];
+        let is_missing = |second, event: &Event| second > 25 && matches!(event, Event::Arrived(..));
+        report(is_missing, &added)
+    };
+    assert!(!with_start(26, 27, 109).contains("violation: not served"));
+    assert_finds(&with_start(3, 27, 109), "not served");
+    assert_finds(&with_start(26, 60, 109), "not served");
+    assert_finds(&with_start(26, 27, 26), "not served");
+}

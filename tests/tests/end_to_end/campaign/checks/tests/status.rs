@@ -1,0 +1,68 @@
+//! Check 5: what `status` says.
+
+use super::*;
+
+#[test]
+fn the_return_of_the_server_excuses_status_only_briefly() {
+    let with_outage_until = |end| {
+        let freeze = [
+            (50, Event::Fault(Host::Server, Fault::Frozen)),
+            (65, Event::Healed(Host::Server, Fault::Frozen)),
+        ];
+        report(
+            |second, event| (50..end).contains(&second) && matches!(event, Event::Arrived(..)),
+            &freeze,
+        )
+    };
+    let short = with_outage_until(75);
+    assert!(
+        short.contains("just returned") && !short.contains("violation: status"),
+        "{short}"
+    );
+    assert_finds(&with_outage_until(80), "status is ok");
+}
+
+#[test]
+fn a_second_outage_of_the_server_excuses_status_only_until_it_can_be_noticed() {
+    let with_second_until = |end| {
+        let freezes = [
+            (50, Event::Fault(Host::Server, Fault::Frozen)),
+            (65, Event::Healed(Host::Server, Fault::Frozen)),
+            (67, Event::Fault(Host::Server, Fault::Frozen)),
+            (end, Event::Healed(Host::Server, Fault::Frozen)),
+        ];
+        report(
+            |second, event| (50..end).contains(&second) && matches!(event, Event::Arrived(..)),
+            &freezes,
+        )
+    };
+    assert!(!with_second_until(75).contains("violation: status"));
+    assert_finds(&with_second_until(80), "status is ok");
+}
+
+#[test]
+fn status_may_be_down_only_just_before_a_command_ends() {
+    let with_end_at = |second| {
+        let added = [
+            (50, status("down")),
+            (second, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_end_at(52).contains("status is down"));
+    assert_finds(&with_end_at(53), "status is down");
+}
+
+#[test]
+fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
+    let with = |cut_at, peer, moved_at| {
+        let cut = Event::Fault(Host::Node(1), Fault::CutFrom(Host::Node(peer)));
+        let moved = Event::Attached { copy: 0, node: 2 };
+        let added = [(cut_at, cut), (moved_at, moved), (50, status("down"))];
+        report(|_, _| false, &added)
+    };
+    assert!(!with(45, 0, 49).contains("violation: status is down"));
+    for report in [with(30, 0, 49), with(45, 2, 49), with(45, 0, 47)] {
+        assert_finds(&report, "status is down");
+    }
+}
