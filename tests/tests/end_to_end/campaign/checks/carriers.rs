@@ -97,12 +97,13 @@ impl<'a> Carriers<'a> {
             let recent = Span(used.0.saturating_sub(UNNOTICED + RECOVERY), used.1);
             let mut times = recent.steps().chain([used.1]);
             // The quorum that a thawed node completes needs an election first.
-            let has_just_thawed = self.timeline.any(recent, |outage| {
+            let awaits_election = self.timeline.any(recent, |outage| {
                 (outage.host, outage.fault) == (node, Fault::Frozen)
                     && carrier.span.overlaps(outage.span)
+                    && self.has_lacked_quorum(Span(used.0.min(outage.span.1), used.1))
             });
             is_interrupted
-                || has_just_thawed && self.has_lacked_quorum(used)
+                || awaits_election
                 || times.any(|time| is_isolated(time) && is_isolated(time + UNNOTICED))
         })
     }

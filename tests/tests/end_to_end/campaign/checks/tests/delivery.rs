@@ -183,3 +183,23 @@ fn a_freeze_during_a_batch_delays_the_confirmation_only_by_its_length() {
     assert!(with_bounce_at(64).contains("by B3, B6"));
     assert_finds(&with_bounce_at(67), "arrived and bounced");
 }
+
+#[test]
+fn a_thawed_node_excuses_a_second_outcome_only_if_no_quorum_could_replace_it() {
+    let with = |other_returns, thaws| {
+        let added = [
+            (30, Event::Fault(Host::Node(2), Fault::StalledDisk)),
+            (
+                other_returns,
+                Event::Healed(Host::Node(2), Fault::StalledDisk),
+            ),
+            (40, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (50, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with(47, 48).contains("violation: arrived and bounced"));
+    assert_finds(&with(39, 48), "arrived and bounced");
+    assert_finds(&with(44, 45), "arrived and bounced");
+}
