@@ -57,3 +57,19 @@ fn a_restart_adds_a_lease_to_an_outage_of_the_uplink_only_if_its_holder_stays_aw
     assert!(!without(UPLINK.node).contains("violation: a working gateway"));
     assert_finds(&without(2), "a working gateway");
 }
+
+#[test]
+fn a_frozen_server_hides_only_the_close_by_a_holder_that_stopped_a_hold_ago() {
+    let with_restart = |node, second| {
+        let added = [
+            (39, Event::Fault(Host::Server, Fault::Frozen)),
+            (second, Event::Fault(Host::Node(node), Fault::Stopped)),
+            (second + 2, Event::Healed(Host::Node(node), Fault::Stopped)),
+            (71, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_restart(UPLINK.node, 40).contains("by U8"));
+    assert_finds(&with_restart(UPLINK.node, 45), "a working gateway");
+    assert_finds(&with_restart(1, 40), "a working gateway");
+}
