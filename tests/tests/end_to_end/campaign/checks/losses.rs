@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::carriers::Carriers;
 use super::components::PROBATION;
+use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
 use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
@@ -11,6 +12,8 @@ use crate::campaign::record::{Event, Fault, Host, Message, RunId, Session, Uplin
 
 /// The default `hold` of an uplink (contract U8).
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
+/// A node whose disk stalls for longer ends its connections (contract R8).
+const TOLERATED_STALL: Duration = Duration::from_secs(10);
 
 pub(super) fn lost_message(
     timeline: &Timeline<'_>,
@@ -186,10 +189,18 @@ pub(super) fn lost_reply(
         !connections().any(|open| open.overlaps(Span::before(time, UPLINK_HOLD - SECOND)))
     });
     // A gateway that was frozen or busy has not read the end of its stream yet.
-    let has_node_restarted = timeline.outages.iter().any(|outage| {
-        (Some(outage.host), outage.fault) == (run.node.map(Host::Node), Fault::Stopped)
-            && run.connected < outage.span.0
-            && outage.span.1 < span.0
+    let has_node_closed = timeline.outages.iter().any(|outage| {
+        let has_closed = match outage.fault {
+            Fault::Stopped => outage.span.1 < span.0,
+            Fault::StalledDisk => {
+                outage.span.length() >= TOLERATED_STALL
+                    && outage.span.0 + TOLERATED_STALL + PING_TIMEOUT < span.0
+                    && run.exit.is_some()
+                    && timeline.end_of_backlog(span.0) + TRANSIT >= run.span.1
+            }
+            _ => false,
+        };
+        Some(outage.host) == run.node.map(Host::Node) && run.connected < outage.span.0 && has_closed
     });
     vec![
         (
@@ -205,7 +216,7 @@ pub(super) fn lost_reply(
             "D1: the node of a gateway without a connector failed",
         ),
         (
-            run.span.1 <= span.0 + 2 * SECOND || has_node_restarted,
+            run.span.1 <= span.0 + 2 * SECOND || has_node_closed,
             "C7, D1: the gateway wrote it as its stream ended",
         ),
         (

@@ -203,3 +203,31 @@ fn a_thawed_node_excuses_a_second_outcome_only_if_no_quorum_could_replace_it() {
     assert_finds(&with(39, 48), "arrived and bounced");
     assert_finds(&with(44, 45), "arrived and bounced");
 }
+
+#[test]
+fn a_long_disk_stall_excuses_only_the_replies_of_a_gateway_that_had_not_read_the_close() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with = |(stalls, heals), busy: u32| {
+        let added = [
+            (
+                4,
+                Event::Connected {
+                    run: RUN,
+                    node: Some(1),
+                },
+            ),
+            (stalls, Event::Fault(Host::Node(1), Fault::StalledDisk)),
+            (heals, Event::Healed(Host::Node(1), Fault::StalledDisk)),
+            (50, Event::Busy(RUN, busy * SECOND)),
+            (70, Event::Ended(RUN, Exit::Disconnected(String::new()))),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with((25, 40), 20).contains("as its stream ended"));
+    for (stall, busy) in [((25, 30), 20), ((35, 48), 20), ((25, 40), 5)] {
+        assert_finds(&with(stall, busy), "lost");
+    }
+}
