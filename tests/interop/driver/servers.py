@@ -17,7 +17,7 @@ run_as_root = true
 certificates = "{dir}"
 data_path = "{dir}/data"
 log = {{ info = "{dir}/prosody.log" }}
-plugin_paths = {{}}
+plugin_paths = {{ "{dir}" }}
 modules_enabled = {{ "roster", "saslauth", "tls", "dialback", "disco", "ping", "smacks" }}
 authentication = "internal_hashed"
 interfaces = {{ "{address}" }}

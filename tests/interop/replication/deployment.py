@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import time
@@ -41,6 +42,17 @@ outgoing.tls = {{mode = "starttls_required", verify_mode = "peer", cacertfile = 
 [[listen.s2s]]
 port = 5269
 tls = {{mode = "starttls_required", verify_mode = "peer", cacertfile = "ca.pem", dialback = true}}
+"""
+
+# Prosody 0.12 sends its queue for a new s2s stream only after the features that follow SASL. A stanza that it routes
+# between <success/> and those features goes first, to any server. This module logs such stanzas, and changes nothing.
+OVERTAKING = """
+module:hook("route/remote", function (event)
+    local session = prosody.hosts[event.from_host].s2sout[event.to_host]
+    if session and session.type == "s2sout" and session.sendq then
+        module:log("warn", "Sent ahead of the queue: %s", event.stanza.attr.id)
+    end
+end)
 """
 
 
@@ -133,12 +145,17 @@ class LoopbackDeployment(Launcher):
 
     def start_prosody(self):
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'
-        components = "".join(map(prosody_component, UPLINKED))
-        self.programs.append(servers.prosody(self.directory, HOST, PROSODY, False, options, components))
+        self.write("mod_overtaking.lua", OVERTAKING)
+        after = 'modules_enabled = { "overtaking" }\n' + "".join(map(prosody_component, UPLINKED))
+        self.programs.append(servers.prosody(self.directory, HOST, PROSODY, False, options, after))
         # Copying an account is much faster than running prosodyctl for each user.
         [account] = self.directory.glob("data/*/accounts/romeo.dat")
         for user in USERS:
             shutil.copy(account, account.with_stem(user))
+
+    def sent_early_by_prosody(self):
+        """The ids of the stanzas with which Prosody has overtaken its own queue."""
+        return set(re.findall(r"Sent ahead of the queue: (\S+)", (self.directory / "prosody.log").read_text()))
 
     async def start_nodes(self):
         """Starts the nodes that are not running, and waits until the cluster is healthy."""

@@ -10,9 +10,6 @@ from driver.report import PATIENCE, expect
 from .conversation import LOSSY
 from .deployment import NODES
 
-# Prosody bounces what it wrote to an s2s stream after a stopping node's last acknowledgement.
-LOSSLESS = {"uplink": STRICT, "s2s": Exemptions(bounce=lambda message: message.bounce == "recipient-unavailable")}
-
 
 class Outages:
     def __init__(self, deployment, gateways, report):
@@ -40,7 +37,7 @@ class Outages:
             await event()
 
         async def verify(gateway):
-            exemptions = LOSSLESS[gateway.route] if lossless else LOSSY
+            exemptions = self.lossless(gateway.route) if lossless else LOSSY
             for tally in await asyncio.gather(*(each.finish(exemptions) for each in conversations[gateway])):
                 print(f"   {gateway.domain}: {tally}", flush=True)
             roles = [role for role, _ in before[gateway]]
@@ -53,6 +50,15 @@ class Outages:
             self.report.check(gateway.domain, f"{outcome}, and the instances stay", verify(gateway), 4 * PATIENCE)
             for gateway in self.gateways))
         await self.report.check("cluster", "no program has exited by itself", self.none_exited())
+
+    def lossless(self, route):
+        """Excuses only what Prosody itself does when it replaces an s2s stream."""
+        if route == "uplink":
+            return STRICT
+        return Exemptions(
+            # It bounces what it wrote after a stopping node's last acknowledgement.
+            bounce=lambda message: message.bounce == "recipient-unavailable",
+            reordering=lambda message: set(message.overtaken.values()) <= self.deployment.sent_early_by_prosody())
 
     async def none_exited(self):
         expect([program.name for program in self.deployment.exited()], [])
