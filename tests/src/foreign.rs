@@ -223,6 +223,15 @@ impl RemoteStream {
         self.reader.element(TIMEOUT)?.context("nothing in time")
     }
 
+    /// The next element, if it arrives within `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// When the stream has ended.
+    pub fn receive_within(&mut self, timeout: Duration) -> Result<Option<Element>> {
+        self.reader.element(timeout)
+    }
+
     /// Waits for a stream error of that condition, and the end.
     ///
     /// # Errors

@@ -79,6 +79,8 @@ pub const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// come only after both of its timeouts.
 pub const LAST_RESPONSE_TIMEOUT: Duration =
     sum(&[FLUSH_TIMEOUT, FINAL_ACK_TIMEOUT, Duration::from_secs(2)]);
+/// How long a stopping node keeps an inbound s2s stream whose stanzas wait for their receiver.
+pub const S2S_HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
 
 const _: () = {
     // A client has time to respond to a move.

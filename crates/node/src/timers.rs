@@ -293,6 +293,12 @@ const _: () = {
         ],
         COMPONENT_DRAIN
     ));
+    // F3: a server's stream outlasts a component that reconnects within the default hold.
+    assert!(fits(&[WAITING_DRAIN], listener::S2S_HANDOVER_TIMEOUT));
+    assert!(fits(
+        &[UPLINK_HEAD_START, listener::S2S_HANDOVER_TIMEOUT],
+        COMPONENT_DRAIN
+    ));
     // An undrain waits for the drain before it.
     assert!(fits(&[COMPONENT_DRAIN], registry::UNDRAIN_TIMEOUT));
     // J4: the file of joins delays a stop by at most 5 seconds.

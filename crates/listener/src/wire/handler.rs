@@ -128,6 +128,13 @@ pub trait RouteSession: Send + 'static {
         async { Vec::new() }
     }
 
+    /// Whether the sender should not move to another node yet, because its later stanzas could
+    /// overtake some that this node still has. Call [`Self::flush`] first.
+    #[doc(hidden)]
+    fn may_be_overtaken(&self) -> bool {
+        false
+    }
+
     /// Returns a future that completes when every routed stanza has an outcome. `None` if there is
     /// no need to wait, because the component gets later bounces wherever it reconnects.
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send>;

@@ -1,5 +1,7 @@
 //! Routes an inbound s2s stream, and releases the away domains that it sends from (contract P3).
 
+use std::sync::atomic::Ordering;
+
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{RouteSession, StanzaBatch};
 use switchyard_registry::DomainKey;
@@ -50,6 +52,19 @@ impl RouteSession for InboundRoutes {
 
     async fn wait_for_receiver(&mut self, to: &[u8]) {
         self.session.wait_for_receiver(to).await;
+    }
+
+    /// A node with a fault may never deliver its stanzas, so it lets the server move at once.
+    fn may_be_overtaken(&self) -> bool {
+        let switch = &self.switch;
+        switch
+            .dispatcher
+            .cluster
+            .is_stopping
+            .load(Ordering::Relaxed)
+            && self.session.has_open_stanzas()
+            && !switch.is_last_node()
+            && switch.registry().fitness().fault().is_none()
     }
 
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {

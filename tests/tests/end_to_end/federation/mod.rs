@@ -2,6 +2,7 @@
 
 mod faults;
 mod fixture;
+mod handover;
 mod incoming;
 mod losses;
 mod outgoing;

@@ -18,6 +18,7 @@ use tracing::Instrument;
 use self::handler::{ClaimVerifier, ServerHandler};
 use super::ServerRouter;
 use super::inbound_session::InboundSession;
+use crate::component::RouteSession;
 use crate::guard::{ConnectionPermit, FairShare};
 use crate::outbox::Outbox;
 use crate::port::{
@@ -26,10 +27,11 @@ use crate::port::{
 };
 use crate::settings::ListenerConfig;
 use crate::system::TcpStream;
+use crate::timers::S2S_HANDOVER_TIMEOUT;
 use crate::tls::TlsMode;
 use crate::wire::{
-    AckTracker, ClosePolicy, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer,
-    WriterTask, close_stream, closing,
+    AckTracker, ClosePolicy, Flush, LateInput, ReadEnd, Reader, Shaper, StreamHandler, Transport,
+    Writer, WriterTask, close_stream, closing,
 };
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Domain, StreamCondition, StreamError, XmppStreamId};
@@ -261,8 +263,10 @@ impl<F: ServerRouter> ServerConnection<F> {
             never = self.recheck_domains(&inbound) => match never {},
         };
         drop(reading);
-        if let ReadEnd::Lost(_) = end {
-            writer.abandon();
+        match end {
+            ReadEnd::Lost(_) => writer.abandon(),
+            ReadEnd::Stopped => reader = read_last_input(reader).await,
+            _ => {}
         }
         let mut finished = writer.finish(Flush::All).await?;
         let is_start_tls = matches!(end, ReadEnd::StartTls);
@@ -284,17 +288,12 @@ impl<F: ServerRouter> ServerConnection<F> {
         }
         let error = self.stream_error(end);
         self.note_end(&reader.handler, error.as_ref());
-        let is_counting = reader.handler.is_counting;
-        if is_stopped && is_counting {
-            // The server is responsible for whatever follows the last acknowledgement.
-            reader = reader.run_until_pause(closing::DRAIN_TIMEOUT).await.0;
-        }
         let mut frame = reader.handler.stream.close_frame(error);
         frame.bytes = [reader.handler.acknowledgement(), frame.bytes]
             .concat()
             .into();
         self.port.metrics.count_close(&frame);
-        let late = if is_stopped && !is_counting {
+        let late = if is_stopped && !reader.handler.is_counting {
             LateInput::Route
         } else {
             LateInput::Discard
@@ -393,6 +392,24 @@ impl<F: ServerRouter> ServerConnection<F> {
             reason,
         });
     }
+}
+
+/// Keeps the stream of a stopping listener open while the server's next stream could overtake its
+/// stanzas (contract F3).
+async fn read_last_input<F: ServerRouter>(
+    mut reader: Box<Reader<ServerHandler<F>>>,
+) -> Box<Reader<ServerHandler<F>>> {
+    let deadline = Instant::now() + S2S_HANDOVER_TIMEOUT;
+    // A server that counts stanzas bounces whatever follows the last acknowledgement.
+    let mut must_read = reader.handler.is_counting || reader.handler.session().may_be_overtaken();
+    while must_read {
+        let end;
+        (reader, end) = reader.run_until_pause(closing::DRAIN_TIMEOUT).await;
+        must_read = matches!(end, ReadEnd::Stopped)
+            && reader.handler.session().may_be_overtaken()
+            && Instant::now() < deadline;
+    }
+    reader
 }
 
 /// Decides how long a connection may stay open: briefly until a domain is authenticated, and then

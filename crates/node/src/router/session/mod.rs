@@ -103,6 +103,11 @@ impl RouterSession {
         self.presence.is_replaced = true;
     }
 
+    /// Whether a stanza has no outcome yet. Not for a session that is tracked or has checkpoints.
+    pub(super) fn has_open_stanzas(&self) -> bool {
+        Arc::strong_count(&self.sender) > 1
+    }
+
     pub(super) fn has_outstanding(&self) -> bool {
         self.outstanding
             .as_deref()
