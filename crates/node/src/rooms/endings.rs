@@ -13,6 +13,7 @@ use super::join::{Join, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice};
 use super::state::Rooms;
 use crate::instances::InstanceStreamId;
+use crate::stanzas::stanzas_in;
 
 impl Rooms {
     /// What the user must get at once in place of a `notice` that may not have arrived. `rejoins`
@@ -84,6 +85,17 @@ impl Rooms {
             removals.append(&mut self.output.to_users);
         }
         removals
+    }
+
+    /// Keeps a `removal` that this node could not send before its last stop.
+    pub(super) fn restore_removal(&mut self, removal: Bytes, now: Instant) {
+        let stanzas = stanzas_in(&removal);
+        let notice = stanzas
+            .first()
+            .and_then(|it| RoomNotice::parse(&removal, it));
+        if let Some((occupant, _)) = notice {
+            self.notices.keep(self.own, occupant, removal, 0, now);
+        }
     }
 
     /// Sends the removals that are due, unless their users are back. Returns when the next is.

@@ -167,6 +167,12 @@ impl Notices {
         self.take(id)
     }
 
+    /// The removals that are kept, the next one first.
+    pub(super) fn removals(&self) -> impl Iterator<Item = &Bytes> {
+        let kept = self.due.iter().filter_map(|(_, id)| self.kept.get(id));
+        kept.map(|(_, _, removal)| removal)
+    }
+
     fn take(&mut self, id: JoinId) -> Option<(Arc<Occupant>, Bytes)> {
         self.usage.remove(id);
         let (due, occupant, removal) = self.kept.remove(&id)?;

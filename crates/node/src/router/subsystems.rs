@@ -101,7 +101,12 @@ impl UplinkRouter for Switch {
 
     fn take_bounces(&self, session: &mut RouterSession, domain: &Domain) -> Vec<Delivery> {
         let bounces = session.take_bounces();
-        let earlier = self.dispatcher.pending.recall_replies(domain).into_iter();
+        let is_from_domain = |envelope: &Envelope| envelope.from.as_ref() == Some(domain);
+        let earlier = self
+            .dispatcher
+            .pending
+            .recall_replies(is_from_domain)
+            .into_iter();
         earlier.map(|batch| batch.delivery).chain(bounces).collect()
     }
 

@@ -26,6 +26,7 @@ use crate::peer::{LinkEvents, Peers};
 use crate::telemetry::meters::Meters;
 use crate::timers::LINK_DRAIN;
 use crate::topology::{LiveTopology, Topology};
+use crate::undeliverable::Undeliverable;
 use crate::uplink::UplinkContext;
 
 /// A handle on the node's router.
@@ -213,6 +214,14 @@ impl Switch {
                 (least, since) = (left, Instant::now());
             }
             sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Gives up the replies that still wait, because the node is about to exit. The rooms keep the
+    /// removals among them.
+    pub(crate) fn abandon_replies(&self) {
+        for batch in self.dispatcher.pending.recall_replies(|_| true) {
+            self.dispatcher.bounce(&batch.delivery, Undeliverable::Away);
         }
     }
 

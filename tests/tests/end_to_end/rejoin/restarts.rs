@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Host, Node, TIMEOUT, eventually};
+use switchyard_tests::{Cluster, Host, HostFailure, Node, TIMEOUT, eventually};
 
 use super::{
-    PASSWORD, ROOMS, connect, expect_replay, is_removal, join, presence, resumable_room, start,
-    start_nodes, wait_for_record,
+    PASSWORD, ROOMS, absent, connect, expect_replay, is_removal, join, presence, resumable_room,
+    start, start_nodes, wait_for_record,
 };
 
 const UNUSED: &str = "Ignoring the saved room joins";
@@ -136,6 +136,32 @@ fn contract_j3_j4_users_are_told_if_no_instance_returns_after_a_restart() -> Res
         ensure!(is_removal(&told, "amy"), "{told:?}");
         Ok(())
     })
+}
+
+#[test]
+fn contract_j3_a_removal_that_waits_for_the_server_survives_restarts() -> Result<()> {
+    simulate!();
+    for restarts in [1, 2] {
+        let host = Host::start("")?;
+        start_nodes(1, &host, "standby", 2000)?.run(|cluster| {
+            let mut service = connect(cluster, 0)?;
+            let request = join(&host, &mut service, "amy", "room/amy")?;
+            host.fail(HostFailure::Down);
+            host.hang_up()?;
+            service.send(&absent(&request, 307))?;
+            wait_for_record(cluster, 0)?;
+            drop(service);
+            for _ in 0..restarts {
+                ensure!(cluster[0].terminate()?.success());
+                cluster.start_all()?;
+            }
+            host.fail(HostFailure::None);
+            let told = host.receive()?;
+            ensure!(is_removal(&told, "amy"), "{told:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

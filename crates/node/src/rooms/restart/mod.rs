@@ -38,6 +38,8 @@ const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBER_WAIT: Duration = Duration::from_secs(3);
 /// The same while a record is expected. A node that gives up outdates all files.
 const RECORD_WAIT: Duration = Duration::from_secs(30);
+/// After a longer stop, a node does not send the removals that it has saved (contract J3).
+const MAX_REMOVAL_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Fills this node's record when it starts, and saves it from then on.
 #[derive(Clone)]
@@ -243,7 +245,7 @@ impl RecordKeeper {
     fn finish(&self, origin: Origin) {
         // Other nodes must not copy the record before it is complete.
         let mut phase = self.phase.lock();
-        let own = match std::mem::replace(&mut *phase, RecordPhase::Current) {
+        let mut own = match std::mem::replace(&mut *phase, RecordPhase::Current) {
             RecordPhase::Starting(Some(saved)) => saved,
             _ => SavedRecord::default(),
         };
@@ -264,6 +266,10 @@ impl RecordKeeper {
         };
         let revision = revision.unwrap_or(u64::MAX);
         let is_outdated = own.revision < revision;
+        let mut removals = std::mem::take(&mut own.removals);
+        if Duration::from_micros(wall_clock().saturating_sub(own.time)) > MAX_REMOVAL_AGE {
+            removals.clear();
+        }
         files.push(own);
         let changes = combine(files, revision);
         let Replication { rejoin, router, .. } = &self.replication;
@@ -280,6 +286,9 @@ impl RecordKeeper {
                     }
                     _ => rooms.merge(change, now),
                 }
+            }
+            for removal in removals {
+                rooms.restore_removal(removal, now);
             }
             rooms.apply_early_leaves(now);
             rooms.note_start(is_full_restart);

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
+use bytes::Bytes;
 use prost::Message;
 use switchyard_listener::internal::system;
 use switchyard_registry::Registry;
@@ -133,6 +134,8 @@ impl RecordSaver {
 
     /// Writes the file of a stopped node: the record, or the `unused` file that it started with.
     pub(super) async fn close(&self, unused: Option<SavedRecord>) {
+        // A removal that falls due later is in a queue, where it would be missed.
+        let removals = self.removals();
         let closed = async {
             if self.registry.was_removed() {
                 return self
@@ -146,6 +149,7 @@ impl RecordSaver {
             let (header, source) = (
                 SavedRecord {
                     boot,
+                    removals,
                     ..self.header(false)
                 },
                 self.replication.clone(),
@@ -155,6 +159,7 @@ impl RecordSaver {
                     &SavedRecord {
                         boot,
                         changes: Vec::new(),
+                        removals: file.removals.clone(),
                         ..file
                     },
                     &file,
@@ -169,6 +174,11 @@ impl RecordSaver {
         };
         let closed = timeout(SAVE_TIMEOUT, closed).await;
         self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
+    }
+
+    fn removals(&self) -> Vec<Bytes> {
+        let rooms = &self.replication.rejoin.state.lock().rooms;
+        rooms.notices.removals().cloned().collect()
     }
 
     async fn write<T: Send + 'static>(

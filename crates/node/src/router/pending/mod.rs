@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::queue::{Queue, SenderKey, SenderLane, key_of, sender_of};
-use super::batch::RouteBatch;
+use super::batch::{Envelope, RouteBatch};
 use super::route::RouteSink;
 use crate::config::WaitingLimits;
 use crate::peer::{ConnectionRef, InstanceSetHash};
@@ -302,12 +302,12 @@ impl PendingQueues {
         batches
     }
 
-    /// Takes the router's own replies from `source` to remote domains out of all queues.
-    pub(crate) fn recall_replies(&self, source: &Domain) -> Vec<RouteBatch> {
+    /// Takes the router's own replies out of all queues, if `select` accepts their envelope.
+    pub(crate) fn recall_replies(&self, select: impl Fn(&Envelope) -> bool) -> Vec<RouteBatch> {
         let (mut inner, mut recalled) = (self.inner.lock(), Vec::new());
         for queue in inner.queues.values_mut() {
             for batch in queue.take_lane(None) {
-                match batch.envelope.from.as_ref() == Some(source) {
+                match select(&batch.envelope) {
                     true => recalled.push(batch),
                     false => queue.add(batch, SenderLane::push),
                 }
