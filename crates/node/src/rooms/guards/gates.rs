@@ -120,8 +120,8 @@ impl Gates {
         self.rejected.extend(stanzas);
     }
 
-    /// Marks the stanzas that are on their way from an earlier gate of a join that fails. No gate
-    /// would restore their order.
+    /// Marks the stanzas that are on their way from an earlier gate of a join that has ended. They
+    /// can arrive at any node, and no gate would restore their order.
     pub(crate) fn reject_rerouted(&mut self, id: JoinId, now: Instant) {
         if let Some(order) = self.orders.remove(&id) {
             self.forget_stranded(now);

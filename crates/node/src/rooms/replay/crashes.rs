@@ -89,7 +89,6 @@ impl Rooms {
     }
 
     pub(super) fn end_for_crashes(&mut self, join: &Join, count: u8, now: Instant) {
-        self.gates.reject_rerouted(join.id, now);
         self.end_with_reason(join, CRASHED, now);
         self.output
             .crashing
