@@ -19,6 +19,8 @@ const ACKNOWLEDGEMENT: Duration = Duration::from_millis(600);
 const NEXT_PING: Duration = Duration::from_secs(4);
 /// A node that stops waits at least so long for the reply.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// And at most so long.
+const LAST_REPLY: Duration = Duration::from_secs(12);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let conversations = Conversations::new(timeline.entries);
@@ -156,8 +158,11 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
     });
     let bounced = journey.bounces[0];
     let unconfirmed = Span(journey.sent.at, bounced.min(handled));
-    let has_waited =
-        |node| !timeline.is_healthy(Host::Node(node), bounced.saturating_sub(PING_TIMEOUT));
+    let has_waited = |node| {
+        [PING_TIMEOUT, LAST_REPLY]
+            .iter()
+            .any(|wait| !timeline.is_healthy(Host::Node(node), bounced.saturating_sub(*wait)))
+    };
     carriers.were_silent(&[copy], unconfirmed)
         || bounced <= handled + TRANSIT
             && carriers

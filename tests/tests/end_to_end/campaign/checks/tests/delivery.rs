@@ -231,3 +231,19 @@ fn a_long_disk_stall_excuses_only_the_replies_of_a_gateway_that_had_not_read_the
         assert_finds(&with(stall, busy), "lost");
     }
 }
+
+#[test]
+fn a_withdrawal_may_bounce_a_batch_only_after_its_wait_for_a_ping() {
+    let with = |heals| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (38, Event::Fault(Host::Node(1), Fault::StalledDisk)),
+            (heals, Event::Healed(Host::Node(1), Fault::StalledDisk)),
+            (50, Event::Busy(RUN, 15 * SECOND)),
+            (62, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(51).contains("by B3, B6"));
+    assert_finds(&with(49), "arrived and bounced");
+}
