@@ -64,9 +64,10 @@ pub(super) fn lost_message(
     };
     // Only its node had the copies of what a frozen gateway had acknowledged.
     let was_unconfirmed = timeline.outages.iter().any(|outage| {
+        let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.contains(outage.span.0);
         outage.fault == Fault::Frozen
             && copies.contains(&outage.host)
-            && outage.span.contains(span.0)
+            && (outage.span.contains(span.0) || timeline.busy.iter().any(is_in_batch))
             && lost_node_of(outage.host, Span(span.0, outage.span.1.min(span.1)))
     });
     let was_gated = timeline.runs.iter().any(|(id, run)| {

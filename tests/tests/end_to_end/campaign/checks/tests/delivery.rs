@@ -247,3 +247,21 @@ fn a_withdrawal_may_bounce_a_batch_only_after_its_wait_for_a_ping() {
     assert!(with(51).contains("by B3, B6"));
     assert_finds(&with(49), "arrived and bounced");
 }
+
+#[test]
+fn a_gateway_that_freezes_has_not_confirmed_what_came_during_its_batch() {
+    let with = |batch: u32| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (49, Event::Busy(RUN, batch * SECOND)),
+            (53, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (55, Event::Fault(Host::Node(1), Fault::Frozen)),
+        ];
+        let is_missing = |second, event: &Event| {
+            *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(10).contains("then its node was lost"));
+    assert_finds(&with(2), "lost");
+}
