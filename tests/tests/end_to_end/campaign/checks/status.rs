@@ -90,6 +90,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         has_server_returned(timeline, *at),
                         "A9: the server has only just returned",
                     ),
+                    (
+                        has_outage_changed_cause(timeline, *at),
+                        "A9: the gateway is back, and its uplink has only just fallen silent",
+                    ),
                 ],
             ),
             "down" | "" if works => report.judge(
@@ -130,6 +134,19 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
     let is_reached = |time| timeline.quorum_reaches(&[Host::Server], time);
     let steps = Span::before(at, DETECTION).steps().chain([at]);
     steps.skip_while(|time| is_reached(*time)).any(is_reached)
+}
+
+/// Whether a gateway has just connected, while the uplink has a partition that is too new to show.
+fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
+    let recent = Span::before(at, DETECTION);
+    let is_newly_cut = timeline.uplinks.iter().any(|(uplink, open)| {
+        open.contains(at)
+            && timeline.outages.iter().any(|outage| {
+                recent.contains(outage.span.0)
+                    && outage.separates(Host::Node(uplink.node), Host::Server)
+            })
+    });
+    is_newly_cut && (timeline.runs.values()).any(|run| recent.contains(run.connected))
 }
 
 /// When each message was sent, and when its reply arrived.

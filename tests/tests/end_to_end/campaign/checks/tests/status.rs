@@ -66,3 +66,31 @@ fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
         assert_finds(&report, "status is down");
     }
 }
+
+#[test]
+fn a_new_partition_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too() {
+    let with = |connects, cut| {
+        let added = [
+            (
+                connects,
+                Event::Connected {
+                    run: RUN,
+                    node: None,
+                },
+            ),
+            (
+                cut,
+                Event::Fault(Host::Node(UPLINK.node), Fault::CutFrom(Host::Server)),
+            ),
+        ];
+        let is_missing = |second, event: &Event| match event {
+            Event::Arrived(..) => (40..70).contains(&second),
+            Event::Status { .. } => second != 64,
+            _ => false,
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(62, 60).contains("only just fallen silent"));
+    assert_finds(&with(50, 60), "status is ok");
+    assert_finds(&with(62, 50), "status is ok");
+}
