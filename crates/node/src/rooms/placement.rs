@@ -345,8 +345,10 @@ impl Rooms {
             },
             ..join.clone()
         };
+        let key = (member.stream, Arc::clone(&join.occupant));
+        let has_had_it = !is_new_stream || self.injected_leaves.contains_key(&key);
         self.edit(moved.clone(), now);
-        self.update_progress(join.id, |it| it.may_follow_leave = !is_new_stream);
+        self.update_progress(join.id, |it| it.may_follow_leave = has_had_it);
         self.gates.close(join.id);
         let protection = self.record.protection(&join.occupant.room);
         self.replays.start((join, &moved), member, protection, now);

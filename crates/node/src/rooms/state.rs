@@ -119,7 +119,7 @@ pub(super) struct JoinProgress {
     pub(super) deferred_since: Option<Instant>,
     /// The cluster had no quorum or no uplink at `lost_at`, or its node ended the stream.
     pub(super) is_lost_in_outage: bool,
-    /// This node has replayed it to a resumed stream, which may have got the user's leave before.
+    /// This node has replayed it to a stream that had it before, and may have got the user's leave.
     pub(super) may_follow_leave: bool,
     /// When to ask its room for its features.
     pub(super) query_at: Option<Instant>,
