@@ -72,9 +72,9 @@ fn was_working(timeline: &Timeline<'_>, run: &Run) -> bool {
 }
 
 fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
-    // A busy gateway sees the end of its stream late.
+    // A busy gateway sees the end of its stream late. A batch of up to a second is not recorded.
     let end = timeline.busy.iter().rev().fold(run.span.1, |end, busy| {
-        if busy.overlaps(Span::before(end, STEP)) {
+        if busy.overlaps(Span::before(end, SECOND)) {
             busy.0
         } else {
             end

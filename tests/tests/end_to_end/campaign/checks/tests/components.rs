@@ -73,3 +73,25 @@ fn a_frozen_server_hides_only_the_close_by_a_holder_that_stopped_a_hold_ago() {
     assert_finds(&with_restart(UPLINK.node, 45), "a working gateway");
     assert_finds(&with_restart(1, 40), "a working gateway");
 }
+
+#[test]
+fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
+    let ending_at = |second| {
+        let added = [
+            (
+                4,
+                Event::Connected {
+                    run: RUN,
+                    node: Some(1),
+                },
+            ),
+            (40, Event::Busy(RUN, 20 * SECOND)),
+            (41, Event::Fault(Host::Node(1), Fault::Killed)),
+            (42, Event::Healed(Host::Node(1), Fault::Killed)),
+            (second, Event::Ended(RUN, Exit::Disconnected(String::new()))),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(ending_at(61).contains("a connection ends with its node"));
+    assert_finds(&ending_at(62), "a working gateway");
+}
