@@ -294,7 +294,7 @@ impl UplinkMachine {
             server,
             epoch: self.new_epoch(),
             inherits: false,
-            restores: false,
+            has_overlapped: false,
         });
     }
 
@@ -316,6 +316,7 @@ impl UplinkMachine {
         let Some(dialled) = &mut self.dialled else {
             return self.dial(Acquiring::DiallingLate(predecessor), view);
         };
+        dialled.has_overlapped = true;
         if let Some(epoch) = continued {
             (dialled.epoch, dialled.inherits) = (epoch, true);
         }
@@ -356,7 +357,7 @@ impl UplinkMachine {
             is_privileged: false,
             is_lossy: false,
             closes_first: false,
-            regrants_until: dialled.restores.then(|| now + REGRANT_WINDOW),
+            regrants_until: dialled.has_overlapped.then(|| now + REGRANT_WINDOW),
             needs_queries: false,
             silent: None,
             listing: Listing::Open,

@@ -234,7 +234,7 @@ impl UplinkMachine {
                 self.accept(server);
                 if let Some(dialled) = &mut self.dialled {
                     dialled.inherits = true;
-                    dialled.restores = overlaps && reason == ReplaceReason::RestoreGrants;
+                    dialled.has_overlapped = overlaps;
                     // A reconnect for the queries keeps the epoch despite a gap: a reset could
                     // cause the next one.
                     if overlaps || reason == ReplaceReason::RepeatQueries {

@@ -157,8 +157,8 @@ struct DialledConnection {
     server: ServerType,
     epoch: Epoch,
     inherits: bool,
-    /// It overlapped a connection that it replaces to restore the grants.
-    restores: bool,
+    /// It was open when its predecessor closed, which revokes any privileges.
+    has_overlapped: bool,
 }
 
 #[derive(Debug)]

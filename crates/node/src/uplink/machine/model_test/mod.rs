@@ -686,6 +686,24 @@ fn contract_b4_a_handover_has_a_gap_only_if_the_server_needs_one() {
 }
 
 #[test]
+fn contract_u5_privileges_that_an_overlap_revokes_before_they_are_known_are_restored() {
+    let [plain, privileged] =
+        [false, true].map(|grants_privileges| Server::Share { grants_privileges });
+    for seed in 0..40 {
+        let mut world = World::new(seed, plain);
+        world.run(SECOND);
+        world.server = privileged;
+        let holder = world.holder().unwrap();
+        match seed % 2 {
+            0 => world.send(holder, UplinkEvent::QueriesExpired),
+            _ => world.stop(holder),
+        }
+        world.run(4 * SECOND);
+        world.assert_settled();
+    }
+}
+
+#[test]
 fn contract_u1_the_uplink_is_back_within_two_seconds_of_its_server() {
     for_seeds(20, |world| {
         let down_for = world.random.u64(..20 * SECOND);
