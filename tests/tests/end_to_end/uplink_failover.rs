@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::{
-    Cluster, Component, Host, HostFailure, SHORT_LEASE, SecondConnection, TIMEOUT, eventually, http,
+    Cluster, Component, Host, HostFailure, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT,
+    eventually, http,
 };
 
 use crate::uplinks::holder;
@@ -267,6 +268,7 @@ fn contract_u5_a_query_on_another_domains_connection_is_repeated_by_the_domains_
 
             let mut gateway = cluster[1].connect(GATEWAY)?;
             expect_id(&mut gateway, "grant")?;
+            expect_id(&mut gateway, "query")?;
             host.wait_for(GATEWAY, 3)?;
             host.send(SIBLING, QUERY)?;
             respond(&mut gateway, "new")?;
@@ -285,6 +287,28 @@ fn contract_u5_a_query_on_another_domains_connection_is_repeated_by_the_domains_
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn contract_u5_a_query_outlives_an_instance_while_its_own_uplink_is_not_listed() -> Result<()> {
+    simulate!();
+    const SIBLING: &str = "sibling.host.test";
+    let host = Host::start_with("", SecondConnection::Share)?;
+    let mut cluster = Cluster::prepare(1)?;
+    // A refused uplink stays unlisted for as long as the test needs.
+    let unlisted = host.uplink(GATEWAY).replace(SECRET, "wrong");
+    cluster[0].configure(|config| config.more = unlisted + &host.uplink(SIBLING))?;
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        host.wait_for(SIBLING, 1)?;
+        host.send(SIBLING, QUERY)?;
+        for _ in 0..2 {
+            let mut gateway = cluster[0].connect(GATEWAY)?;
+            expect_id(&mut gateway, "query")?;
+            gateway.close()?;
+        }
+        Ok(())
+    })
 }
 
 #[test]

@@ -50,8 +50,8 @@ pub(crate) enum Repetition {
     Never,
     /// The token is cancelled to replace this connection.
     Reconnect(CancellationToken),
-    /// This connection belongs to another domain, so the responses do not pass through it. A query
-    /// serves one instance, and the next one needs [`Announcements::take_request`].
+    /// This connection belongs to another domain, so the responses do not pass through it. A second
+    /// instance therefore needs [`Announcements::take_request`].
     Request,
 }
 
@@ -232,6 +232,13 @@ impl Announcements {
         stanzas.shrink_to_fit();
         let is_outdated = |it: &Entry| it.awaits_instance() && (it.was_sent || it.has_expired());
         if matches!(self.repetition, Repetition::Request) && entries.iter().any(is_outdated) {
+            // The server may still wait for a response. If it has asked for a connection that is not
+            // listed yet, there is none to replace, and it will not ask again.
+            for query in entries.iter().filter(|it| it.awaits_instance()) {
+                if !query.has_expired() {
+                    send(query.stanza.clone())?;
+                }
+            }
             entries.retain(|it| !it.is_query());
             *needs_queries = true;
             self.changed.notify_one();
