@@ -136,17 +136,18 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
     steps.skip_while(|time| is_reached(*time)).any(is_reached)
 }
 
-/// Whether a gateway has just connected, while the uplink has a partition that is too new to show.
+/// Whether a gateway has just connected, while the uplink has a fault that is too new to show.
 fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
     let recent = Span::before(at, DETECTION);
-    let is_newly_cut = timeline.uplinks.iter().any(|(uplink, open)| {
+    let is_newly_silent = timeline.uplinks.iter().any(|(uplink, open)| {
         open.contains(at)
             && timeline.outages.iter().any(|outage| {
                 recent.contains(outage.span.0)
-                    && outage.separates(Host::Node(uplink.node), Host::Server)
+                    && (outage.host == Host::Server
+                        || outage.separates(Host::Node(uplink.node), Host::Server))
             })
     });
-    is_newly_cut && (timeline.runs.values()).any(|run| recent.contains(run.connected))
+    is_newly_silent && (timeline.runs.values()).any(|run| recent.contains(run.connected))
 }
 
 /// When each message was sent, and when its reply arrived.

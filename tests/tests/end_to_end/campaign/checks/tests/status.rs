@@ -68,8 +68,8 @@ fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
 }
 
 #[test]
-fn a_new_partition_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too() {
-    let with = |connects, cut| {
+fn a_new_fault_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too() {
+    let with = |connects, fault| {
         let added = [
             (
                 connects,
@@ -78,10 +78,7 @@ fn a_new_partition_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too()
                     node: None,
                 },
             ),
-            (
-                cut,
-                Event::Fault(Host::Node(UPLINK.node), Fault::CutFrom(Host::Server)),
-            ),
+            fault,
         ];
         let is_missing = |second, event: &Event| match event {
             Event::Arrived(..) => (40..70).contains(&second),
@@ -90,7 +87,13 @@ fn a_new_partition_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too()
         };
         report(is_missing, &added)
     };
-    assert!(with(62, 60).contains("only just fallen silent"));
-    assert_finds(&with(50, 60), "status is ok");
-    assert_finds(&with(62, 50), "status is ok");
+    for (host, fault) in [
+        (Host::Node(UPLINK.node), Fault::CutFrom(Host::Server)),
+        (Host::Server, Fault::Frozen),
+    ] {
+        let at = |second| (second, Event::Fault(host, fault));
+        assert!(with(62, at(60)).contains("only just fallen silent"));
+        assert_finds(&with(50, at(60)), "status is ok");
+        assert_finds(&with(62, at(50)), "status is ok");
+    }
 }
