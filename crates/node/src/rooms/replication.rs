@@ -264,6 +264,7 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         same_delays: it.location.crashes.same_delays.into(),
         failures: it.location.crashes.failures.into(),
         has_failed: it.location.crashes.has_failed,
+        has_ended_at_once: it.location.crashes.has_ended_at_once,
         survivors: it.location.crashes.survivors.into(),
         trial: i32::from(match it.location.crashes.trial {
             Trial::None => join::Trial::None,
@@ -385,6 +386,7 @@ fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChan
                 same_delays: it.same_delays.try_into().unwrap_or(u8::MAX),
                 failures: it.failures.try_into().unwrap_or(u8::MAX),
                 has_failed: it.has_failed,
+                has_ended_at_once: it.has_ended_at_once,
                 survivors: it.survivors.try_into().unwrap_or(u8::MAX),
                 trial,
             },

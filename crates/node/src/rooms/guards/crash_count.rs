@@ -225,6 +225,7 @@ impl CrashCount {
         Self {
             trial,
             has_failed: false,
+            has_ended_at_once: false,
             ..self
         }
     }

@@ -1,5 +1,5 @@
-//! Counts what only an instance's own node knows about its end: whether it has failed, and which
-//! joins it had before they left with their share (contract J7).
+//! Counts what only an instance's own node knows about its end: that the node was not the cause,
+//! whether it has failed, and which joins it had before they left with their share (contract J7).
 
 use switchyard_listener::Domain;
 use tokio::time::Instant;
@@ -92,10 +92,13 @@ impl Rooms {
                 }
                 None => false,
             };
+            // The first end needs no mark, because nothing excuses it.
+            let is_marked = !it.has_left && !it.is_first && it.run.is_immediate();
+            count.has_ended_at_once |= is_marked;
             if is_evidence && it.run.is_short() && !is_explained && !count.has_failed {
                 count.failures = count.failures.saturating_add(1);
                 count.has_failed = !it.has_left;
-            } else if !it.has_left {
+            } else if !it.has_left && !is_marked {
                 continue;
             }
             match self.standing_count(&it.join, now).fatal() {

@@ -94,6 +94,19 @@ fn contract_j7_the_third_crash_ends_a_join_before_any_instance_returns() {
 }
 
 #[test]
+fn contract_j7_a_crash_counts_if_its_node_is_lost_before_the_next_replay() {
+    let mut takeover = Takeover::of(&["amy"], "").started();
+    takeover.room_sends(&present("amy", ""));
+    takeover.inbox.clear();
+    takeover.wait(3);
+    takeover.user_sends(&join("bad", ""));
+    takeover.loses_nodes = true;
+    assert_eq!(run(&mut takeover, Crash::AtOnce, true), 3);
+    assert_eq!(takeover.presence("bad"), ["removed"]);
+    assert!(!takeover.presence("amy").contains(&"removed"));
+}
+
+#[test]
 fn contract_j7_a_join_ends_after_three_crashes_and_the_others_stay() {
     for seed in 0..200 {
         let mut random = Rng::with_seed(seed);
