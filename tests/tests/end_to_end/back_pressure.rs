@@ -16,6 +16,7 @@ const MESSAGES: usize = 20_000;
 const BODY: usize = 4_000;
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()> {
     simulate!();
     start_without_write_timeout(2)?.run(|cluster| {
@@ -131,6 +132,7 @@ fn contract_d4_r2_one_hung_instance_blocks_no_conversation_of_another() -> Resul
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_unwritten_stanzas_of_a_vanished_receiver_bounce_across_nodes() -> Result<()> {
     simulate!();
     Cluster::start(2)?.run(|cluster| {

@@ -306,6 +306,7 @@ fn contract_a4_health_works_with_and_without_http_and_reports_a_full_disk() -> R
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn the_demonstration_delivers_every_message_and_ends_by_itself() -> Result<()> {
     let output = cli::run(["demo", "--seconds", "3"])?;
     ensure!(output.code == 0, "{output:?}");

@@ -143,6 +143,7 @@ fn learners_vote_by_themselves_while_voters_are_fewer_than_wanted() -> Result<()
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Result<()> {
     simulate!();
     Cluster::start(3)?.run(|cluster| {

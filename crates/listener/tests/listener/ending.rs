@@ -177,6 +177,7 @@ async fn contract_d1_late_input_of_a_replaced_component_is_routed() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow-tests"]
 async fn contract_s12_a_stalled_component_cannot_block_the_shutdown() {
     let quick = |config: &mut ListenerConfig| config.flush_timeout = Duration::from_millis(100);
     let fixture = Fixture::configured(quick).await;

@@ -103,6 +103,7 @@ impl Python {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_g2_all_of_unicode_is_read_alike_or_refused() {
     // Balances the two threads: most assigned characters have low code points.
     const MIDDLE: char = '\u{8000}';

@@ -28,6 +28,7 @@ fn document(names: &[String]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_x4_fifth_edition_names_are_distinguished_from_invalid_names() {
     // rxml follows the fifth edition, but lacks one of its ranges.
     let is_lacking =
@@ -51,6 +52,7 @@ fn contract_x4_fifth_edition_names_are_distinguished_from_invalid_names() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_x4_names_are_those_of_expat() {
     // expat follows the editions before the fifth.
     let mut expat = ParserProcess::expat();

@@ -125,9 +125,9 @@ fn replay() {
     assert!(outcome.fingerprint.0 > 0, "the run recorded nothing");
 }
 
-/// Without `tokio_unstable`, tokio orders ready tasks by a random source of its own.
+/// This needs `tokio_unstable`. Without it, tokio orders ready tasks by a random source of its own.
 #[test]
-#[cfg_attr(not(tokio_unstable), ignore = "needs tokio_unstable: cargo simulate")]
+#[ignore = "slow: .ci/slow-tests"]
 fn a_seed_fixes_its_run() {
     let seed = setting("SEED").unwrap_or(1);
     assert_eq!(

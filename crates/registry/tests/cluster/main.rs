@@ -112,6 +112,7 @@ async fn contract_r5_a_restarted_leader_is_a_new_incarnation_without_registratio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn contract_r5_a_dead_node_loses_its_registrations_after_its_lease() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
@@ -134,6 +135,7 @@ async fn contract_r5_a_dead_node_loses_its_registrations_after_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn contract_r6_without_quorum_registrations_are_refused_and_local_routes_stay() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
@@ -264,6 +266,7 @@ async fn a_cluster_killed_as_a_whole_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn an_initial_member_that_lost_its_data_rejoins_with_a_new_id() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
@@ -357,6 +360,7 @@ async fn a_node_that_moved_makes_its_new_address_known() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn a_node_that_advertises_another_nodes_address_is_refused() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;

@@ -50,6 +50,7 @@ async fn until_voters(node: &Node, expected: &[&str]) {
 
 /// This includes a leader that was just elected, as in a rolling restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn a_leaving_leader_transfers_leadership_at_once() {
     for size in [3, 5] {
         let plan = Plan::new(size).await;
@@ -161,6 +162,7 @@ async fn nodes_with_seeds_join_and_vote_while_voters_are_few() {
 
 /// A learner never stands for election, so it keeps trusting the last leader that it heard from.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn a_learner_is_told_that_it_was_removed_though_its_leader_is_gone() {
     let plan = Plan::new(4).await;
     let mut nodes = join_all((0..4).map(|index| start_one(&plan, 3, index))).await;
@@ -341,6 +343,7 @@ async fn clusters_pointed_at_each_other_keep_apart() {
 
 /// Node names are unique.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn a_node_name_in_use_is_refused_with_a_reason() {
     let plan = Plan::new(2).await;
     let first = start_one(&plan, 1, 0).await;
@@ -354,6 +357,7 @@ async fn a_node_name_in_use_is_refused_with_a_reason() {
 
 /// Thirty nodes, three of them voters, in one process: they form up, agree, and notice a death.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn thirty_nodes_hold_the_table() {
     const NODES: usize = 30;
     let mut plan = Plan::new(NODES).await;
@@ -402,6 +406,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/slow-tests"]
 async fn a_node_that_lost_acknowledged_entries_fails_and_the_others_continue() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;

@@ -45,6 +45,7 @@ impl Dialer for SlowTowards {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow-tests"]
 async fn contract_r8_a_node_catches_up_over_a_slow_link() {
     let plan = Plan::new(3).await;
     let dialer = Arc::new(SlowTowards(plan.initial_members[2].address.clone()));

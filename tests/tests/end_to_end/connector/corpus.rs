@@ -80,6 +80,7 @@ fn outcomes(address: SocketAddr, cases: &[(PathBuf, String)]) -> Result<Vec<[Str
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_x_every_element_has_the_same_outcome() -> Result<()> {
     simulate!();
     let cases = cases("elements")?;

@@ -215,6 +215,7 @@ fn contract_b6_replies_that_wait_behind_the_shaper_are_not_missing() -> Result<(
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_b6_c4_pings_follow_an_instance_to_its_next_node() -> Result<()> {
     simulate!();
     // Longer than a stopping node waits for a reply.

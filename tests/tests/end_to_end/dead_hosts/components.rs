@@ -91,6 +91,7 @@ fn contract_d1_a_stopping_node_bounces_before_it_exits() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_s11_traffic_leaves_a_silent_instance() -> Result<()> {
     start(2, NO_TIMEOUT)?.run(|cluster| {
         let mut other = cluster[1].connect(RECEIVER)?;
@@ -176,6 +177,7 @@ fn check_split(node: &Node, mut receiver: impl Read) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_each_stanza_for_a_full_socket_arrives_or_bounces() -> Result<()> {
     start(1, NO_TIMEOUT)?
         .run(|cluster| check_split(&cluster[0], cluster[0].connect(RECEIVER)?.into_socket()))

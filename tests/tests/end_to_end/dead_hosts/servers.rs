@@ -83,6 +83,7 @@ fn contract_d1_a_dead_uplink_server_causes_bounces() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_d1_users_behind_an_uplink_and_s2s_get_the_bounce() -> Result<()> {
     const FEDERATED: &str = "federated.example";
     let (host, far) = (

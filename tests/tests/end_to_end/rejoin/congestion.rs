@@ -9,6 +9,7 @@ use super::{MUC, ROOMS, connect, notice, start_nodes, wait_for_record};
 const JOINS: usize = 1600;
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_j2_d2_another_nodes_messages_keep_their_place_while_a_replay_congests() -> Result<()> {
     simulate!();
     let host = Host::start("")?;

@@ -107,6 +107,7 @@ fn contract_j4_j7_the_only_node_crashes_repeatedly_and_chat_writes_nothing() -> 
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_j4_a_write_that_never_returns_blocks_neither_joins_nor_the_stop() -> Result<()> {
     let host = Host::start("")?;
     start_nodes(1, &host, "local", 600_000)?.run(|cluster| {

@@ -161,6 +161,7 @@ fn millis(random: &mut Rng, choices: &[u64]) -> Duration {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_j7_a_late_crash_ends_its_join_after_three_under_every_policy() -> Result<()> {
     simulated_seeds(12, || {
         let mut random = Rng::with_seed(simulation::seed());
@@ -212,6 +213,7 @@ fn contract_j7_a_late_crash_ends_its_join_after_three_under_every_policy() -> Re
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_j7_restarts_on_a_timer_end_no_join_under_any_policy() -> Result<()> {
     simulated_seeds(6, || {
         let mut random = Rng::with_seed(simulation::seed());

@@ -48,6 +48,7 @@ fn machine(path: &Path, cluster: u64) -> Result<StateMachine, SnapshotError> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn openraft_accepts_the_stores() {
     Suite::test_all(Builder).unwrap();
 }

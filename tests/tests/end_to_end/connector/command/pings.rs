@@ -84,6 +84,7 @@ fn run_brittle(
 }
 
 #[test]
+#[ignore = "slow: .ci/slow-tests"]
 fn contract_b6_a_command_that_exits_on_a_ping_costs_no_message() -> Result<()> {
     simulate!();
     let setups: [&[usize]; 3] = [&[0], &[0, 0], &[0, 1]];
