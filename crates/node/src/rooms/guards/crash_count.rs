@@ -50,6 +50,10 @@ impl Run {
     pub(crate) fn of(join: &Join, age: Duration) -> Self {
         let count = join.location.crashes;
         match (join.phase, join.exposure) {
+            // A node that was cut off sees the end late.
+            (JoinPhase::Joined, _) if count.has_ended_at_once && age >= PROBATION + JITTER => {
+                Self::Accepted(Duration::ZERO)
+            }
             (JoinPhase::Joined, Exposure::Sent) => Self::Accepted(count.probation() + age),
             (JoinPhase::Joined, _) => Self::Stopping(count.probation() + age),
             (_, Exposure::Unsent) => Self::Unsent,
