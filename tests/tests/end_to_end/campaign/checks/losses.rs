@@ -6,7 +6,7 @@ use super::carriers::Carriers;
 use super::components::PROBATION;
 use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
-use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
+use super::timeline::{FAILOVER, NEVER, Outage, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
 use crate::campaign::record::{Event, Fault, Host, Message, RunId, Session, Uplink};
 
@@ -203,6 +203,19 @@ pub(super) fn lost_reply(
         };
         Some(outage.host) == run.node.map(Host::Node) && run.connected < outage.span.0 && has_closed
     });
+    // One that was ended as hung first handles what it had received before.
+    let was_ended_as_hung = timeline.outages.iter().any(
+        |Outage {
+             host,
+             fault,
+             span: freeze,
+         }| {
+            (*host, *fault) == (run.host, Fault::Frozen)
+                && freeze.length() >= PING_TIMEOUT
+                && Span(run.connected, span.0).contains(freeze.0)
+                && timeline.end_of_backlog(freeze.1) + TRANSIT >= run.span.1
+        },
+    );
     vec![
         (
             reply.is_in_room && carriers.failed(&[run.host, Host::Server], under_way),
@@ -217,7 +230,7 @@ pub(super) fn lost_reply(
             "D1: the node of a gateway without a connector failed",
         ),
         (
-            run.span.1 <= span.0 + 2 * SECOND || has_node_closed,
+            run.span.1 <= span.0 + 2 * SECOND || has_node_closed || was_ended_as_hung,
             "C7, D1: the gateway wrote it as its stream ended",
         ),
         (

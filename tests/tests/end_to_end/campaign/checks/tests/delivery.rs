@@ -233,6 +233,27 @@ fn a_long_disk_stall_excuses_only_the_replies_of_a_gateway_that_had_not_read_the
 }
 
 #[test]
+fn a_long_freeze_excuses_only_the_replies_of_a_gateway_that_ends_with_its_next_batch() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with = |freezes, ends| {
+        let added = [
+            (freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (50, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (50, Event::Busy(RUN, 5 * SECOND)),
+            (ends, Event::Ended(RUN, Exit::Disconnected(String::new()))),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with(35, 55).contains("as its stream ended"));
+    for (freezes, ends) in [(45, 55), (35, 60)] {
+        assert!(!with(freezes, ends).contains("as its stream ended"));
+    }
+}
+
+#[test]
 fn a_withdrawal_may_bounce_a_batch_only_after_its_wait_for_a_ping() {
     let with = |heals| {
         let added = [
