@@ -34,7 +34,7 @@ pub(super) async fn probe(
             timeout(NODE_PROBE_TIMEOUT, is_closing(registry, cluster, row))
         );
         if is_closing == Ok(true) {
-            return NodeHealth::Silent;
+            return NodeHealth::Unavailable;
         } else if responds {
             return NodeHealth::Alive;
         }
@@ -45,7 +45,7 @@ pub(super) async fn probe(
     // If a link that is still connecting opens in time, its node has just joined.
     let topology = &cluster.topology;
     let Some(link) = (topology.link(row)).filter(|it| !it.is_down() && !was_connected) else {
-        return NodeHealth::Silent;
+        return NodeHealth::Unavailable;
     };
     let phases = &topology.link_events().phases;
     let opened = timeout(NODE_PROBE_TIMEOUT, async {
@@ -55,7 +55,7 @@ pub(super) async fn probe(
             phases.changed(seen).await;
         }
     });
-    (opened.await).map_or(NodeHealth::Silent, |()| NodeHealth::Alive)
+    (opened.await).map_or(NodeHealth::Unavailable, |()| NodeHealth::Alive)
 }
 
 /// Whether the node of `row` says that it ends its connections. The table can show that only later.

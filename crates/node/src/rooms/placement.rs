@@ -67,7 +67,7 @@ impl Rooms {
             state.joins.keys().copied().collect()
         };
         while state
-            .moved
+            .moved_joins
             .pop_front_if(|(until, _)| *until <= now)
             .is_some()
         {}

@@ -93,7 +93,7 @@ pub(super) struct DomainState {
     pub(super) verdict: Option<Verdict>,
     /// The joins that have moved away from a resumable stream, as they were there. Each counts until
     /// its time.
-    pub(super) moved: VecDeque<(Instant, Join)>,
+    pub(super) moved_joins: VecDeque<(Instant, Join)>,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -174,7 +174,7 @@ impl Rooms {
         let domains = self.domains.iter();
         domains.map(|(domain, state)| {
             let first = state.due.first().map(|(at, _)| *at);
-            let expiry = state.moved.front().map(|(until, _)| *until);
+            let expiry = state.moved_joins.front().map(|(until, _)| *until);
             let times = [first, state.impaired_until, expiry];
             (domain, times.into_iter().flatten().min())
         })

@@ -115,10 +115,10 @@ impl Rooms {
         };
         let mut join = join.clone();
         join.location.connection = old.map_or(join.location.connection, |it| it.connection);
-        if state.moved.len() >= MAX_MOVED && window == LATE_RESUMPTION_WINDOW {
-            state.moved.pop_front();
+        if state.moved_joins.len() >= MAX_MOVED && window == LATE_RESUMPTION_WINDOW {
+            state.moved_joins.pop_front();
         }
-        state.moved.push_back((now + window, join));
+        state.moved_joins.push_back((now + window, join));
     }
 
     /// Repeats the `unavailable` of those joins for the streams that have since resumed here. Nothing
@@ -133,7 +133,7 @@ impl Rooms {
             })
         };
         let resumed: VecDeque<_>;
-        (resumed, state.moved) = std::mem::take(&mut state.moved)
+        (resumed, state.moved_joins) = std::mem::take(&mut state.moved_joins)
             .into_iter()
             .partition(has_resumed);
         for (_, join) in resumed.into_iter().filter(|(until, _)| now < *until) {

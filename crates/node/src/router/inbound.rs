@@ -62,7 +62,7 @@ impl RouteSession for InboundRoutes {
             .cluster
             .is_stopping
             .load(Ordering::Relaxed)
-            && self.session.has_open_stanzas()
+            && self.session.has_untracked_outstanding()
             && !switch.is_last_node()
             && switch.registry().fitness().fault().is_none()
     }

@@ -68,7 +68,7 @@ pub(crate) enum NodeHealth {
     /// Its peer port refuses connections.
     Dead,
     /// It does not respond, or is ending its connections.
-    Silent,
+    Unavailable,
 }
 
 /// What an entry waits for.

@@ -65,7 +65,7 @@ impl Attempt {
         let found = nodes.iter().find_map(|(key, health)| match health {
             NodeHealth::Alive => None,
             NodeHealth::Dead => Some(Succession::Replaces(*key)),
-            NodeHealth::Silent => Some(Succession::HeirTo(*key)),
+            NodeHealth::Unavailable => Some(Succession::HeirTo(*key)),
         });
         (self.succession, self.is_waiting) = (found.or(Some(Succession::Any)), false);
     }

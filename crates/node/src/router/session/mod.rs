@@ -103,11 +103,12 @@ impl RouterSession {
         self.presence.is_replaced = true;
     }
 
-    /// Whether a stanza has no outcome yet. Not for a session that is tracked or has checkpoints.
-    pub(super) fn has_open_stanzas(&self) -> bool {
+    /// Like [`Self::has_outstanding`], for a session that is not tracked and has no checkpoints.
+    pub(super) fn has_untracked_outstanding(&self) -> bool {
         Arc::strong_count(&self.sender) > 1
     }
 
+    /// Whether a stanza of a tracked session has no outcome yet.
     pub(super) fn has_outstanding(&self) -> bool {
         self.outstanding
             .as_deref()

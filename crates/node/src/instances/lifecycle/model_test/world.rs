@@ -174,13 +174,13 @@ impl World {
                     {
                         NodeHealth::Alive
                     }
-                    _ => NodeHealth::Silent,
+                    _ => NodeHealth::Unavailable,
                 };
                 let found: Vec<_> = rows
                     .iter()
                     .map(|it| ((it.node, it.id), health(it)))
                     .collect();
-                let is_slow = found.iter().any(|it| it.1 == NodeHealth::Silent);
+                let is_slow = found.iter().any(|it| it.1 == NodeHealth::Unavailable);
                 let at = env.arrival() + u64::from(is_slow) * 750 * MS;
                 (self.nodes[node].driver.probes).push((at, connection, found));
                 env.wake(node, at);
