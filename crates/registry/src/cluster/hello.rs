@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 
 use futures::future::BoxFuture;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::core::Core;
 use crate::config::InitialMember;
@@ -115,8 +115,8 @@ async fn call_hello(core: &Core, client: Result<MembershipClient<Channel>, Statu
 
 const PROTOCOL_MISMATCH: &str = "protocol mismatch with the peer: if it speaks TLS, the cluster secret or [cluster.tls] is missing here";
 
-/// Whether a call failed in the transport after connecting, as opposed to a failed connect or an
-/// error status from the peer.
+/// Whether a call failed in the transport after connecting, as opposed to a failed connect, a
+/// keepalive timeout or an error status from the peer.
 fn is_protocol_mismatch(status: &Status) -> bool {
     let mut cause = status.source();
     let mut failed = false;
@@ -131,12 +131,15 @@ fn is_protocol_mismatch(status: &Status) -> bool {
         failed = true;
         cause = error.source();
     }
-    failed
+    failed && status.code() != Code::Unavailable
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio::net::TcpListener;
+    use tonic::transport::Endpoint;
 
     use super::*;
     use crate::Registry;
@@ -162,6 +165,21 @@ mod tests {
         drop(listener);
         let result = send_hello(&registry.core, peer).await.unwrap_err();
         assert!(result.contains("refused"), "{result}");
+        registry.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn a_frozen_peer_suggests_no_tls_mismatch() {
+        let dir = tempfile::tempdir().unwrap();
+        let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let channel = Endpoint::from_shared(format!("http://{}", frozen.local_addr().unwrap()))
+            .unwrap()
+            .http2_keep_alive_interval(Duration::from_millis(50))
+            .keep_alive_timeout(Duration::from_millis(50))
+            .connect_lazy();
+        let result = call_hello(&registry.core, Ok(MembershipClient::new(channel))).await;
+        assert_ne!(result.unwrap_err(), PROTOCOL_MISMATCH);
         registry.shutdown().await;
     }
 }
