@@ -73,8 +73,9 @@ pub(crate) struct CrashCount {
     pub(crate) failures: u8,
     /// The current instance is among them. Only its own node sees that, so it counts before the move.
     pub(crate) has_failed: bool,
-    /// The current instance has ended at once. That counts at the move, even if its node is lost first.
-    pub(crate) has_ended_at_once: bool,
+    /// The milliseconds, at least one, from the acceptance until the current instance ended, as its own
+    /// node saw it. That end counts at the move, even if the node is lost first.
+    pub(crate) ended_after_ms: Option<NonZeroU32>,
     /// The instances that the join has left with its share since that pattern began, and that still run.
     pub(crate) survivors: u8,
     pub(crate) trial: Trial,

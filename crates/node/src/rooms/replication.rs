@@ -264,7 +264,7 @@ pub(super) fn encode(change: JoinChange) -> proto::Change {
         same_delays: it.location.crashes.same_delays.into(),
         failures: it.location.crashes.failures.into(),
         has_failed: it.location.crashes.has_failed,
-        has_ended_at_once: it.location.crashes.has_ended_at_once,
+        ended_after_ms: (it.location.crashes.ended_after_ms).map_or(0, NonZeroU32::get),
         survivors: it.location.crashes.survivors.into(),
         trial: i32::from(match it.location.crashes.trial {
             Trial::None => join::Trial::None,
@@ -386,7 +386,7 @@ fn decode_update(change: proto::Change, known: Option<&Join>) -> Option<JoinChan
                 same_delays: it.same_delays.try_into().unwrap_or(u8::MAX),
                 failures: it.failures.try_into().unwrap_or(u8::MAX),
                 has_failed: it.has_failed,
-                has_ended_at_once: it.has_ended_at_once,
+                ended_after_ms: NonZeroU32::new(it.ended_after_ms),
                 survivors: it.survivors.try_into().unwrap_or(u8::MAX),
                 trial,
             },

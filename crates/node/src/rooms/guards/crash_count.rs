@@ -51,8 +51,8 @@ impl Run {
         let count = join.location.crashes;
         match (join.phase, join.exposure) {
             // A node that was cut off sees the end late.
-            (JoinPhase::Joined, _) if count.has_ended_at_once && age >= PROBATION + JITTER => {
-                Self::Accepted(Duration::ZERO)
+            (JoinPhase::Joined, _) if let Some(ms) = count.ended_after_ms => {
+                Self::Accepted(Duration::from_millis(ms.get().into()))
             }
             (JoinPhase::Joined, Exposure::Sent) => Self::Accepted(count.probation() + age),
             (JoinPhase::Joined, _) => Self::Stopping(count.probation() + age),
@@ -149,6 +149,18 @@ impl CrashCount {
         (wanted.saturating_sub(run.length())).max(self.time_to_wait(run))
     }
 
+    /// Notes that the current instance has ended at `run`. False if such an end is no evidence.
+    pub(crate) fn note_end(&mut self, run: Run) -> bool {
+        let is_evidence =
+            !matches!(run, Run::Unsent | Run::Stopping(_)) && run.length() <= MAX_DELAY;
+        if is_evidence {
+            let ms = NonZeroU32::new(run.length().as_millis() as u32);
+            self.ended_after_ms
+                .get_or_insert_with(|| ms.unwrap_or(NonZeroU32::MIN));
+        }
+        is_evidence
+    }
+
     /// The count for the next instance, if the current one has ended at `run`.
     pub(crate) fn after_loss(self, run: Run) -> Self {
         let mut count = self.after_excused_loss(run).outlived_by(run);
@@ -229,7 +241,7 @@ impl CrashCount {
         Self {
             trial,
             has_failed: false,
-            has_ended_at_once: false,
+            ended_after_ms: None,
             ..self
         }
     }

@@ -33,7 +33,7 @@ impl Rooms {
         }
         // The cluster may have failed the instance. The first end counts anyway, as one does no harm.
         let is_excused = join.location.moves > 0
-            && !before.has_ended_at_once
+            && before.ended_after_ms.is_none()
             && (self.is_lost_in_outage(join) || !(view.has_node_survived)(&join.location));
         if is_excused || run == Run::Unsent {
             return Some(before.after_excused_loss(run));

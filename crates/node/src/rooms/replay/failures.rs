@@ -93,8 +93,7 @@ impl Rooms {
                 None => false,
             };
             // The first end needs no mark, because nothing excuses it.
-            let is_marked = !it.has_left && !it.is_first && it.run.is_immediate();
-            count.has_ended_at_once |= is_marked;
+            let is_marked = !it.has_left && !it.is_first && count.note_end(it.run);
             if is_evidence && it.run.is_short() && !is_explained && !count.has_failed {
                 count.failures = count.failures.saturating_add(1);
                 count.has_failed = !it.has_left;

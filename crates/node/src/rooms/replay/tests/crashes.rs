@@ -107,6 +107,21 @@ fn contract_j7_a_crash_counts_if_its_node_is_lost_before_the_next_replay() {
 }
 
 #[test]
+fn contract_j7_a_late_crash_counts_with_its_delay_if_its_node_is_lost() {
+    for seconds in [3, 30, 100] {
+        let mut takeover = Takeover::of(&["amy", "bad"], "");
+        takeover.stream = Some(1);
+        takeover.wait(700);
+        takeover.replace();
+        takeover.loses_nodes = true;
+        let crashes = run(&mut takeover, Crash::After(4 * seconds), true);
+        assert_eq!(crashes, 3, "{seconds} s");
+        assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
+        assert_eq!(takeover.rooms.len(), 1, "{seconds} s");
+    }
+}
+
+#[test]
 fn contract_j7_a_join_ends_after_three_crashes_and_the_others_stay() {
     for seed in 0..200 {
         let mut random = Rng::with_seed(seed);
