@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::report::{Anomaly, Report};
-use super::timeline::{STEP, Span, Timeline};
+use super::timeline::{NEVER, STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
 use crate::campaign::record::{Event, Host, Message};
 
@@ -59,10 +59,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 .runs
                 .values()
                 .any(|run| Span(run.connected, run.span.1).contains(asked))
-            && !timeline
-                .runs
-                .values()
-                .any(|run| Span(moment.0, *at + DRAIN).contains(run.span.1))
+            && !timeline.runs.values().any(|run| {
+                run.connected < NEVER && Span(moment.0, *at + DRAIN).contains(run.span.1)
+            })
             && !timeline
                 .uplinks
                 .iter()

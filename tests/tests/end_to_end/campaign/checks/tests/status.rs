@@ -54,6 +54,17 @@ fn status_may_be_down_only_just_before_a_command_ends() {
 }
 
 #[test]
+fn a_copy_that_fails_to_log_in_does_not_excuse_status() {
+    let run = RunId(2);
+    let added = [
+        (45, Event::Started { run, copy: 1 }),
+        (50, Event::Ended(run, Exit::Disconnected(String::new()))),
+        (50, status("down")),
+    ];
+    assert_finds(&report(|_, _| false, &added), "status is down");
+}
+
+#[test]
 fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
     let with = |cut_at, peer, moved_at| {
         let cut = Event::Fault(Host::Node(1), Fault::CutFrom(Host::Node(peer)));
