@@ -165,7 +165,7 @@ pub(super) fn lost_reply(
         .take_while(|time| !carriers.is_clear(run.host, *time))
         .last();
     let under_way = Span(span.0, waited.map_or(span.0, |time| time + STEP) + TRANSIT);
-    let bounced = timeline.end_of_backlog(under_way.1.max(span.0 + FAILOVER));
+    let bounced = timeline.next_read(run.host, under_way.1.max(span.0 + FAILOVER));
     let connections = || timeline.uplinks.iter().map(|(_, open)| *open);
     let was_unconfirmed = connections().any(|open| {
         open.1 < NEVER

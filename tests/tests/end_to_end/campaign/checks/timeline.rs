@@ -306,6 +306,14 @@ impl<'a> Timeline<'a> {
             })
     }
 
+    /// The same for the gateway on `copy`, which may also be frozen.
+    pub(super) fn next_read(&self, copy: Host, time: Duration) -> Duration {
+        let time = self.end_of_backlog(time);
+        self.active(time)
+            .find(|outage| (outage.host, outage.fault) == (copy, Fault::Frozen))
+            .map_or(time, |freeze| self.end_of_backlog(freeze.span.1))
+    }
+
     /// Whether the process of `node` is never again part of a quorum after `time`.
     pub(super) fn never_returns(&self, node: usize, time: Duration) -> bool {
         let ends = self.outages.iter().filter(|outage| {

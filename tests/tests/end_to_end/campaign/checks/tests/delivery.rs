@@ -286,3 +286,29 @@ fn a_gateway_that_freezes_has_not_confirmed_what_came_during_its_batch() {
     assert!(with(10).contains("then its node was lost"));
     assert_finds(&with(2), "lost");
 }
+
+#[test]
+fn a_gateway_misses_a_bounce_only_if_it_is_frozen_from_then_until_its_end() {
+    let reply = Message {
+        is_reply: true,
+        is_in_room: false,
+        ..message(50)
+    };
+    let with = |freezes, thaws| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (49, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (50, Event::Sent(reply, GATEWAY)),
+            (58, Event::UplinkClosed(UPLINK)),
+            (58, Event::UplinkOpened(Uplink { node: 2, port: 1 })),
+            (freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (75, Event::Ended(RUN, Exit::Killed)),
+        ];
+        report(|second, _| (51..100).contains(&second), &added)
+    };
+    assert!(!with(56, 80).contains("violation: lost"));
+    for (freezes, thaws) in [(65, 80), (56, 70)] {
+        assert_finds(&with(freezes, thaws), "lost");
+    }
+}
