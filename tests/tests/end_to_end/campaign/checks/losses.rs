@@ -6,9 +6,9 @@ use super::carriers::Carriers;
 use super::components::PROBATION;
 use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
-use super::timeline::{FAILOVER, NEVER, Outage, STEP, Span, TRANSIT, Timeline};
+use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Event, Fault, Host, Message, RunId, Session, Uplink};
+use crate::campaign::record::{Event, Exit, Fault, Host, Message, RunId, Session, Uplink};
 
 /// The default `hold` of an uplink (contract U8).
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
@@ -204,18 +204,15 @@ pub(super) fn lost_reply(
         Some(outage.host) == run.node.map(Host::Node) && run.connected < outage.span.0 && has_closed
     });
     // One that was ended as hung first handles what it had received before.
-    let was_ended_as_hung = timeline.outages.iter().any(
-        |Outage {
-             host,
-             fault,
-             span: freeze,
-         }| {
-            (*host, *fault) == (run.host, Fault::Frozen)
-                && freeze.length() >= PING_TIMEOUT
-                && Span(run.connected, span.0).contains(freeze.0)
-                && timeline.end_of_backlog(freeze.1) + TRANSIT >= run.span.1
-        },
-    );
+    let has_timed_out = matches!(&run.exit, Some(Exit::Disconnected(reason))
+        if reason.starts_with("connection-timeout"));
+    let was_ended_as_hung = has_timed_out
+        && timeline.outages.iter().any(|outage| {
+            (outage.host, outage.fault) == (run.host, Fault::Frozen)
+                && outage.span.length() >= PING_TIMEOUT
+                && Span(run.connected, span.0).contains(outage.span.0)
+                && timeline.end_of_backlog(outage.span.1) + TRANSIT >= run.span.1
+        });
     vec![
         (
             reply.is_in_room && carriers.failed(&[run.host, Host::Server], under_way),

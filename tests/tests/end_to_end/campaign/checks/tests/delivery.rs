@@ -238,18 +238,19 @@ fn a_long_freeze_excuses_only_the_replies_of_a_gateway_that_ends_with_its_next_b
         is_reply: true,
         ..message(50)
     };
-    let with = |freezes, ends| {
+    let with = |freezes, ends, reason: &str| {
         let added = [
             (freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
             (50, Event::Healed(Host::Copy(0), Fault::Frozen)),
             (50, Event::Busy(RUN, 5 * SECOND)),
-            (ends, Event::Ended(RUN, Exit::Disconnected(String::new()))),
+            (ends, Event::Ended(RUN, Exit::Disconnected(reason.into()))),
         ];
         report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
     };
-    assert!(with(35, 55).contains("as its stream ended"));
-    for (freezes, ends) in [(45, 55), (35, 60)] {
-        assert!(!with(freezes, ends).contains("as its stream ended"));
+    let timeout = "connection-timeout";
+    assert!(with(35, 55, timeout).contains("as its stream ended"));
+    for (freezes, ends, reason) in [(45, 55, timeout), (35, 60, timeout), (35, 55, "conflict")] {
+        assert!(!with(freezes, ends, reason).contains("as its stream ended"));
     }
 }
 
