@@ -29,6 +29,7 @@ mod receipt;
 mod turns;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -286,6 +287,12 @@ impl Outbox {
     #[doc(hidden)]
     pub fn fence(&self) {
         self.fence.set();
+    }
+
+    /// Fences only the deliveries with these origin numbers, in ascending order. It works once.
+    #[doc(hidden)]
+    pub fn fence_ranges(&self, ranges: impl Iterator<Item = Range<u64>>) {
+        self.fence.set_ranges(ranges.collect());
     }
 
     /// Must precede the acknowledgement of the connection's deliveries that are numbered below

@@ -128,11 +128,14 @@ impl RouterSession {
             .map(Outstanding::take)
             .unwrap_or_default();
         if !sent.is_empty() {
-            self.sender.outbox.fence();
+            // The others can still bounce, for example if their receiver hangs (contract B6).
+            let numbers = sent.iter().map(|copy| copy.numbers.clone());
+            self.sender.outbox.fence_ranges(numbers);
             self.sender = Sender::server(Arc::clone(&self.sender.meter), false);
         }
-        let sent = sent.into_iter().flat_map(|(bytes, count)| {
-            dispatcher.errors_for(&self.delivery(bytes.into(), count), Undeliverable::PeerGone)
+        let sent = sent.into_iter().flat_map(|copy| {
+            let delivery = self.delivery(copy.bytes.into(), copy.count);
+            dispatcher.errors_for(&delivery, Undeliverable::PeerGone)
         });
         sent.chain(queued).collect()
     }
@@ -191,7 +194,7 @@ impl RouterSession {
             sender: match &mut self.outstanding {
                 Some(outstanding) => {
                     outstanding.observe_queues(self.context.dispatcher.pending.generation());
-                    outstanding.track(&self.sender, &bytes, count)
+                    outstanding.track(&self.sender, self.sent, &bytes, count)
                 }
                 None => Arc::clone(&self.sender),
             },

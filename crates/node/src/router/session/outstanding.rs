@@ -4,9 +4,10 @@
 //! client, the session can bounce its copy and fence the original, wherever that is.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use switchyard_listener::Sender;
+use switchyard_listener::{Origin, Sender};
 
 /// Queued deliveries share a copy up to this size, so that their queue can merge them.
 const MAX_SHARED_BYTES: usize = 16 * 1024;
@@ -26,11 +27,13 @@ pub(super) struct Outstanding {
     generation: u64,
 }
 
-struct StanzaCopy {
+pub(super) struct StanzaCopy {
     /// Only the originals hold this sender, until they have their outcome.
     sender: Weak<Sender>,
-    bytes: Vec<u8>,
-    count: u32,
+    /// Their origin numbers.
+    pub(super) numbers: Range<u64>,
+    pub(super) bytes: Vec<u8>,
+    pub(super) count: u32,
 }
 
 impl StanzaCopy {
@@ -46,8 +49,14 @@ impl Outstanding {
         self.is_queueing &= std::mem::replace(&mut self.generation, generation) == generation;
     }
 
-    /// Copies `count` stanzas of `sender`. Returns the sender that their delivery must hold.
-    pub(super) fn track(&mut self, sender: &Arc<Sender>, bytes: &[u8], count: u32) -> Arc<Sender> {
+    /// Copies the `count` stanzas of `sender`'s delivery `number`. Returns the sender that it must hold.
+    pub(super) fn track(
+        &mut self,
+        sender: &Arc<Sender>,
+        number: u64,
+        bytes: &[u8],
+        count: u32,
+    ) -> Arc<Sender> {
         self.forget_settled();
         if self.bytes > MAX_BYTES {
             return Arc::clone(sender);
@@ -55,11 +64,13 @@ impl Outstanding {
         self.bytes += bytes.len();
         if std::mem::take(&mut self.is_queueing)
             && let Some(last) = self.copies.back_mut()
+            && last.numbers.end == number
             && last.bytes.len() + bytes.len() <= MAX_SHARED_BYTES
             && let Some(shared) = last.sender.upgrade()
         {
             last.bytes.extend_from_slice(bytes);
             last.count += count;
+            last.numbers.end = number + Origin::STEP;
             return shared;
         }
         let own = Arc::new(Sender {
@@ -69,6 +80,7 @@ impl Outstanding {
         });
         self.copies.push_back(StanzaCopy {
             sender: Arc::downgrade(&own),
+            numbers: number..number + Origin::STEP,
             bytes: bytes.to_vec(),
             count,
         });
@@ -92,13 +104,10 @@ impl Outstanding {
         self.copies.iter().any(StanzaCopy::is_open)
     }
 
-    /// The stanzas without an outcome, in order, as runs with their counts.
-    pub(super) fn take(&mut self) -> Vec<(Vec<u8>, u32)> {
-        let open = std::mem::take(self)
-            .copies
-            .into_iter()
-            .filter(StanzaCopy::is_open);
-        open.map(|copy| (copy.bytes, copy.count)).collect()
+    /// The stanzas without an outcome, in order.
+    pub(super) fn take(&mut self) -> Vec<StanzaCopy> {
+        let copies = std::mem::take(self).copies;
+        copies.into_iter().filter(StanzaCopy::is_open).collect()
     }
 }
 
@@ -113,7 +122,7 @@ mod tests {
             Outstanding::default(),
         );
         let stanza = vec![0; MAX_BYTES / 4];
-        let _open = [(); 20].map(|()| outstanding.track(&sender, &stanza, 1));
+        let _open = [(); 20].map(|()| outstanding.track(&sender, 0, &stanza, 1));
         assert_eq!(outstanding.take().len(), 5);
     }
 
@@ -122,11 +131,13 @@ mod tests {
         let sender = Sender::server(Arc::default(), false);
         for (generation, bounced) in [(0, 2), (1, 1)] {
             let mut outstanding = Outstanding::default();
-            let _stuck = outstanding.track(&sender, b"a", 1);
+            let _stuck = outstanding.track(&sender, 0, b"a", 1);
             outstanding.is_queueing = true;
             outstanding.observe_queues(generation);
-            drop(outstanding.track(&sender, b"b", 1));
-            assert_eq!(outstanding.take()[0].1, bounced);
+            drop(outstanding.track(&sender, Origin::STEP, b"b", 1));
+            let copy = &outstanding.take()[0];
+            assert_eq!(copy.count, bounced);
+            assert_eq!(copy.numbers, 0..Origin::STEP * u64::from(bounced));
         }
     }
 
@@ -136,9 +147,12 @@ mod tests {
         for seed in 0..50 {
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut outstanding, mut open) = (Outstanding::default(), Vec::new());
-            let _stuck = outstanding.track(&sender, &[0], 1);
+            let _stuck = outstanding.track(&sender, 0, &[0], 1);
             for number in 1..=u8::MAX {
-                open.push((number, outstanding.track(&sender, &[number], 1)));
+                open.push((
+                    number,
+                    outstanding.track(&sender, number.into(), &[number], 1),
+                ));
                 while open.len() > random.usize(..8) {
                     open.remove(random.usize(..open.len()));
                 }
@@ -148,7 +162,9 @@ mod tests {
                 .into_iter()
                 .chain(open.iter().map(|(number, _)| *number));
             let expected = Vec::from_iter(numbers.map(|number| (vec![number], 1)));
-            assert_eq!(outstanding.take(), expected, "seed {seed}");
+            let kept = outstanding.take().into_iter();
+            let kept = Vec::from_iter(kept.map(|copy| (copy.bytes, copy.count)));
+            assert_eq!(kept, expected, "seed {seed}");
         }
     }
 }
