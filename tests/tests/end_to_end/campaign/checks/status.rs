@@ -105,6 +105,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: the node has no quorum",
                     ),
                     (
+                        is_served_in_isolation(timeline, *node, *at),
+                        "A9, R6: only a node that is cut off from this one serves the users",
+                    ),
+                    (
                         has_missed_move(timeline, *node, &moves, *at),
                         "A9, C3: a node without a leader awaits an instance that has just moved",
                     ),
@@ -114,6 +118,15 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether the uplink's holder has no quorum and cannot talk to `node`, which must take it for dead.
+fn is_served_in_isolation(timeline: &Timeline<'_>, node: usize, at: Duration) -> bool {
+    timeline.uplinks.iter().any(|(uplink, open)| {
+        open.contains(at)
+            && timeline.is_isolated(uplink.node, at)
+            && timeline.are_separated(Host::Node(uplink.node), Host::Node(node), at)
+    })
 }
 
 /// Whether a copy has just moved while a new partition can have cut `node` off from the leader. The

@@ -221,7 +221,7 @@ impl<'a> Timeline<'a> {
             && !self.are_separated(one, other, time)
     }
 
-    fn are_separated(&self, one: Host, other: Host, time: Duration) -> bool {
+    pub(super) fn are_separated(&self, one: Host, other: Host, time: Duration) -> bool {
         self.active(time).any(|outage| outage.separates(one, other))
     }
 

@@ -65,6 +65,23 @@ fn a_copy_that_fails_to_log_in_does_not_excuse_status() {
 }
 
 #[test]
+fn status_may_be_down_while_only_an_isolated_holder_serves_the_users() {
+    let with = |peers: &[usize]| {
+        let cut = |peer| Event::Fault(Host::Node(peer), Fault::CutFrom(Host::Node(UPLINK.node)));
+        let mut added = Vec::from_iter(peers.iter().map(|peer| (42, cut(*peer))));
+        let down = Event::Status {
+            node: 1,
+            state: "down".to_owned(),
+            problem: String::new(),
+        };
+        added.push((50, down));
+        report(|_, _| false, &added)
+    };
+    assert!(with(&[1, 2]).contains("only a node that is cut off"));
+    assert_finds(&with(&[1]), "status is down");
+}
+
+#[test]
 fn a_move_excuses_status_only_briefly_and_on_a_node_in_a_new_partition() {
     let with = |cut_at, peer, moved_at| {
         let cut = Event::Fault(Host::Node(1), Fault::CutFrom(Host::Node(peer)));
