@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::os::Instant;
+use switchyard_tests::os::{Instant, TcpListener};
 use switchyard_tests::{
     Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SecondConnection, TIMEOUT, cli,
     eventually, http,
@@ -270,8 +270,8 @@ fn contract_a7_bidirectional_controls_in_a_servers_error_are_escaped() -> Result
     })
 }
 
-/// Takes the peers of a gateway's node away. Returns how long the gateway then stays connected.
-fn time_until_reset(remove: impl Fn(&mut Node) -> Result<()>) -> Result<Duration> {
+/// Takes the peers of a gateway's node away, the uplink's holder last. Returns how long the gateway then stays connected.
+fn time_until_reset(mut remove: impl FnMut(&mut Node) -> Result<()>) -> Result<Duration> {
     let host = Host::start("")?;
     let mut cluster = start(3, &(host.uplink(GATEWAY) + "required = true\n"))?;
     let alone = (holder(&cluster)? + 1) % 3;
@@ -293,6 +293,27 @@ fn contract_u8_a_node_that_may_be_cut_off_sends_its_components_to_the_others() -
     simulated(|| {
         let time = time_until_reset(|peer| peer.pause())?;
         ensure!((15..22).contains(&time.as_secs()), "{time:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u8_a_node_that_has_left_may_be_back_unless_it_refuses_connections() -> Result<()> {
+    simulated(|| {
+        for refuses in [false, true] {
+            let (mut has_left, mut silent_ports) = (false, Vec::new());
+            let time = time_until_reset(|peer| {
+                if std::mem::replace(&mut has_left, true) {
+                    return peer.pause();
+                }
+                peer.terminate()?;
+                if !refuses {
+                    silent_ports.push(TcpListener::bind(peer.config().peers)?);
+                }
+                Ok(())
+            })?;
+            ensure!((time.as_secs() >= 30) == refuses, "{refuses}: {time:?}");
+        }
         Ok(())
     })
 }

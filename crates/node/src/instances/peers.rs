@@ -73,10 +73,10 @@ pub(crate) async fn refuses_connections(
     node: NodeId,
     limit: Duration,
 ) -> bool {
-    let Some(node) = registry.routes().node(node) else {
+    let Some(address) = registry.member_address(node) else {
         return false;
     };
-    let outcome = timeout(limit, TcpStream::connect(&*node.address)).await;
+    let outcome = timeout(limit, TcpStream::connect(&*address)).await;
     matches!(outcome, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
@@ -87,10 +87,9 @@ pub(crate) async fn may_be_cut_off(registry: &Registry) -> bool {
     }
     let mut voters = registry.members();
     voters.retain(|member| member.is_voter);
+    // One that has left can have started again without this node's knowledge.
     let may_run = async |id| {
-        id != registry.node_id()
-            && registry.routes().node(id).is_some()
-            && !refuses_connections(registry, id, NODE_PROBE_TIMEOUT / 2).await
+        id != registry.node_id() && !refuses_connections(registry, id, NODE_PROBE_TIMEOUT / 2).await
     };
     let probes = join_all(voters.iter().map(|voter| may_run(voter.id))).await;
     probes.into_iter().filter(|may_run| *may_run).count() > voters.len() / 2

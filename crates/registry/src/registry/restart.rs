@@ -42,6 +42,15 @@ impl Registry {
         members.collect()
     }
 
+    /// The address of the peer port of the member `id`, also while it has left.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn member_address(&self, id: NodeId) -> Option<String> {
+        let stored = self.core.replica.read(|state| state.membership.clone());
+        let member = stored.membership().get_node(&id.0);
+        Some(self.core.address(id.0, member)?.to_string())
+    }
+
     /// Whether a majority of the voters has joined and not left, as far as this node knows.
     #[doc(hidden)]
     #[must_use]
