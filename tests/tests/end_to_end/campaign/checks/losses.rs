@@ -175,13 +175,13 @@ pub(super) fn lost_reply(
                 outage.host == Host::Server && open.contains(outage.span.0) && is_unnoticed
             })
     });
-    // A partition also hides that the server has lost its power.
+    // A partition also hides that the server has crashed.
     let is_end_hidden = timeline
         .uplinks
         .iter()
         .rfind(|(_, open)| open.0 <= span.0)
         .is_some_and(|(uplink, open)| {
-            timeline.has(Host::Server, Fault::PoweredOff, open.1)
+            timeline.crashed(Span::before(open.1, TRANSIT), |host| host == Host::Server)
                 && timeline.any(under_way, |outage| {
                     outage.separates(Host::Node(uplink.node), Host::Server)
                 })

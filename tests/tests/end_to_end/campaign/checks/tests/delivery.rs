@@ -313,3 +313,28 @@ fn a_gateway_misses_a_bounce_only_if_it_is_frozen_from_then_until_its_end() {
         assert_finds(&with(freezes, thaws), "lost");
     }
 }
+
+#[test]
+fn a_rooms_reply_after_the_servers_crash_is_excused_only_if_a_partition_hides_that() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with = |crash, cut_off_node| {
+        let cut = Event::Fault(Host::Node(cut_off_node), Fault::CutFrom(Host::Server));
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (45, cut),
+            (47, Event::Fault(Host::Server, crash)),
+            (47, Event::UplinkClosed(UPLINK)),
+            (50, Event::Sent(reply, GATEWAY)),
+            (52, Event::Healed(Host::Server, crash)),
+            (57, Event::UplinkOpened(Uplink { node: 1, port: 1 })),
+        ];
+        report(|second, _| (45..100).contains(&second), &added)
+    };
+    for crash in [Fault::Killed, Fault::PoweredOff] {
+        assert!(!with(crash, UPLINK.node).contains("violation: lost"));
+    }
+    assert_finds(&with(Fault::Killed, 2), "lost");
+}
