@@ -338,3 +338,20 @@ fn a_rooms_reply_after_the_servers_crash_is_excused_only_if_a_partition_hides_th
     }
     assert_finds(&with(Fault::Killed, 2), "lost");
 }
+
+#[test]
+fn a_ping_that_comes_during_a_freeze_waits_for_the_batch_that_follows_it() {
+    let with = |batch: u32| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (51, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Busy(RUN, batch * SECOND)),
+            (70, Event::Fault(Host::Node(1), Fault::FullDisk)),
+            (72, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(20).contains("by B3, B6"));
+    assert_finds(&with(5), "arrived and bounced");
+}
