@@ -14,6 +14,8 @@ use crate::campaign::record::{Event, Exit, Fault, Host, Message, RunId, Session,
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
 /// A node whose disk stalls for longer ends its connections (contract R8).
 const TOLERATED_STALL: Duration = Duration::from_secs(10);
+/// The time until the next ping, and until that makes an instance count as behind (contract B6).
+const UNTIL_BEHIND: Duration = Duration::from_secs(2);
 
 pub(super) fn lost_message(
     timeline: &Timeline<'_>,
@@ -62,13 +64,18 @@ pub(super) fn lost_message(
                 || carriers.were_silent(&[copy], during) && timeline.never_returns(node, during.1)
         })
     };
+    let left_node_unsuspected = |copy: Host| {
+        let early = Span(span.0, span.0 + UNTIL_BEHIND);
+        carriers.were_silent(&[copy], early) && carriers.nodes(copy, early).len() > 1
+    };
     // Only its node had the copies of what a frozen gateway had acknowledged.
     let was_unconfirmed = timeline.outages.iter().any(|outage| {
         let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.contains(outage.span.0);
         outage.fault == Fault::Frozen
             && copies.contains(&outage.host)
             && (outage.span.contains(span.0) || timeline.busy.iter().any(is_in_batch))
-            && lost_node_of(outage.host, Span(span.0, outage.span.1.min(span.1)))
+            && (lost_node_of(outage.host, Span(span.0, outage.span.1.min(span.1)))
+                || left_node_unsuspected(outage.host))
     });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);

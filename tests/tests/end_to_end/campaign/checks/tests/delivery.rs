@@ -355,3 +355,24 @@ fn a_ping_that_comes_during_a_freeze_waits_for_the_batch_that_follows_it() {
     assert!(with(20).contains("by B3, B6"));
     assert_finds(&with(5), "arrived and bounced");
 }
+
+#[test]
+fn a_move_from_an_isolated_node_excuses_a_loss_only_before_the_hang_can_show() {
+    let with = |moves, is_isolated: bool| {
+        let mut added = vec![
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (49, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (moves, Event::Attached { copy: 0, node: 2 }),
+        ];
+        for peer in [0, 2].into_iter().filter(|_| is_isolated) {
+            let cut = Fault::CutFrom(Host::Node(1));
+            added.push((48, Event::Fault(Host::Node(peer), cut)));
+            added.push((70, Event::Healed(Host::Node(peer), cut)));
+        }
+        let is_missing = |_, event: &Event| *event == Event::Arrived(message(50), GATEWAY);
+        report(is_missing, &added)
+    };
+    assert!(with(51, true).contains("then its node was lost"));
+    assert_finds(&with(53, true), "lost");
+    assert_finds(&with(51, false), "lost");
+}
