@@ -49,7 +49,7 @@ impl Rooms {
             return;
         };
         let uplinks = (!view.is_impaired).then_some(&*view.uplinks);
-        if state.sessions.observe(self.own, uplinks) {
+        if state.sessions.observe(self.own, uplinks, now) {
             state.sessions.request(state.joins.keys().copied(), now);
         }
         state.has_shares = view.policy != Policy::Standby;

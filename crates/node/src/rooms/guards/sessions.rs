@@ -20,6 +20,8 @@ const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// A flapping uplink causes one pass in this time, after a burst of so many more.
 const PASS_INTERVAL: Duration = Duration::from_secs(30);
 const EXTRA_PASSES: u32 = 3;
+/// A holder that hands over this soon after checks were due may have had a fault, and sent none.
+const HANDOVER_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct SessionChecks {
@@ -38,6 +40,8 @@ pub(crate) struct SessionChecks {
     is_new_pass: bool,
     /// Each pass moves this on by [`PASS_INTERVAL`].
     busy_until: Option<Instant>,
+    /// The sender of the last check, and when that was due.
+    last_check: Option<(CheckSender, Instant)>,
 }
 
 #[derive(Clone, Copy)]
@@ -64,8 +68,13 @@ impl SessionChecks {
         self.after_start = Some(is_full_restart);
     }
 
-    /// True if a gap has just ended. `uplinks` is `None` while the table may be out of date.
-    pub(crate) fn observe(&mut self, own: NodeId, uplinks: Option<&[Option<OpenUplink>]>) -> bool {
+    /// True if all joins need a check. `uplinks` is `None` while the table may be out of date.
+    pub(crate) fn observe(
+        &mut self,
+        own: NodeId,
+        uplinks: Option<&[Option<OpenUplink>]>,
+        now: Instant,
+    ) -> bool {
         let Some(uplinks) = uplinks else {
             self.sender = CheckSender::Nobody;
             return false;
@@ -90,7 +99,13 @@ impl SessionChecks {
             }
             *seen = uplink.map_or(*seen, Seen::Open);
         }
+        let has_successor = matches!(self.sender, CheckSender::Holder(_));
+        let former =
+            (self.last_check).take_if(|(sender, _)| has_successor && *sender != self.sender);
         is_gap
+            || former.is_some_and(|(sender, due)| {
+                sender != CheckSender::Holder(own) && now < due + HANDOVER_TIME
+            })
     }
 
     /// Schedules a check of `joins`.
@@ -134,7 +149,10 @@ impl SessionChecks {
         }
         for _ in 0..self.waiting.len().min(STEP_SIZE) {
             match self.waiting.pop_front() {
-                Some(id) if check(id, self.sender) => drop(self.listed.remove(&id)),
+                Some(id) if check(id, self.sender) => {
+                    self.listed.remove(&id);
+                    self.last_check = Some((self.sender, now));
+                }
                 postponed => self.waiting.extend(postponed),
             }
         }

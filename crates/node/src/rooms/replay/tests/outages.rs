@@ -58,6 +58,21 @@ fn contract_j3_the_holder_checks_sessions_after_each_gap_and_only_then() {
 }
 
 #[test]
+fn contract_j3_a_successor_repeats_the_checks_that_were_due_just_before_the_handover() {
+    for (seconds, checks) in [(0, 1), (2, 1), (9, 1), (15, 0)] {
+        let mut room = room_of(1);
+        room.uplink = Some(uplink(1, 2, 2));
+        room.step();
+        room.wait(seconds);
+        room.uplink = None;
+        room.step();
+        room.uplink = Some(uplink(0, 3, 2));
+        room.wait(60);
+        assert_eq!(take_checks(&mut room), checks, "after {seconds} s");
+    }
+}
+
+#[test]
 fn contract_j3_session_checks_are_paced_and_bounded_while_the_uplink_flaps() {
     let mut room = room_of(500);
     let mut total = 0;
