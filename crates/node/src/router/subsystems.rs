@@ -173,6 +173,10 @@ impl UplinkRouter for Switch {
         self.domains().is_in_flight(&names)
     }
 
+    fn recall_unsent(&self, domain: &Domain) {
+        self.dispatcher.resolver.recall_unsent(domain);
+    }
+
     fn count_refused(&self, bounced: Option<Undeliverable>) {
         match bounced {
             Some(why) => self.metrics().bounced(why, 1),

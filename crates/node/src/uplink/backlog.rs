@@ -6,18 +6,31 @@ use std::time::Duration;
 
 use switchyard_registry::Claim;
 use switchyard_registry::internal::UplinkRecord;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::context::UplinkRouter;
 use super::rows::{OwnedRow, UplinkRows};
-use crate::timers::BACKLOG_HEAD_START;
+use crate::timers::{BACKLOG_HEAD_START, LINK_GRACE};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits the time for which a full instance delays the stanzas for its siblings.
 const MAX_RENEWALS: u32 = 13;
 
-/// Starts at a handover, and returns when this node has no stanzas for the uplink's domain.
-pub(super) async fn publish(UplinkRows { cx, uplink }: UplinkRows, router: Arc<impl UplinkRouter>) {
+/// Starts when this node gives the uplink up, in a handover or at the end of its lease.
+pub(super) async fn flush(rows: UplinkRows, router: Arc<impl UplinkRouter>) {
+    let domain = rows.uplink.domain.clone();
+    // No newer stanza will come here and take the older ones back from a broken link.
+    let recall = timeout(LINK_GRACE, async {
+        loop {
+            router.recall_unsent(&domain);
+            sleep(POLL_INTERVAL).await;
+        }
+    });
+    let _ = tokio::join!(recall, publish(rows, &*router));
+}
+
+/// Returns when this node has no stanzas for the uplink's domain.
+async fn publish(UplinkRows { cx, uplink }: UplinkRows, router: &impl UplinkRouter) {
     let domain = &uplink.domain;
     while !router.has_any_queue(domain) {
         if !router.is_on_a_link(domain) {

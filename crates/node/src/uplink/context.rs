@@ -78,6 +78,9 @@ pub(crate) trait UplinkRouter: Router {
     /// Whether another node can still return stanzas for `domain`.
     fn is_on_a_link(&self, domain: &Domain) -> bool;
 
+    /// Reroutes the stanzas for `domain` that wait on a broken link to an instance that has moved.
+    fn recall_unsent(&self, domain: &Domain);
+
     /// Counts a stanza that a connection has bounced itself, or with `None` has dropped.
     fn count_refused(&self, bounced: Option<Undeliverable>);
 }

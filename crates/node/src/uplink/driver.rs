@@ -29,7 +29,8 @@ use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::GapRecorder;
 use super::loop_check;
 use super::machine::{
-    StatusChange, UplinkCommand, UplinkEvent, UplinkMachine, UplinkRecord, UplinkView,
+    StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord,
+    UplinkView,
 };
 use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};
@@ -296,11 +297,7 @@ impl UplinkDriver {
                         report.into(),
                     );
                 }
-                let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
-                spawn(backlog::publish(
-                    UplinkRows { cx, uplink },
-                    Arc::clone(router),
-                ));
+                self.flush_backlog(router);
             }
             UplinkCommand::Notify(StatusChange::Opened) => {
                 if let Some(task) = &resources.task {
@@ -328,9 +325,25 @@ impl UplinkDriver {
                 if let (StatusChange::Silent, Some(task)) = (&change, &resources.task) {
                     task.overlap.is_suspended.send_replace(true);
                 }
+                // A node whose lease returns during the close has not bounced its stanzas.
+                if let StatusChange::Failed {
+                    failure: UplinkFailure::Expired,
+                    ..
+                } = change
+                {
+                    self.flush_backlog(router);
+                }
                 self.tracker.apply(uplink, change);
             }
         }
+    }
+
+    fn flush_backlog(&self, router: &Arc<impl UplinkRouter>) {
+        let (cx, uplink) = (self.rows.cx.clone(), Arc::clone(&self.rows.uplink));
+        spawn(backlog::flush(
+            UplinkRows { cx, uplink },
+            Arc::clone(router),
+        ));
     }
 
     /// `outbox` receives the stanzas for the new row.

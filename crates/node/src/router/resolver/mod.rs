@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::HashSet;
 use switchyard_listener::{Domain, Sender};
-use switchyard_registry::{Listing, Policy};
+use switchyard_registry::{Listing, Name, Policy};
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
@@ -24,6 +24,7 @@ use self::outbound::Exit;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{HoldReason, Route, Targets, Wait};
+use crate::peer::PeerLink;
 use crate::timers::{DEPARTURE_TIMEOUT, REPLY_HOLD};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplinks;
@@ -207,16 +208,21 @@ impl Resolver {
         let names = self.domains.cluster.topology.names_of(to);
         let mut is_clear = true;
         for link in links {
-            let is_listed = |id| {
-                targets.components().any(|it| {
-                    (it.node, it.connection) == (link.peer().node, (link.peer().incarnation, id))
-                        && it.held != Some(HoldReason::Awaited)
-                })
-            };
-            is_clear &=
-                link.prepare_reroute(&names, |id, sent_to| sent_to == set_hash && is_listed(id));
+            is_clear &= prepare_reroute(&link, &names, targets);
         }
         (!is_clear).then_some(Wait::InFlight(None))
+    }
+
+    /// Takes back the batches for `domain` that wait on a broken link, if their instance has moved.
+    /// Otherwise only this node's next batch for it, or the end of the link's grace period, does that.
+    pub(super) fn recall_unsent(&self, domain: &Domain) {
+        let topology = &self.domains.cluster.topology;
+        for link in topology.busy_links().iter().filter(|link| !link.is_open()) {
+            let targets = self.instances(domain);
+            if targets.components().any(|it| it.is_active) {
+                prepare_reroute(link, &topology.names_of(domain), &targets);
+            }
+        }
     }
 
     /// Every instance of `domain`, including those that take no new traffic.
@@ -270,6 +276,20 @@ impl Resolver {
             .run(self.domains.cluster.topology.confirm())
             .await
     }
+}
+
+/// Recalls the batches for `names` that `link` has for other instances than `targets`. Returns
+/// whether a newer batch may be sent.
+fn prepare_reroute(link: &PeerLink, names: &[Name], targets: &Targets) -> bool {
+    let is_listed = |id| {
+        targets.components().any(|it| {
+            (it.node, it.connection) == (link.peer().node, (link.peer().incarnation, id))
+                && it.held != Some(HoldReason::Awaited)
+        })
+    };
+    link.prepare_reroute(names, |id, sent_to| {
+        sent_to == targets.set_hash && is_listed(id)
+    })
 }
 
 /// Until when stanzas wait for the table, because a listed connection has ended and its instance
