@@ -26,8 +26,18 @@ pub(super) fn lost_message(
 ) -> Vec<Exemption> {
     let runs = || timeline.runs.values();
     let copies = Vec::from_iter((0..timeline.plan.setup.copies).map(Host::Copy));
+    // A partition hides a node's crash from the holder, although the gateway has noticed it.
+    let recently = Span::before(span.0, FAILOVER);
+    let mut recent_nodes = copies
+        .iter()
+        .flat_map(|copy| carriers.nodes(*copy, recently));
+    let is_crash_hidden = recent_nodes.any(|node| {
+        timeline.crashed(recently, |host| host == Host::Node(node))
+            && timeline.are_separated(Host::Node(node), Host::Node(uplink.node), span.0)
+    });
     // Later messages pass one that was sent to a failed node, which bounces with its lease (C5).
-    let met_failed_node = carriers.failed(&copies, Span(span.0, span.0 + TRANSIT));
+    let met_failed_node =
+        is_crash_hidden || carriers.failed(&copies, Span(span.0, span.0 + TRANSIT));
     let until_bounce = match met_failed_node {
         true => Span(span.0, span.1.max(span.0 + FAILOVER)),
         false => span,

@@ -376,3 +376,25 @@ fn a_move_from_an_isolated_node_excuses_a_loss_only_before_the_hang_can_show() {
     assert_finds(&with(53, true), "lost");
     assert_finds(&with(51, false), "lost");
 }
+
+#[test]
+fn a_bounce_waits_for_a_dead_nodes_lease_only_if_a_partition_hides_its_crash() {
+    let with = |cut_from, server_crashes| {
+        let cut = Fault::CutFrom(cut_from);
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (47, Event::Fault(Host::Node(1), cut)),
+            (48, Event::Fault(Host::Node(1), Fault::Killed)),
+            (49, Event::Attached { copy: 0, node: 2 }),
+            (50, Event::Sent(message(50), SERVER)),
+            (
+                server_crashes,
+                Event::Fault(Host::Server, Fault::PoweredOff),
+            ),
+        ];
+        report(|second, _| second == 50, &added)
+    };
+    assert!(!with(Host::Node(UPLINK.node), 55).contains("violation: lost"));
+    assert_finds(&with(Host::Server, 55), "lost");
+    assert_finds(&with(Host::Node(UPLINK.node), 65), "lost");
+}
