@@ -8,7 +8,7 @@ use switchyard_listener::Domain;
 use tokio::time::Instant;
 
 use super::departures::DELAY;
-use super::guards::sessions::CheckSender;
+use super::guards::sessions::{CheckSender, checkable_at};
 use super::join::{Join, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice};
 use super::state::Rooms;
@@ -157,12 +157,7 @@ impl Rooms {
                 else {
                     return true;
                 };
-                // The bounce must find the user in the room.
-                let instance = domain
-                    .members
-                    .iter()
-                    .find(|member| member.is_connected && member.is_at(&join.location));
-                let Some(instance) = instance.filter(|_| join.phase == JoinPhase::Joined) else {
+                let Some(instance) = checkable_at(join, &domain.members) else {
                     return false;
                 };
                 let is_sender = sender == CheckSender::Holder(self.own)

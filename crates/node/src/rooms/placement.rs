@@ -11,6 +11,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
+use super::guards::sessions::checkable_at;
 use super::join::{Exposure, Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
@@ -49,8 +50,14 @@ impl Rooms {
             return;
         };
         let uplinks = (!view.is_impaired).then_some(&*view.uplinks);
+        let is_start = state.sessions.is_starting() && uplinks.is_some();
         if state.sessions.observe(self.own, uplinks, now) {
             state.sessions.request(state.joins.keys().copied(), now);
+        } else if is_start {
+            // These may still wait for their check after a gap, which a rolling restart would forget.
+            let joins = state.joins.keys().filter_map(|id| self.record.get(*id));
+            let waiting = joins.filter(|join| checkable_at(join, &view.members).is_none());
+            state.sessions.request(waiting.map(|join| join.id), now);
         }
         state.has_shares = view.policy != Policy::Standby;
         let was_impaired = state.impaired_until.is_some();

@@ -10,8 +10,8 @@ use std::time::Duration;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
-use crate::rooms::join::JoinId;
-use crate::rooms::view::OpenUplink;
+use crate::rooms::join::{Join, JoinId, JoinPhase};
+use crate::rooms::view::{OpenUplink, RoomInstance};
 
 /// How long an uplink must stay open before the checks start.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -62,10 +62,27 @@ pub(crate) enum CheckSender {
     InstanceNode,
 }
 
+/// The instance whose room has the user of `join`. Without one the check waits, because its bounce
+/// must find the user there.
+pub(crate) fn checkable_at<'a>(
+    join: &Join,
+    members: &'a [RoomInstance],
+) -> Option<&'a RoomInstance> {
+    let instance = members
+        .iter()
+        .find(|member| member.is_connected && member.is_at(&join.location));
+    instance.filter(|_| join.phase == JoinPhase::Joined)
+}
+
 impl SessionChecks {
     /// The joins are older than this process.
     pub(crate) const fn note_start(&mut self, is_full_restart: bool) {
         self.after_start = Some(is_full_restart);
+    }
+
+    /// Whether [`Self::observe`] has yet to see the uplinks since then.
+    pub(crate) const fn is_starting(&self) -> bool {
+        self.after_start.is_some()
     }
 
     /// True if all joins need a check. `uplinks` is `None` while the table may be out of date.

@@ -73,6 +73,24 @@ fn contract_j3_a_successor_repeats_the_checks_that_were_due_just_before_the_hand
 }
 
 #[test]
+fn contract_j3_a_starting_node_checks_the_joins_that_have_no_instance() {
+    for has_instance in [false, true] {
+        let mut room = room_of(1);
+        room.uplink = Some(uplink(1, 2, 2));
+        room.wait(20);
+        room.stream.take_if(|_| !has_instance);
+        room.rooms.note_start(false);
+        room.wait(2);
+        room.uplink = Some(uplink(0, 3, 2));
+        room.stream = Some(3);
+        room.step();
+        room.room_sends(&present("user0", ""));
+        room.wait(5);
+        assert_eq!(take_checks(&mut room), usize::from(!has_instance));
+    }
+}
+
+#[test]
 fn contract_j3_session_checks_are_paced_and_bounded_while_the_uplink_flaps() {
     let mut room = room_of(500);
     let mut total = 0;
