@@ -230,7 +230,27 @@ pub(super) fn lost_reply(
                 && Span(run.connected, span.0).contains(outage.span.0)
                 && timeline.end_of_backlog(outage.span.1) + TRANSIT >= run.span.1
         });
+    // A holder whose disk fills closes its uplink. That can outlast its lease if the server is silent.
+    let failed_while_closing = timeline.uplinks.iter().any(|(uplink, open)| {
+        let holder = Host::Node(uplink.node);
+        let is_silent = |time| {
+            timeline.are_separated(holder, Host::Server, time)
+                || !timeline.is_healthy(Host::Server, time)
+        };
+        timeline.outages.iter().any(|outage| {
+            (outage.host, outage.fault) == (holder, Fault::FullDisk)
+                && open.contains(span.0)
+                && Span(span.0, open.1).contains(outage.span.0)
+                && Span(span.0 + TRANSIT, outage.span.0 + 5 * SECOND)
+                    .steps()
+                    .all(is_silent)
+        })
+    });
     vec![
+        (
+            failed_while_closing,
+            "D1, R8: its node failed while it closed a silent uplink",
+        ),
         (
             reply.is_in_room && carriers.failed(&[run.host, Host::Server], under_way),
             "C6: a room's message is dropped after a failure of its node",
