@@ -19,6 +19,15 @@ struct Exposed {
     has_left: bool,
 }
 
+impl Exposed {
+    /// Notes the time of the end for a node that sees it late. Returns whether the join has changed.
+    fn mark_end(&mut self) -> bool {
+        // Nothing excuses a first end, and marking each would copy all recent joins at a takeover.
+        let is_needed = !self.has_left && (!self.is_first || self.run.is_immediate());
+        is_needed && self.join.location.crashes.note_end(self.run)
+    }
+}
+
 impl Rooms {
     /// `earlier` is about to be replaced by `join`, on another stream.
     pub(in crate::rooms) fn note_former_instance(
@@ -69,6 +78,12 @@ impl Rooms {
                 .filter_map(|id| self.exposed(id, stream, now)),
         );
         if is_outage {
+            // Only a join's first end counts in an outage.
+            for mut it in exposed {
+                if it.is_first && it.mark_end() {
+                    self.put(it.join, now);
+                }
+            }
             return;
         }
         let was_stable = (exposed.iter()).any(|it| !it.has_left && !it.run.is_short());
@@ -81,6 +96,7 @@ impl Rooms {
             count.fatal().is_some()
         });
         for mut it in exposed {
+            let is_marked = it.mark_end();
             let count = &mut it.join.location.crashes;
             let is_evidence = match failure {
                 Some(Failure::Reported) => true,
@@ -92,8 +108,6 @@ impl Rooms {
                 }
                 None => false,
             };
-            // The first end needs no mark, because nothing excuses it.
-            let is_marked = !it.has_left && !it.is_first && count.note_end(it.run);
             if is_evidence && it.run.is_short() && !is_explained && !count.has_failed {
                 count.failures = count.failures.saturating_add(1);
                 count.has_failed = !it.has_left;
