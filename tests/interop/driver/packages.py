@@ -1,10 +1,13 @@
 """What the clients need: packages of Debian and PyPI, and compiled programs."""
 
+import contextlib
+import fcntl
 import functools
 import os
 import pathlib
 import subprocess
 import sys
+from collections.abc import Iterator
 
 HERE = pathlib.Path(__file__).resolve().parents[1]
 ROOT = HERE.parent.parent
@@ -14,6 +17,15 @@ class Missing(Exception):
     """Something that a client needs cannot be had; says what, and what to do."""
 
 
+@contextlib.contextmanager
+def installing() -> Iterator[None]:
+    """Lets scripts that run side by side install one at a time."""
+    with open(HERE / "requirements.txt") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+@installing()
 def require_debian(names):
     """Installs what is missing of them, together and with at most one update of the lists."""
     missing = sorted({name for name in names if not installed(name)})
@@ -42,6 +54,7 @@ def installed(name):
 
 
 @functools.cache
+@installing()
 def python():
     """The interpreter of a virtual environment with what requirements.txt names."""
     if sys.version_info < (3, 11):
@@ -65,7 +78,9 @@ def cargo_binary(name):
     """A program of tokio-xmpp/, a crate of its own, so that its dependencies burden nothing else."""
     crate = HERE / "tokio-xmpp"
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "interop"
-    run(["cargo", "build", "--quiet", "--locked", "--manifest-path", crate / "Cargo.toml", "--target-dir", target])
+    # Another script may be running a cluster.
+    build = ["nice", "cargo", "build", "--quiet", "--locked"]
+    run([*build, "--manifest-path", crate / "Cargo.toml", "--target-dir", target])
     return target / "debug" / name
 
 
