@@ -1,5 +1,5 @@
 //! Publishes that a former holder still has stanzas from the server, so that those of its successor
-//! do not overtake them (contract B4).
+//! do not overtake them (contract B4). Those that wait on a broken link are routed again.
 
 use std::sync::Arc;
 use std::time::Duration;
