@@ -73,6 +73,8 @@ pub(crate) trait Topology: Send + Sync {
     /// The links with batches in flight.
     fn busy_links(&self) -> Vec<Arc<PeerLink>>;
 
+    fn has_open_link(&self) -> bool;
+
     fn link_events(&self) -> &LinkEvents;
 
     /// The s2s streams, if federation is on.
@@ -187,6 +189,10 @@ impl Topology for LiveTopology {
             .get()
             .map(|peers| peers.busy_links())
             .unwrap_or_default()
+    }
+
+    fn has_open_link(&self) -> bool {
+        self.peers.get().is_some_and(|peers| peers.has_open_link())
     }
 
     fn link_events(&self) -> &LinkEvents {

@@ -1,9 +1,10 @@
 //! The unit that a link carries: a batch of stanzas, its destination, and its return on failure.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
 use strum::{Display, IntoStaticStr, VariantArray};
-use switchyard_listener::{Delivery, Domain};
+use switchyard_listener::{Delivery, Domain, Outbox};
 use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
 
 use super::LinkPeer;
@@ -42,6 +43,12 @@ impl LinkBatch {
             is_overtaken: false,
             flow: 0,
         }
+    }
+
+    /// Whether it comes from the connection of `outbox`.
+    pub(super) fn is_from(&self, outbox: &Arc<Outbox>) -> bool {
+        let origin = self.delivery.origin.as_ref();
+        origin.is_some_and(|origin| Arc::ptr_eq(&origin.sender.outbox, outbox))
     }
 }
 

@@ -1,12 +1,17 @@
 //! Components keep their sockets, and no message is lost silently, whatever happens to their node.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
+use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Component, Cut, SECRET, Traffic};
 
 use super::fixture::{Connector, start, start_prepared, talk};
 
 const DOMAINS: [&str; 3] = ["a.test", "b.test", "c.test"];
 const HOLD: &str = "hold = 30000";
+/// Enough for a node to read a stanza or notice a reset, and far below a link's grace period.
+const TRANSIT: Duration = Duration::from_millis(200);
 
 /// The first two components share a connector that prefers `first`. The third prefers the next node.
 fn start_traffic(cluster: &Cluster, first: usize) -> Result<(Traffic, [Connector; 2])> {
@@ -69,6 +74,62 @@ fn a_killed_leader_and_a_killed_follower_lose_nothing_silently() -> Result<()> {
             wait_until_flowing(&traffic)?;
         }
         traffic.finish_after_crash()
+    })
+}
+
+/// Runs `body` with a sender on a follower and a receiver on the leader. The third node is stopped,
+/// and the leader has just frozen. Once the follower has lost its quorum, it can stop without delay.
+fn on_the_last_two_nodes(
+    body: impl FnOnce(&mut Cluster, [usize; 2], [Component; 2]) -> Result<()>,
+) -> Result<()> {
+    start(3, HOLD)?.run(|cluster| {
+        let leader = cluster.leader()?;
+        let follower = (leader + 1) % 3;
+        ensure!(cluster[(leader + 2) % 3].terminate()?.success());
+        let connectors = [
+            Connector::to(cluster, &[follower, leader])?,
+            Connector::to(cluster, &[leader])?,
+        ];
+        let mut sender = connectors[0].connect_to_first("a.test")?;
+        let mut receiver = connectors[1].connect("b.test")?;
+        talk(&mut sender, &mut receiver, "before")?;
+        // The acknowledgements are not visible to a component.
+        thread::sleep(5 * TRANSIT);
+        cluster[leader].pause()?;
+        body(cluster, [follower, leader], [sender, receiver])
+    })
+}
+
+#[test]
+fn contract_c4_a_move_takes_along_what_waits_on_a_broken_link() -> Result<()> {
+    simulate!();
+    on_the_last_two_nodes(|cluster, [follower, leader], [mut sender, mut receiver]| {
+        cluster[follower].wait_for_log("Quorum lost")?;
+        cluster[leader].kill();
+        thread::sleep(TRANSIT);
+        sender.send_message("b.test", "first")?;
+        thread::sleep(TRANSIT);
+        sender.send_message("b.test", "second")?;
+        thread::sleep(TRANSIT);
+        ensure!(cluster[follower].terminate()?.success());
+        cluster.start_all()?;
+        receiver.receive_message("first")?;
+        receiver.receive_message("second")?;
+        talk(&mut sender, &mut receiver, "after")
+    })
+}
+
+#[test]
+fn contract_c5_a_stanza_in_doubt_bounces_after_a_move_from_the_last_node() -> Result<()> {
+    simulate!();
+    on_the_last_two_nodes(|cluster, [follower, leader], [mut sender, mut receiver]| {
+        sender.send_message("b.test", "doubtful")?;
+        cluster[follower].wait_for_log("Quorum lost")?;
+        cluster[leader].kill();
+        ensure!(cluster[follower].terminate()?.success());
+        cluster.start_all()?;
+        sender.receive_error("doubtful", "remote-server-timeout", "wait")?;
+        talk(&mut sender, &mut receiver, "after")
     })
 }
 

@@ -201,6 +201,23 @@ impl PeerLink {
         self.state.lock().window.has_batches_from(outbox)
     }
 
+    /// Whether the peer has yet to write stanzas from the connection of `outbox`.
+    pub(crate) fn has_unwritten_from(&self, outbox: &Arc<Outbox>) -> bool {
+        self.state.lock().window.has_unwritten_from(outbox)
+    }
+
+    /// Takes back the batches from the connection of `outbox` that wait for the link to reconnect.
+    pub(crate) fn recall(&self, outbox: &Arc<Outbox>) -> Vec<LinkBatch> {
+        let recalled = self.update(|state| match state.phase {
+            LinkPhase::Waiting { .. } => state.window.recall(outbox),
+            LinkPhase::Down | LinkPhase::Gone | LinkPhase::Open => Vec::new(),
+        });
+        if !recalled.is_empty() {
+            self.events.progress.raise();
+        }
+        recalled
+    }
+
     /// Whether the peer has yet to write replies that were created by `time`.
     pub(crate) fn has_replies_until(&self, time: Timestamp) -> bool {
         self.state.lock().window.has_replies_until(time)

@@ -336,17 +336,28 @@ impl SendWindow {
 
     /// Removes the unsent batches whose senders have been told that they failed (contract C5, U13).
     pub(crate) fn drain_fenced(&mut self) -> Vec<LinkBatch> {
+        self.drain_unsent_if(|batch, _| batch.delivery.is_fenced())
+    }
+
+    /// Removes the unsent batches from the connection of `outbox` that nothing has overtaken.
+    pub(crate) fn recall(&mut self, outbox: &Arc<Outbox>) -> Vec<LinkBatch> {
+        self.drain_unsent_if(|batch, flows| {
+            batch.is_from(outbox) && !batch.is_overtaken && !flows.is_overtaken(batch.flow)
+        })
+    }
+
+    fn drain_unsent_if(&mut self, select: impl Fn(&LinkBatch, &Flows) -> bool) -> Vec<LinkBatch> {
         let unsent = self.entries.split_off(self.sent);
-        let is_fenced = |entry: &Entry| {
+        let is_selected = |entry: &Entry| {
             entry
                 .as_ref()
-                .is_some_and(|batch| batch.delivery.is_fenced())
+                .is_some_and(|batch| select(batch, &self.flows))
         };
-        let (fenced, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_fenced);
+        let (selected, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_selected);
         self.entries.extend(others);
-        let fenced: Vec<_> = fenced.into_iter().flatten().collect();
-        self.forget_all(&fenced);
-        fenced
+        let selected: Vec<_> = selected.into_iter().flatten().collect();
+        self.forget_all(&selected);
+        selected
     }
 
     /// Pauses or resumes `to` at the receiver's request.
@@ -390,9 +401,15 @@ impl SendWindow {
 
     /// Whether any batch that the peer has not taken comes from the connection of `outbox`.
     pub(crate) fn has_batches_from(&self, outbox: &Arc<Outbox>) -> bool {
-        let batches = self.entries.iter().flatten();
-        let mut origins = batches.filter_map(|it| it.delivery.origin.as_ref());
-        origins.any(|it| Arc::ptr_eq(&it.sender.outbox, outbox))
+        self.entries
+            .iter()
+            .flatten()
+            .any(|batch| batch.is_from(outbox))
+    }
+
+    /// Like [`Self::has_batches_from`], but includes those that the peer has taken and not written.
+    pub(crate) fn has_unwritten_from(&self, outbox: &Arc<Outbox>) -> bool {
+        self.has_batches_from(outbox) || self.held.batches().any(|batch| batch.is_from(outbox))
     }
 
     /// Whether replies that were created by `time` are not written yet. Takes linear time.

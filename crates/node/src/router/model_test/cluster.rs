@@ -195,6 +195,10 @@ impl Topology for Cluster {
             .cloned()
     }
 
+    fn has_open_link(&self) -> bool {
+        self.links.lock().values().any(|link| link.is_open())
+    }
+
     fn busy_links(&self) -> Vec<Arc<PeerLink>> {
         self.links
             .lock()

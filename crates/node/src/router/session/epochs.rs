@@ -44,6 +44,9 @@ impl Epochs {
 
     /// Takes the queued stanzas of `sender` back, in order. Returns when its later stanzas, sent
     /// through another node, cannot overtake the rest (contract C4).
+    ///
+    /// If some are in doubt on a broken link, and no other link could carry their bounces, it fences
+    /// the connection instead. The client then has its next node bounce them (contract C5).
     pub(super) async fn recall(
         &self,
         dispatcher: &Dispatcher,
@@ -51,9 +54,13 @@ impl Epochs {
     ) -> Vec<Delivery> {
         let (start, mut recalled) = (Instant::now(), Vec::new());
         let (mut least, mut progress_at) = (usize::MAX, start);
+        let (topology, outbox) = (&dispatcher.cluster.topology, &sender.outbox);
         loop {
-            for batch in dispatcher.pending.recall(sender) {
-                let mut delivery = batch.delivery;
+            let queued = dispatcher.pending.recall(sender).into_iter();
+            let links = topology.busy_links();
+            let unsent = links.iter().flat_map(|link| link.recall(outbox));
+            let unsent = unsent.map(|batch| batch.delivery);
+            for mut delivery in queued.map(|batch| batch.delivery).chain(unsent) {
                 recalled.push((delivery.origin.take().map(|it| it.number), delivery));
             }
             let earlier: usize = self.0.iter().map(Weak::strong_count).sum();
@@ -62,10 +69,10 @@ impl Epochs {
                 (least, progress_at) = (open, Instant::now());
             }
             let is_on_a_link = || {
-                let links = dispatcher.cluster.topology.busy_links();
+                let links = topology.busy_links();
                 links
                     .iter()
-                    .any(|it| it.is_open() && it.has_batches_from(&sender.outbox))
+                    .any(|it| it.is_open() && it.has_batches_from(outbox))
             };
             if open == 0
                 || progress_at.elapsed() >= RECALL_IDLE_TIMEOUT && !is_on_a_link()
@@ -74,6 +81,14 @@ impl Epochs {
                 break;
             }
             sleep(POLL_INTERVAL).await;
+        }
+        let links = topology.busy_links();
+        if !topology.has_open_link() && links.iter().any(|link| link.has_unwritten_from(outbox)) {
+            outbox.fence();
+            for (_, delivery) in recalled.drain(..) {
+                let why = "the sender's next node bounces the stanza";
+                dispatcher.egress.discard(&delivery, why);
+            }
         }
         recalled.sort_by_key(|(number, _)| *number);
         recalled.into_iter().map(|(_, it)| it).collect()
