@@ -7,7 +7,7 @@ use switchyard_tests::ledger;
 
 use super::carriers::Carriers;
 use super::journeys::{Conversations, Journey, gateway, outcomes};
-use super::losses::{lost_message, lost_reply};
+use super::losses::{gate_opening, lost_message, lost_reply};
 use super::report::{Anomaly, Report};
 use super::timeline::{NEVER, Outage, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
@@ -77,7 +77,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "U7: no probe had confirmed it",
                     ),
                     (
-                        met_last_bounces(timeline, journey),
+                        met_last_bounces(timeline, &carriers, message, journey),
                         "U13: it was unacknowledged when its uplink closed without a successor",
                     ),
                 ],
@@ -182,12 +182,26 @@ fn has_closed_unnoticed(timeline: &Timeline<'_>, uplink: Uplink, open: Span, spa
         })
 }
 
-/// Whether a user's message both arrived and bounced in the last moment before a gap of its uplink.
-fn met_last_bounces(timeline: &Timeline<'_>, journey: &Journey) -> bool {
+/// Whether a user's message bounced in the last moment before a gap of its uplink, when it had just
+/// arrived or waited for a join on another node.
+fn met_last_bounces(
+    timeline: &Timeline<'_>,
+    carriers: &Carriers<'_>,
+    message: &Message,
+    journey: &Journey,
+) -> bool {
     timeline.uplinks.iter().any(|(uplink, open)| {
         let closing = Span(open.1.saturating_sub(ACKNOWLEDGEMENT), open.1 + TRANSIT);
+        let gated_until = gateway(journey).and_then(|id| {
+            let nodes = carriers.nodes(timeline.runs[&id].host, closing);
+            let is_remote = nodes.iter().any(|node| *node != uplink.node);
+            let has_started = timeline.runs[&id].span.0 <= closing.1;
+            (is_remote && has_started).then(|| gate_opening(timeline, message.session, id))
+        });
+        let arriving = Span(closing.0, closing.1.max(gated_until.unwrap_or_default()));
         journey.sent.origin == Place::Server(Some(*uplink))
-            && outcomes(journey).all(|at| closing.contains(at))
+            && journey.bounces.iter().all(|at| closing.contains(*at))
+            && outcomes(journey).all(|at| arriving.contains(at))
             && !timeline
                 .uplinks
                 .iter()

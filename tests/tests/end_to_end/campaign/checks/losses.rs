@@ -150,7 +150,7 @@ pub(super) fn lost_message(
 }
 
 /// Until when the stanzas of `session` can wait for its join at the gateway `id`.
-fn gate_opening(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duration {
+pub(super) fn gate_opening(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duration {
     let run = &timeline.runs[&id];
     let usual = run.connected + 4 * SECOND;
     if !timeline

@@ -130,6 +130,34 @@ fn the_restart_of_a_node_excuses_only_the_replies_written_to_its_closed_connecti
 }
 
 #[test]
+fn a_last_bounce_may_precede_the_arrival_only_behind_a_join_on_another_node() {
+    let with = |node, connects, arrives| {
+        let run = RunId(2);
+        let added = [
+            (connects, Event::Started { run, copy: 1 }),
+            (
+                connects,
+                Event::Connected {
+                    run,
+                    node: Some(node),
+                },
+            ),
+            (50, Event::Bounced(message(50), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+            (arrives, Event::Arrived(message(50), Place::Gateway(run))),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(1, 49, 52).contains("by U13"));
+    for (node, connects, arrives) in [(0, 49, 52), (1, 40, 52), (1, 49, 55), (1, 52, 53)] {
+        assert_finds(&with(node, connects, arrives), "arrived and bounced");
+    }
+}
+
+#[test]
 fn only_an_uplink_without_a_successor_may_bounce_what_has_just_arrived() {
     let closing = |sent| {
         vec![
