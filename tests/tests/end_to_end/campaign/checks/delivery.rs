@@ -21,6 +21,8 @@ const NEXT_PING: Duration = Duration::from_secs(4);
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// And at most so long.
 const LAST_REPLY: Duration = Duration::from_secs(12);
+/// The time from the return of a quorum until it has elected a leader and renewed the leases.
+const RENEWAL: Duration = Duration::from_secs(5);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let conversations = Conversations::new(timeline.entries);
@@ -78,7 +80,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     ),
                     (
                         met_last_bounces(timeline, &carriers, message, journey),
-                        "U13: it was unacknowledged when its uplink closed without a successor",
+                        "U13: it was unacknowledged when its uplink closed without a successor or a lease",
                     ),
                 ],
                 ledger::Anomaly::BouncedAgain(bounces) => vec![(
@@ -198,14 +200,20 @@ fn met_last_bounces(
             let has_started = timeline.runs[&id].span.0 <= closing.1;
             (is_remote && has_started).then(|| gate_opening(timeline, message.session, id))
         });
+        let has_successor = timeline
+            .uplinks
+            .iter()
+            .any(|(_, next)| next.contains(closing.1));
+        let may_lack_lease = || {
+            Span::before(open.1, RENEWAL)
+                .steps()
+                .any(|time| !timeline.quorum_reaches(&[Host::Node(uplink.node)], time))
+        };
         let arriving = Span(closing.0, closing.1.max(gated_until.unwrap_or_default()));
         journey.sent.origin == Place::Server(Some(*uplink))
             && journey.bounces.iter().all(|at| closing.contains(*at))
             && outcomes(journey).all(|at| arriving.contains(at))
-            && !timeline
-                .uplinks
-                .iter()
-                .any(|(_, next)| next.contains(closing.1))
+            && (!has_successor || may_lack_lease())
     })
 }
 

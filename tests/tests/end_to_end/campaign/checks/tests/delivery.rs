@@ -158,6 +158,25 @@ fn a_last_bounce_may_precede_the_arrival_only_behind_a_join_on_another_node() {
 }
 
 #[test]
+fn a_holder_that_has_just_lacked_a_quorum_writes_last_bounces_despite_a_successor() {
+    let with = |nodes: &[usize], heals| {
+        let mut added = vec![
+            (50, Event::Bounced(message(50), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+            (50, Event::UplinkOpened(Uplink { node: 1, port: 2 })),
+        ];
+        for node in nodes {
+            added.push((30, Event::Fault(Host::Node(*node), Fault::Frozen)));
+            added.push((heals, Event::Healed(Host::Node(*node), Fault::Frozen)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with(&[1, 2], 47).contains("violation: arrived and bounced"));
+    assert_finds(&with(&[2], 47), "arrived and bounced");
+    assert_finds(&with(&[1, 2], 35), "arrived and bounced");
+}
+
+#[test]
 fn only_an_uplink_without_a_successor_may_bounce_what_has_just_arrived() {
     let closing = |sent| {
         vec![
