@@ -132,9 +132,13 @@ impl Rejoin {
             }
             self.send_to_instances(router, joins);
             let rooms = &mut joins.rooms;
-            rooms.gates.forget_stranded(now);
-            let is_stranded =
-                |stanza: &Stanza| rooms.gates.is_stranded(stanza.span.of(&delivery.bytes));
+            rooms.gates.stranded.note_traffic(&domains, now);
+            let is_stranded = |stanza: &Stanza| {
+                rooms
+                    .gates
+                    .stranded
+                    .contains(stanza.span.of(&delivery.bytes))
+            };
             let (outbox, stream) = (&instance.outbox, location.stream);
             let mut gates = requests
                 .iter()
@@ -315,7 +319,7 @@ fn hold(
         (
             gate_of(stanza),
             is_inconclusive_check(&bytes, stanza),
-            has_moved(stanza) || rooms.gates.is_stranded(stanza.span.of(&bytes)),
+            has_moved(stanza) || rooms.gates.stranded.contains(stanza.span.of(&bytes)),
         )
     });
     for ((gate, is_discarded, is_refused), mut delivery) in parts {

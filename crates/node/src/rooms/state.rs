@@ -280,7 +280,7 @@ impl Rooms {
             MergeResult::Ended(join) => {
                 self.notices.ended(&join, was_confirmed, now);
                 self.note_verdict(&join, now);
-                self.gates.reject_rerouted(id, now);
+                self.gates.reject_rerouted(&join, now);
                 // It was replayed here before this node knew of its end.
                 let needs_leave = exempt != Some(join.location.stream)
                     || self.update_progress(id, |it| it.may_follow_leave);

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use memchr::memmem;
 use switchyard_listener::internal::flow::GATE_BYTES;
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Delivery, Domain, StanzaKind};
 use tokio::time::Instant;
 
-use super::gate_order::{GateOrder, checksum};
+use super::gate_order::GateOrder;
+use super::stranded::Stranded;
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};
 use crate::rooms::usage::JoinUsage;
@@ -24,8 +25,6 @@ use crate::undeliverable::{Rejections, Undeliverable};
 const PING_WAIT: Duration = Duration::from_secs(5);
 const REQUEST_WAIT: Duration = Duration::from_secs(75);
 const MESSAGE_WAIT: Duration = Duration::from_secs(300);
-/// How long the stanzas of an abandoned gate take to reach the next instance.
-const REROUTE_TIME: Duration = Duration::from_secs(3);
 const DELIVERY_OVERHEAD: usize = 128;
 
 #[derive(Default)]
@@ -34,8 +33,7 @@ pub(crate) struct Gates {
     held: JoinUsage,
     /// Only for joins that are being replayed, on any node.
     pub(crate) orders: HashMap<JoinId, GateOrder>,
-    /// The checksums of the stanzas whose join has ended between two gates, and until when they count.
-    stranded: Option<(HashSet<u32>, Instant)>,
+    pub(crate) stranded: Stranded,
     released: Vec<ReleasedDelivery>,
     rejected: Rejections,
 }
@@ -120,26 +118,22 @@ impl Gates {
         self.rejected.extend(stanzas);
     }
 
-    /// Marks the stanzas that are on their way from an earlier gate of a join that has ended. They
-    /// can arrive at any node, and no gate would restore their order.
-    pub(crate) fn reject_rerouted(&mut self, id: JoinId, now: Instant) {
-        if let Some(order) = self.orders.remove(&id) {
-            self.forget_stranded(now);
-            let mut checksums = self.stranded.take().unzip().0.unwrap_or_default();
-            checksums.extend(order.checksums);
-            self.stranded = Some((checksums, now + REROUTE_TIME));
-        }
-    }
-
-    pub(crate) fn forget_stranded(&mut self, now: Instant) {
-        self.stranded.take_if(|(_, until)| *until <= now);
-    }
-
-    /// Whether `stanza` must bounce because of [`Self::reject_rerouted`].
-    pub(crate) fn is_stranded(&self, stanza: &[u8]) -> bool {
-        self.stranded
-            .as_ref()
-            .is_some_and(|(checksums, _)| checksums.contains(&checksum(stanza)))
+    /// Bounces the stanzas of a join that has ended, also those on their way from an earlier gate.
+    pub(crate) fn reject_rerouted(&mut self, join: &Join, now: Instant) {
+        let Some(mut order) = self.orders.remove(&join.id) else {
+            return;
+        };
+        let mut arrived = Vec::from_iter(self.remove(join.id));
+        order.restore(&mut arrived);
+        arrived
+            .into_iter()
+            .for_each(|delivery| self.refuse(delivery));
+        self.stranded.mark(
+            &join.occupant.domain,
+            order.checksums,
+            join.location.hold,
+            now,
+        );
     }
 
     fn remove(&mut self, id: JoinId) -> impl Iterator<Item = Delivery> + use<> {

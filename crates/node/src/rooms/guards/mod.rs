@@ -12,6 +12,7 @@
 //! | `pacing.rs` | the attempts at an instance that has not written since |
 //! | `room_check.rs` | whether a room has kept its password or members-only setting |
 //! | `sessions.rs` | the users who may have gone offline in a gap of the uplink |
+//! | `stranded.rs` | the stanzas whose join has ended between two gates |
 //! | `suspects.rs` | the order in which an instance gets such joins |
 
 pub(super) mod attempts;
@@ -23,4 +24,5 @@ pub(super) mod logins;
 pub(super) mod pacing;
 pub(super) mod room_check;
 pub(super) mod sessions;
+mod stranded;
 pub(super) mod suspects;
