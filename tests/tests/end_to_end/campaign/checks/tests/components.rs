@@ -75,6 +75,28 @@ fn a_frozen_server_hides_only_the_close_by_a_holder_that_stopped_a_hold_ago() {
 }
 
 #[test]
+fn a_partition_hides_that_close_too_but_counts_only_if_no_node_reaches_the_server() {
+    let with = |cut_off_nodes, stops| {
+        let cut = |node| {
+            (
+                39,
+                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(node))),
+            )
+        };
+        let mut added = Vec::from_iter((0..cut_off_nodes).map(cut));
+        added.extend([
+            (stops, Event::Fault(Host::Node(0), Fault::Stopped)),
+            (stops + 2, Event::Healed(Host::Node(0), Fault::Stopped)),
+            (71, Event::Ended(RUN, Exit::Terminated)),
+        ]);
+        report(|_, _| false, &added)
+    };
+    assert!(with(3, 40).contains("by U8"));
+    assert_finds(&with(3, 45), "a working gateway");
+    assert_finds(&with(2, 40), "a working gateway");
+}
+
+#[test]
 fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
     let ending_at = |second| {
         let added = [
