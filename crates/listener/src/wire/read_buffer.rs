@@ -16,7 +16,7 @@ use crate::system::OwnedReadHalf;
 
 /// The allocation size for a quiet connection.
 const MIN_SIZE: usize = 4 * 1024;
-/// The allocation size for a busy connection.
+/// The allocation size for a busy connection, and the longest read.
 const MAX_SIZE: usize = 64 * 1024;
 
 /// Received bytes that are not processed yet.
@@ -165,7 +165,8 @@ impl ReadBuffer {
             self.bytes.reserve(self.size);
             self.allocated = self.bytes.capacity();
         }
-        self.spare().min(limit)
+        // `reserve` doubles an allocation that no slice shares.
+        self.spare().min(limit).min(MAX_SIZE)
     }
 
     /// Moves the bytes to a new allocation with `room` for more.
@@ -216,6 +217,23 @@ mod tests {
         for _ in 0..10 {
             let (read, allocated, _) = read(1024);
             assert_eq!((read, allocated), (1024, 1124));
+        }
+    }
+
+    #[test]
+    fn contract_d4_a_read_is_bounded_whenever_its_slices_are_dropped() {
+        for seed in 0..20 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut buffer, mut queued) = (ReadBuffer::default(), Vec::new());
+            for _ in 0..50 {
+                let read = fill(&mut buffer, usize::MAX);
+                assert!(read <= MAX_SIZE, "seed {seed}: {read}");
+                let complete = buffer.as_slice().len() - rng.usize(..1000);
+                queued.push(buffer.split_to(complete));
+                if rng.bool() {
+                    queued.clear();
+                }
+            }
         }
     }
 
