@@ -119,19 +119,10 @@ impl SendWindow {
 
     /// Marks `flows` as overtaken, and removes their unsent batches.
     pub(crate) fn overtake(&mut self, flows: &[usize]) -> Vec<LinkBatch> {
-        let unsent = self.entries.split_off(self.sent);
-        let is_affected = |entry: &Entry| {
-            let flow = entry.as_ref().map(|batch| batch.flow);
-            flow.is_some_and(|flow| flows.contains(&flow))
-        };
-        let (overtaken, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_affected);
-        self.entries.extend(others);
-        let overtaken: Vec<_> = overtaken.into_iter().flatten().collect();
         for flow in flows {
             self.flows.overtake(*flow);
         }
-        self.forget_all(&overtaken);
-        overtaken
+        self.drain_unsent_if(|batch, _| flows.contains(&batch.flow))
     }
 
     /// Treats every batch that the peer has not taken as unsent. Valid only after its final ack.
