@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::report::{Anomaly, Report};
 use super::timeline::{NEVER, STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
-use crate::campaign::record::{Event, Host, Message};
+use crate::campaign::record::{Event, Fault, Host, Message};
 
 /// `status` must show an outage after this time.
 const OUTAGE: Duration = Duration::from_secs(20);
@@ -152,12 +152,17 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
 fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
     let recent = Span::before(at, DETECTION);
     let is_newly_silent = timeline.uplinks.iter().any(|(uplink, open)| {
-        open.contains(at)
-            && timeline.outages.iter().any(|outage| {
-                recent.contains(outage.span.0)
-                    && (outage.host == Host::Server
-                        || outage.separates(Host::Node(uplink.node), Host::Server))
-            })
+        timeline.outages.iter().any(|outage| {
+            // The record has the server's view. Without power, it cannot tell the node of the close.
+            let last_open = match outage.fault {
+                Fault::PoweredOff => outage.span.0,
+                _ => at,
+            };
+            open.contains(last_open)
+                && recent.contains(outage.span.0)
+                && (outage.host == Host::Server
+                    || outage.separates(Host::Node(uplink.node), Host::Server))
+        })
     });
     is_newly_silent && (timeline.runs.values()).any(|run| recent.contains(run.connected))
 }

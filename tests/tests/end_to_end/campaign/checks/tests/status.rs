@@ -125,3 +125,25 @@ fn a_new_fault_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too() {
         assert_finds(&with(62, at(50)), "status is ok");
     }
 }
+
+#[test]
+fn a_closed_uplink_excuses_status_only_if_a_power_loss_hides_the_close() {
+    let with = |fault, fails, closes| {
+        let (run, node) = (RUN, None);
+        let added = [
+            (fails, Event::Fault(Host::Server, fault)),
+            (closes, Event::UplinkClosed(UPLINK)),
+            (62, Event::Connected { run, node }),
+        ];
+        let is_missing = |second, event: &Event| match event {
+            Event::Arrived(..) => (40..70).contains(&second),
+            Event::Status { .. } => second != 64,
+            _ => false,
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(Fault::PoweredOff, 60, 60).contains("only just fallen silent"));
+    assert_finds(&with(Fault::PoweredOff, 50, 50), "status is ok");
+    assert_finds(&with(Fault::PoweredOff, 60, 50), "status is ok");
+    assert_finds(&with(Fault::Killed, 60, 60), "status is ok");
+}
