@@ -89,9 +89,13 @@ impl Rooms {
                 .iter()
                 .any(|member| member.stream == stream && member.is_active)
         };
+        // A replay can stay behind its share (contract J7), with earlier messages at its gate.
         let is_in_place = |join: &Join| {
             join.location.stream == stream
-                || state.is_settled && is_active(stream) && is_active(join.location.stream)
+                || state.is_settled
+                    && join.phase != JoinPhase::Replayed
+                    && is_active(stream)
+                    && is_active(join.location.stream)
         };
         let joins = self.record.of_user(addresses).take(MAX_LOGIN_JOINS);
         joins

@@ -1,5 +1,6 @@
 //! Private messages wait until a new instance has logged their user in (contract J2).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -7,7 +8,7 @@ use switchyard_tests::Host;
 use switchyard_tests::os::thread;
 use switchyard_tests::simulation::{self, Machine};
 
-use super::{MUC, ROOMS, connect, notice, start};
+use super::{MUC, ROOMS, connect, join, notice, start};
 use crate::simulated::simulated;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -41,6 +42,50 @@ fn contract_j2_a_private_message_waits_even_if_it_is_ahead_of_the_table() -> Res
             ensure!(early.is_none(), "{early:?}");
             new.send(&notice(&request, "", ""))?;
             new.receive_message("hello").map(drop)
+        })
+    })
+}
+
+#[test]
+fn contract_d2_private_messages_keep_their_order_if_their_join_stays_behind_its_share() -> Result<()>
+{
+    simulated(|| {
+        let host = Host::start("")?;
+        start(&host, "sender", 600_000)?.run(|cluster| {
+            let users = Vec::from_iter((0..20).map(|number| format!("user{number}")));
+            let mut crashing = connect(cluster, 0)?;
+            for user in &users {
+                join(&host, &mut crashing, user, &format!("room/{user}"))?;
+            }
+            crashing.close()?;
+            let mut copies = Vec::new();
+            for (node, body) in [(1, "first"), (2, "second")] {
+                copies.push(connect(cluster, node)?);
+                thread::sleep(SECOND / 2);
+                for user in &users {
+                    let addresses = format!("from='{user}@host.test/r' to='bob@{ROOMS}'");
+                    let message = format!("<message {addresses}><body>{body}</body></message>");
+                    host.send(ROOMS, &message)?;
+                }
+                thread::sleep(SECOND / 2);
+            }
+            let mut bodies = BTreeMap::<_, Vec<_>>::new();
+            for copy in copies.iter_mut().rev() {
+                while let Some(stanza) = copy.receive_within(3 * SECOND)? {
+                    if stanza.name == "message" {
+                        let user = stanza.attribute("from").to_owned();
+                        bodies
+                            .entry(user)
+                            .or_default()
+                            .push(stanza.body().to_owned());
+                    } else if stanza.name == "presence" && stanza.attribute("type").is_empty() {
+                        copy.send(&notice(&stanza, "", ""))?;
+                    }
+                }
+            }
+            let ordered = bodies.values().filter(|it| **it == ["first", "second"]);
+            ensure!(ordered.count() == users.len(), "{bodies:?}");
+            Ok(())
         })
     })
 }
