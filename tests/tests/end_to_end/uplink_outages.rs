@@ -332,7 +332,16 @@ fn contract_u8_components_stay_for_the_whole_hold_if_the_other_nodes_are_down() 
 
 #[test]
 fn contract_j4_a_node_that_is_cut_off_tells_the_users_whose_joins_only_it_has() -> Result<()> {
-    simulated(|| {
+    cut_off_with_an_uncopied_join(false)
+}
+
+#[test]
+fn contract_j4_a_node_that_is_cut_off_expects_a_dead_member_to_return() -> Result<()> {
+    cut_off_with_an_uncopied_join(true)
+}
+
+fn cut_off_with_an_uncopied_join(is_one_dead: bool) -> Result<()> {
+    simulated(move || {
         let host = Host::start("")?;
         start(3, &declaration(&host))?.run(|cluster| {
             let alone = holder(cluster)?;
@@ -357,9 +366,12 @@ fn contract_j4_a_node_that_is_cut_off_tells_the_users_whose_joins_only_it_has() 
                 anyhow::Ok(occupant)
             };
             join("copied")?;
-            for offset in [1, 2] {
-                cluster[(alone + offset) % 3].pause()?;
+            cluster[(alone + 1) % 3].pause()?;
+            if is_one_dead {
+                let early = host.receive_within(Duration::from_secs(20));
+                ensure!(early.is_none(), "{early:?}");
             }
+            cluster[(alone + 2) % 3].pause()?;
             let uncopied = join("uncopied")?;
             let notice = host.receive()?;
             ensure!(

@@ -16,6 +16,13 @@ impl UplinkContext {
         let is_ending = self.table.is_lease_ending.load(Ordering::Acquire);
         self.registry.incarnation().borrow().filter(|_| !is_ending)
     }
+
+    /// Whether the other members could continue without this node. Those that are down may return.
+    pub(super) fn can_others_form_quorum(&self) -> bool {
+        let (own, joined) = (self.registry.node_id(), self.registry.routes().nodes());
+        let others = joined.iter().filter(|(id, _)| *id != own);
+        others.count() + self.registry.absent_members().len() >= 2
+    }
 }
 
 /// Runs until the registry ends.

@@ -442,8 +442,7 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
         let mut bounces = self
             .router
             .take_bounces(&mut self.session, &self.uplink.domain);
-        // With fewer than three nodes, the others cannot continue without this one.
-        if self.cx.incarnation().is_none() && self.cx.registry.routes().nodes().len() >= 3 {
+        if self.cx.incarnation().is_none() && self.cx.can_others_form_quorum() {
             bounces.extend(self.router.end_uncopied_joins(&self.uplink.domain));
         }
         for bounce in &mut bounces {
