@@ -10,7 +10,9 @@ use switchyard_tests::{Component, Host, Node, TIMEOUT, eventually};
 
 use super::gaps::expect_checks;
 use super::restarts::{expect_only, file, wait_for_uplink};
-use super::{ROOMS, connect, is_removal, join, presence, start, start_nodes, wait_for_record};
+use super::{
+    ROOMS, connect, is_removal, join, presence, resumable_room, start, start_nodes, wait_for_record,
+};
 
 /// Waits until the file names exactly these of Amy and Bob.
 fn wait_until_saved(node: &Node, users: &[&str]) -> Result<()> {
@@ -145,6 +147,54 @@ fn contract_j4_users_are_told_if_a_full_disk_has_cost_the_record() -> Result<()>
         while !is_removal(&host.receive()?, "amy") {}
         wait_until_saved(&cluster[0], &[])?;
         ensure!(!path.with_extension("outdated").exists());
+        wait_for_record(cluster, 0)
+    })
+}
+
+#[test]
+fn contract_j4_users_are_told_if_too_few_files_remain_whenever_their_node_starts() -> Result<()> {
+    simulate!();
+    for first in [[0, 1], [1, 2]] {
+        let host = Host::start("")?;
+        start(&host, "local", 600_000)?.run(|cluster| {
+            let mut service = connect(cluster, 0)?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_until_saved(&cluster[0], &["amy"])?;
+            cluster.iter_mut().for_each(Node::kill);
+            for node in &cluster[1..] {
+                fs::remove_file(file(node))?;
+            }
+            for node in first {
+                cluster[node].start()?;
+            }
+            if !first.contains(&0) {
+                ensure!(host.receive_within(TIMEOUT).is_none());
+                cluster[0].start()?;
+            }
+            let told = host.receive()?;
+            ensure!(is_removal(&told, "amy"), "{told:?}");
+            wait_for_record(cluster, 0)
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_j4_a_resumed_instance_gets_the_leaves_of_a_lost_record() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let (mut service, _) = resumable_room(&host, cluster, &["amy"])?;
+        wait_until_saved(&cluster[0], &["amy"])?;
+        cluster.iter_mut().for_each(Node::kill);
+        for node in &cluster[1..] {
+            fs::remove_file(file(node))?;
+        }
+        cluster.start_all()?;
+        service.resume(cluster[1].config().spare, &[])?;
+        let (told, leave) = (host.receive()?, service.receive()?);
+        ensure!(is_removal(&told, "amy"), "{told:?}");
+        ensure!(leave.attribute("type") == "unavailable", "{leave:?}");
         wait_for_record(cluster, 0)
     })
 }

@@ -22,8 +22,10 @@ pub(super) type SavePoint = (u64, u64);
 pub(super) enum Offer {
     /// It does not respond.
     Unknown,
-    /// It has lost its file, is new, or runs an older release.
+    /// It has lost its file, or is new.
     Nothing,
+    /// It runs a release that makes no offers, and sends any record unasked.
+    Unsupported,
     Saved(SavePoint),
     /// The record that is in force, with the position of its latest change.
     Current(u64),
@@ -56,7 +58,7 @@ pub(super) fn choose(own: NodeId, members: &[MemberOffer]) -> Source {
                 newest = newest.max(Some((point, member.id)));
                 saved_voters += usize::from(member.is_voter);
             }
-            Offer::Unknown | Offer::Nothing => {}
+            Offer::Unknown | Offer::Nothing | Offer::Unsupported => {}
         }
     }
     let voters = members.iter().filter(|it| it.is_voter).count();
@@ -77,6 +79,13 @@ pub(super) fn expects_record(members: &[MemberOffer]) -> bool {
     };
     is_majority(|offer| matches!(offer, Offer::Saved(_) | Offer::Current(_)))
         || !is_majority(|offer| offer != Offer::Unknown)
+}
+
+/// Whether the record is gone, and not merely late. Otherwise the joins in a file may be in force.
+pub(super) fn is_lost(members: &[MemberOffer]) -> bool {
+    let may_have_it =
+        |member: &MemberOffer| matches!(member.offer, Offer::Current(_) | Offer::Unsupported);
+    !expects_record(members) && !members.iter().any(may_have_it)
 }
 
 /// Whether the nodes with a file were all stopped too long before the wall clock `time`. The file of
@@ -172,14 +181,30 @@ mod tests {
         assert_eq!(Vec::from_iter(joins), [3, 6]);
     }
 
-    /// The choice of node 0. Nodes after the third are learners.
-    fn choice(offers: &[Offer]) -> Source {
+    /// Nodes after the third are learners.
+    fn members(offers: &[Offer]) -> Vec<MemberOffer> {
         let members = offers.iter().zip(0..).map(|(offer, id)| MemberOffer {
             id: NodeId(id),
             is_voter: id < 3,
             offer: *offer,
         });
-        choose(NodeId(0), &members.collect::<Vec<_>>())
+        members.collect()
+    }
+
+    #[test]
+    fn contract_j4_a_record_is_lost_only_if_a_majority_knows_of_none() {
+        use Offer::{Current, Nothing, Saved, Unknown, Unsupported};
+        for (others, expected) in [
+            ([Nothing, Nothing], true),
+            ([Nothing, Unknown], true),
+            ([Unknown, Unknown], false),
+            ([Nothing, Unsupported], false),
+            ([Nothing, Current(5)], false),
+            ([Nothing, Saved((8, 1))], false),
+        ] {
+            let members = members(&[Saved((7, 1)), others[0], others[1]]);
+            assert_eq!(is_lost(&members), expected, "{others:?}");
+        }
     }
 
     #[test]
@@ -199,7 +224,7 @@ mod tests {
             (&[new, Nothing, Nothing, old], Source::Nowhere),
             (&[new, old, Current(5)], Source::Member(NodeId(2), 5)),
         ] {
-            assert_eq!(choice(offers), expected, "{offers:?}");
+            assert_eq!(choose(NodeId(0), &members(offers)), expected, "{offers:?}");
         }
     }
 

@@ -21,7 +21,9 @@ use switchyard_registry::{Caller, NodeId, Registry};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
-use self::choice::{MemberOffer, Offer, Source, choose, combine, expects_record, is_too_old};
+use self::choice::{
+    MemberOffer, Offer, Source, choose, combine, expects_record, is_lost, is_too_old,
+};
 use self::saver::{RecordSaver, wall_clock};
 use self::writer::ChangeSource;
 use super::join::{Join, JoinChange, JoinPhase, NO_STREAM};
@@ -53,7 +55,8 @@ pub(crate) struct RecordKeeper {
 enum RecordPhase {
     /// With the contents of the file, if it had a usable one.
     Starting(Option<SavedRecord>),
-    Current,
+    /// See [`OfferResponse::lost_at`].
+    Current { lost_at: u64 },
 }
 
 /// Where a starting node has found the record.
@@ -65,7 +68,9 @@ enum Origin {
         others: Vec<SavedRecord>,
         is_too_old: bool,
     },
-    Nowhere,
+    Nowhere {
+        is_lost: bool,
+    },
 }
 
 impl RecordKeeper {
@@ -106,10 +111,14 @@ impl RecordKeeper {
         };
         let saving = async {
             let origin = self.find_record().await;
-            let is_lost = matches!(origin, Origin::Nowhere);
-            self.finish(origin);
-            if is_lost {
-                self.report_lost_joins(self.saver.load_outdated().await);
+            let lost_at = match origin {
+                Origin::Member(offer) => offer.lost_at,
+                Origin::Nowhere { is_lost: true } => self.registry.revision(),
+                _ => 0,
+            };
+            self.finish(origin, lost_at);
+            if lost_at > 0 {
+                self.report_lost_joins(self.saver.load_outdated(lost_at).await);
             }
             self.saver.run().await
         };
@@ -129,6 +138,7 @@ impl RecordKeeper {
             let asked = || members.iter().zip(responses.iter().copied());
             let offers = Vec::from_iter(asked().map(member_offer));
             let is_too_old = is_too_old(responses.iter().flatten(), wall_clock());
+            let is_lost = is_lost(&offers);
             match choose(self.registry.node_id(), &offers) {
                 // A member that is stopping without a quorum would never send its record unasked.
                 Source::Member(id, head) => {
@@ -146,7 +156,7 @@ impl RecordKeeper {
                     let others = files.into_iter().flatten().collect();
                     return Origin::Files { others, is_too_old };
                 }
-                Source::Nowhere if has_joined => return Origin::Nowhere,
+                Source::Nowhere if has_joined => return Origin::Nowhere { is_lost },
                 _ => {}
             }
             let wait = if expects_record(&offers) {
@@ -155,7 +165,7 @@ impl RecordKeeper {
                 MEMBER_WAIT
             };
             if joined_at.is_some_and(|at| at.elapsed() >= wait) {
-                return Origin::Nowhere;
+                return Origin::Nowhere { is_lost };
             }
             // A node that has joined records joins, and saves none until this returns.
             let mut incarnation = self.registry.incarnation();
@@ -175,7 +185,8 @@ impl RecordKeeper {
                 was_running: saved.was_running,
                 ..OfferResponse::default()
             },
-            RecordPhase::Current => OfferResponse {
+            &RecordPhase::Current { lost_at } => OfferResponse {
+                lost_at,
                 head: Some(self.replication.head()),
                 revision: self.saver.revision(),
                 lacks_lease: !self.registry.has_valid_lease(),
@@ -184,7 +195,7 @@ impl RecordKeeper {
         }
     }
 
-    /// `None` if `member` does not respond.
+    /// `None` if `member` does not respond. An older release counts as running without a file.
     async fn ask(&self, member: &ClusterMember) -> Option<OfferResponse> {
         let node = self.registry.node_id();
         if member.id == node {
@@ -194,7 +205,10 @@ impl RecordKeeper {
         let response = timeout(OFFER_TIMEOUT, client.offer(OfferRequest { node: node.0 })).await;
         match response.ok()? {
             Ok(response) => Some(response.into_inner()),
-            Err(status) => (status.code() == Code::Unimplemented).then(OfferResponse::default),
+            Err(status) => (status.code() == Code::Unimplemented).then(|| OfferResponse {
+                was_running: true,
+                ..OfferResponse::default()
+            }),
         }
     }
 
@@ -242,10 +256,10 @@ impl RecordKeeper {
     }
 
     /// Merges what counts of the files, and makes the record current.
-    fn finish(&self, origin: Origin) {
+    fn finish(&self, origin: Origin, lost_at: u64) {
         // Other nodes must not copy the record before it is complete.
         let mut phase = self.phase.lock();
-        let mut own = match std::mem::replace(&mut *phase, RecordPhase::Current) {
+        let mut own = match std::mem::replace(&mut *phase, RecordPhase::Current { lost_at }) {
             RecordPhase::Starting(Some(saved)) => saved,
             _ => SavedRecord::default(),
         };
@@ -256,7 +270,7 @@ impl RecordKeeper {
                 offer.lacks_lease,
             ),
             Origin::Files { .. } => (Some(own.revision), true),
-            Origin::Nowhere => (None, false),
+            Origin::Nowhere { .. } => (None, false),
         };
         self.saver.start_at(own.revision.max(revision.unwrap_or(0)));
         let (restores, had_joins) = (matches!(origin, Origin::Files { .. }), own.has_joins());
@@ -270,6 +284,7 @@ impl RecordKeeper {
         if Duration::from_micros(wall_clock().saturating_sub(own.time)) > MAX_REMOVAL_AGE {
             removals.clear();
         }
+        let lost = (own.revision < lost_at).then(|| own.changes.clone());
         files.push(own);
         let changes = combine(files, revision);
         let Replication { rejoin, router, .. } = &self.replication;
@@ -306,6 +321,7 @@ impl RecordKeeper {
                 "Restored the saved room joins"
             );
         }
+        self.report_lost_joins(lost.unwrap_or_default());
     }
 
     /// Tells the users of joins that cannot be restored, unless they have joined again.
@@ -327,7 +343,7 @@ impl RecordKeeper {
         let unused = match &*self.phase.lock() {
             RecordPhase::Starting(None) => return,
             RecordPhase::Starting(unused) => unused.clone(),
-            RecordPhase::Current => None,
+            RecordPhase::Current { .. } => None,
         };
         self.saver.close(unused).await;
     }
@@ -375,6 +391,10 @@ fn end_saved(rooms: &mut Rooms, join: &Join, now: Instant) {
     // Several files can have it.
     if rooms.record.get(join.id).is_some() {
         rooms.end_and_notify(join, now);
+        // A resumed instance still has its rooms.
+        if !join.location.is_plain() {
+            rooms.keep_leave(Arc::clone(&join.occupant), join.presence.bytes(), now);
+        }
     }
 }
 
@@ -387,6 +407,11 @@ const fn member_offer((member, response): (&ClusterMember, Option<OfferResponse>
             Some(OfferResponse {
                 head: Some(head), ..
             }) => Offer::Current(head),
+            Some(OfferResponse {
+                time: 0,
+                was_running: true,
+                ..
+            }) => Offer::Unsupported,
             Some(OfferResponse { time: 0, .. }) => Offer::Nothing,
             Some(file) => Offer::Saved((file.revision, file.time)),
         },

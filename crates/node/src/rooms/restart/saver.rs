@@ -69,11 +69,13 @@ impl RecordSaver {
         Some(saved)
     }
 
-    /// The changes in the [outdated](file::outdated) file, if there is one.
-    pub(super) async fn load_outdated(&self) -> Vec<Change> {
+    /// The changes in the [outdated](file::outdated) file, if there is one from before `revision`.
+    pub(super) async fn load_outdated(&self, revision: u64) -> Vec<Change> {
         let path = file::outdated(&self.path);
         match timeout(SAVE_TIMEOUT, self.write(move |_| file::read(&path))).await {
-            Ok(Ok(Some(saved))) if saved.cluster == self.cluster() => latest_changes(saved.changes),
+            Ok(Ok(Some(saved))) if saved.cluster == self.cluster() && saved.revision < revision => {
+                latest_changes(saved.changes)
+            }
             _ => Vec::new(),
         }
     }
