@@ -559,6 +559,7 @@ impl ForgedIdentity {
             }
             "Merge" => {
                 let request = api::MergeRequest {
+                    removals: Vec::new(),
                     node: self.id,
                     changes: Vec::new(),
                 };

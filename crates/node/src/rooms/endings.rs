@@ -87,7 +87,7 @@ impl Rooms {
         removals
     }
 
-    /// Keeps a `removal` that this node could not send before its last stop.
+    /// Keeps a `removal` that a node could not send before it stopped.
     pub(super) fn restore_removal(&mut self, removal: Bytes, now: Instant) {
         let stanzas = stanzas_in(&removal);
         let notice = stanzas

@@ -32,6 +32,8 @@ const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
 /// The most that the numbers and field headers of one change take.
 const FIELD_BYTES: usize = 192;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short, so that a stopping node has time to try the next peer.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The same for a member without a lease.
 const ABSENT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -103,6 +105,36 @@ impl Replication {
             .await;
     }
 
+    /// Leaves `removals` to the first other node that takes them (contract J3).
+    pub(super) async fn hand_over(&self, mut removals: &[Bytes]) {
+        let own = self.registry.node_id();
+        for (id, node) in self.registry.routes().nodes() {
+            while id != own && !removals.is_empty() {
+                let mut bytes = 0;
+                let part = removals.iter().take_while(|removal| {
+                    let has_room = bytes < REQUEST_BYTES;
+                    bytes += FIELD_BYTES + removal.len();
+                    has_room
+                });
+                let request = MergeRequest {
+                    node: own.0,
+                    changes: Vec::new(),
+                    removals: part.map(|removal| removal.to_vec()).collect(),
+                };
+                let count = request.removals.len();
+                match timeout(HANDOVER_TIMEOUT, self.request(&node, request)).await {
+                    Ok(Ok(())) => removals = &removals[count..],
+                    _ => break,
+                }
+            }
+        }
+    }
+
+    async fn request(&self, node: &NodeInfo, request: MergeRequest) -> Result<(), Status> {
+        let mut client = JoinsClient::new(self.registry.channel(node)?);
+        client.merge(request).await.map(drop)
+    }
+
     /// The position of the latest change.
     pub(super) fn head(&self) -> u64 {
         self.rejoin.state.lock().rooms.head()
@@ -151,13 +183,10 @@ impl Replication {
             let request = MergeRequest {
                 node: self.registry.node_id().0,
                 changes,
+                removals: Vec::new(),
             };
-            let merged = async {
-                let mut client = JoinsClient::new(self.registry.channel(&node)?);
-                client.merge(request).await
-            };
-            copied = match timeout(REQUEST_TIMEOUT, merged).await {
-                Ok(Ok(_)) => position,
+            copied = match timeout(REQUEST_TIMEOUT, self.request(&node, request)).await {
+                Ok(Ok(())) => position,
                 Ok(Err(status)) if status.code() == Code::Unimplemented => {
                     return self.copied.send_modify(|it| _ = it.remove(&id));
                 }
@@ -226,10 +255,22 @@ impl Joins for Replication {
         request: Request<MergeRequest>,
     ) -> Result<Response<MergeResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        let MergeRequest { node, changes } = request.into_inner();
+        let MergeRequest {
+            node,
+            changes,
+            removals,
+        } = request.into_inner();
         let gate = self.registry.peer_gate();
         gate.check_member(&caller, NodeId(node))?;
         self.merge_all(changes);
+        if !removals.is_empty() {
+            self.rejoin.with_rooms(&*self.router, |joins| {
+                for removal in removals {
+                    joins.rooms.restore_removal(removal.into(), Instant::now());
+                }
+            });
+            self.rejoin.changes.raise();
+        }
         Ok(Response::new(MergeResponse {}))
     }
 }

@@ -6,12 +6,14 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use switchyard_tests::simulation::{Disk, Machine};
 use switchyard_tests::{Cluster, Host, HostFailure, Node, TIMEOUT, eventually};
 
 use super::{
     PASSWORD, ROOMS, absent, connect, expect_replay, is_removal, join, presence, resumable_room,
     start, start_nodes, wait_for_record,
 };
+use crate::simulated::simulated;
 
 const UNUSED: &str = "Ignoring the saved room joins";
 
@@ -162,6 +164,34 @@ fn contract_j3_a_removal_that_waits_for_the_server_survives_restarts() -> Result
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn contract_j3_another_node_sends_the_removals_that_a_stopping_node_cannot_save() -> Result<()> {
+    simulated(|| {
+        for (node, disk) in [(0, Disk::Full), (1, Disk::Stalled)] {
+            let host = Host::start("")?;
+            start(&host, "standby", 2000)?.run(|cluster| {
+                let mut service = connect(cluster, node)?;
+                let request = join(&host, &mut service, "amy", "room/amy")?;
+                host.fail(HostFailure::Down);
+                host.hang_up()?;
+                ensure!(host.receive_within(TIMEOUT / 30).is_none());
+                service.send(&absent(&request, 307))?;
+                wait_for_record(cluster, 0)?;
+                drop(service);
+                let machine = Machine::named(cluster[node].name());
+                machine.set_disk(disk);
+                cluster[node].terminate()?;
+                machine.set_disk(Disk::Working);
+                host.fail(HostFailure::None);
+                let told = host.receive()?;
+                ensure!(is_removal(&told, "amy"), "{told:?}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
 }
 
 #[test]

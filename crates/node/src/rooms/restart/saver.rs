@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use prost::Message;
 use switchyard_listener::internal::system;
 use switchyard_registry::Registry;
@@ -151,7 +152,7 @@ impl RecordSaver {
             let (header, source) = (
                 SavedRecord {
                     boot,
-                    removals,
+                    removals: removals.clone(),
                     ..self.header(false)
                 },
                 self.replication.clone(),
@@ -174,8 +175,19 @@ impl RecordSaver {
             })
             .await
         };
-        let closed = timeout(SAVE_TIMEOUT, closed).await;
-        self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
+        let is_saved = timeout(SAVE_TIMEOUT, closed).map(|closed| {
+            let is_saved = matches!(closed, Ok(Ok(())));
+            self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
+            is_saved
+        });
+        let is_saved = is_saved.shared();
+        // If the disk is only slow, a user who has not joined again is told twice.
+        let fallback = async {
+            if timeout(SAVE_TIMEOUT / 2, is_saved.clone()).await != Ok(true) {
+                self.replication.hand_over(&removals).await;
+            }
+        };
+        let _ = tokio::join!(is_saved.clone(), timeout(SAVE_TIMEOUT, fallback));
     }
 
     fn removals(&self) -> Vec<Bytes> {
