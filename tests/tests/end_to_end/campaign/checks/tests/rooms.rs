@@ -52,3 +52,24 @@ fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
         assert_finds(&report, "in the room without knowing");
     }
 }
+
+#[test]
+fn a_crash_excuses_a_lost_leave_only_while_that_waits_on_the_crashed_node() {
+    let user = Session { user: 5, login: 0 };
+    let with = |resumes, node, crashes| {
+        let added = [
+            (3, Event::Attached { copy: 0, node: 1 }),
+            (38, Event::Fault(Host::Node(1), Fault::Killed)),
+            (39, Event::Healed(Host::Node(1), Fault::Killed)),
+            (40, Event::Believes(user, Belief::Left(Some(UPLINK)))),
+            (resumes, Event::Attached { copy: 0, node: 2 }),
+            (crashes, Event::Fault(Host::Node(node), Fault::Killed)),
+            (crashes + 1, Event::Healed(Host::Node(node), Fault::Killed)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(60, 0, 45).contains("the leave waited on a node that crashed"));
+    for report in [with(42, 0, 45), with(60, 2, 45), with(60, 0, 55)] {
+        assert_finds(&report, "in the room without knowing");
+    }
+}
