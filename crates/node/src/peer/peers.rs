@@ -1,14 +1,16 @@
 //! The set of a node's links, kept in step with cluster membership.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchyard_listener::internal::system;
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -18,6 +20,9 @@ use super::receiving::{LinkReceivers, LinkService};
 use super::sending::{LinkDriver, LinkEvents, LinkStatus, Links, PeerLink};
 use super::{LinkCounters, LocalDelivery, LocalIncarnation, PeersConfig, ReturnSink};
 use crate::telemetry::meters::ConnectionKind;
+
+/// How often a stopping node looks for links that have gone down.
+const LOST_LINK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The links from this node to all others, and the receiving ends of theirs.
 pub(crate) struct Peers {
@@ -203,12 +208,18 @@ impl Peers {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// Closes the links that are down with batches, so that those bounce while their senders are still
-    /// connected to this stopping node.
-    pub(crate) fn close_lost_links(&self) {
-        for link in self.busy_links() {
-            if link.is_down() && link.is_stuck() {
-                link.close();
+    /// Runs `stopping`, and closes each link that is down with batches before or during it. Those then
+    /// bounce while their senders can still be reached.
+    pub(crate) async fn close_lost_links_during(&self, stopping: impl Future<Output = ()>) {
+        let mut stopping = pin!(stopping);
+        loop {
+            for link in self.busy_links() {
+                if link.is_down() && link.is_stuck() {
+                    link.close();
+                }
+            }
+            if timeout(LOST_LINK_INTERVAL, &mut stopping).await.is_ok() {
+                return;
             }
         }
     }

@@ -429,33 +429,9 @@ impl RunningNode {
             self.registry.transfer_leadership().await;
         }
         self.switch.stop();
-        self.peers.close_lost_links();
-        let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
-        let closed = timeout(COMPONENT_DRAIN, closed);
-        let written = async { self.federation.drain(Instant::now() + LINK_DRAIN).await };
-        // Stanzas that remote servers do not accept are bounced. Their senders have moved to other
-        // nodes by then, but the last node must bounce while they are still connected.
-        let closed = match self.switch.is_last_node() {
-            true => tokio::join!(closed, written).0,
-            false => {
-                let closed = closed.await;
-                written.await;
-                closed
-            }
-        };
-        if closed.is_err() {
-            tracing::warn!(
-                event = "shutdown_timed_out",
-                "Components did not close in time"
-            );
-        }
-        let no_return = async {
-            self.instances.until_all_stop().await;
-            sleep(FINAL_WAITING_DRAIN).await;
-        };
-        let limit = timeout(WAITING_DRAIN, no_return);
-        self.switch.drain_queues(limit).await;
-        self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
+        self.peers
+            .close_lost_links_during(self.drain_connections())
+            .await;
         let links = async {
             if self
                 .peers
@@ -484,6 +460,36 @@ impl RunningNode {
         self.tasks.stop_servers.cancel();
         self.tasks.servers.shutdown().await;
         tracing::info!(event = "stopped", "Stopped");
+    }
+
+    /// Closes everything but the links, and empties the queues.
+    async fn drain_connections(&self) {
+        let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
+        let closed = timeout(COMPONENT_DRAIN, closed);
+        let written = async { self.federation.drain(Instant::now() + LINK_DRAIN).await };
+        // Stanzas that remote servers do not accept are bounced. Their senders have moved to other
+        // nodes by then, but the last node must bounce while they are still connected.
+        let closed = match self.switch.is_last_node() {
+            true => tokio::join!(closed, written).0,
+            false => {
+                let closed = closed.await;
+                written.await;
+                closed
+            }
+        };
+        if closed.is_err() {
+            tracing::warn!(
+                event = "shutdown_timed_out",
+                "Components did not close in time"
+            );
+        }
+        let no_return = async {
+            self.instances.until_all_stop().await;
+            sleep(FINAL_WAITING_DRAIN).await;
+        };
+        let limit = timeout(WAITING_DRAIN, no_return);
+        self.switch.drain_queues(limit).await;
+        self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
     }
 }
 
