@@ -183,11 +183,14 @@ impl<'a> Timeline<'a> {
             .iter_mut()
             .filter(|outage| outage.fault == Fault::Frozen && matches!(outage.host, Host::Copy(_)))
         {
-            let frozen = timeline
-                .runs
-                .values()
-                .find(|run| run.host == outage.host && run.span.contains(outage.span.0));
-            outage.span.1 = frozen.map_or(outage.span.0, |run| run.span.1.min(outage.span.1));
+            let Span(froze, thawed) = outage.span;
+            let mut runs = timeline.runs.values().filter(|run| run.host == outage.host);
+            outage.span.1 = match runs.find(|run| froze <= run.span.1 && run.span.0 < thawed) {
+                Some(run) if run.span.0 <= froze => run.span.1.min(thawed),
+                // Its service manager always runs one, which froze before it could record its start.
+                None if !plan.setup.has_connectors => thawed,
+                _ => froze,
+            };
         }
         timeline
     }

@@ -7,6 +7,7 @@ mod service;
 mod status;
 
 use super::check;
+use super::timeline::Timeline;
 use crate::campaign::plan::{Behaviour, Plan, SECOND};
 use crate::campaign::record::{
     Belief, Entry, Event, Exit, Fault, Host, Idle, Message, Place, RunId, Session, Uplink,
@@ -185,4 +186,21 @@ fn only_messages_that_could_not_be_served_may_stay_unverified() {
     };
     assert_finds(&with_outage(true), "checked too little");
     assert!(!with_outage(false).contains("checked too little"));
+}
+
+#[test]
+fn a_gateway_that_freezes_before_its_first_step_is_frozen() {
+    let is_frozen = |has_connectors, starts| {
+        let (mut plan, copy) = (Plan::from_seed(0), Host::Copy(0));
+        plan.setup.has_connectors = has_connectors;
+        let entries = [
+            (40, Event::Fault(copy, Fault::Frozen)),
+            (starts, Event::Started { run: RUN, copy: 0 }),
+            (70, Event::Healed(copy, Fault::Frozen)),
+        ];
+        let entries = entries.map(|(second, event)| (second * SECOND, event));
+        Timeline::new(&plan, &entries).has(copy, Fault::Frozen, 50 * SECOND)
+    };
+    assert!(is_frozen(false, 70));
+    assert!(!is_frozen(false, 41) && !is_frozen(true, 70));
 }
