@@ -148,7 +148,8 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
     steps.skip_while(|time| is_reached(*time)).any(is_reached)
 }
 
-/// Whether a gateway has just connected, while the uplink has a fault that is too new to show.
+/// Whether a gateway has just connected or ended a batch, while the uplink has a fault that is too new
+/// to show.
 fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
     let recent = Span::before(at, DETECTION);
     let is_newly_silent = timeline.uplinks.iter().any(|(uplink, open)| {
@@ -164,7 +165,9 @@ fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
                     || outage.separates(Host::Node(uplink.node), Host::Server))
         })
     });
-    is_newly_silent && (timeline.runs.values()).any(|run| recent.contains(run.connected))
+    let connections = timeline.runs.values().map(|run| run.connected);
+    let mut returns = connections.chain(timeline.busy.iter().map(|busy| busy.1));
+    is_newly_silent && returns.any(|time| recent.contains(time))
 }
 
 /// When each message was sent, and when its reply arrived.

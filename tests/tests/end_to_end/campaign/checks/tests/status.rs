@@ -147,3 +147,22 @@ fn a_closed_uplink_excuses_status_only_if_a_power_loss_hides_the_close() {
     assert_finds(&with(Fault::PoweredOff, 60, 50), "status is ok");
     assert_finds(&with(Fault::Killed, 60, 60), "status is ok");
 }
+
+#[test]
+fn a_new_fault_of_the_uplink_excuses_status_only_if_a_batch_has_just_ended() {
+    let with = |busy_from, fails| {
+        let added = [
+            (busy_from, Event::Busy(RUN, 6 * SECOND)),
+            (fails, Event::Fault(Host::Server, Fault::Frozen)),
+        ];
+        let is_missing = |second, event: &Event| match event {
+            Event::Arrived(..) => (40..70).contains(&second),
+            Event::Status { .. } => second != 64,
+            _ => false,
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(56, 60).contains("only just fallen silent"));
+    assert_finds(&with(45, 60), "status is ok");
+    assert_finds(&with(56, 50), "status is ok");
+}
