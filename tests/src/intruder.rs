@@ -455,7 +455,10 @@ impl ForgedIdentity {
                 members.change(request).await.map(drop)
             }
             "TimeoutNow" => {
-                let request = api::TimeoutNowRequest { header };
+                let request = api::TimeoutNowRequest {
+                    header,
+                    holds: Vec::new(),
+                };
                 members.timeout_now(request).await.map(drop)
             }
             "Reach" => {

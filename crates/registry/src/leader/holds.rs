@@ -1,36 +1,38 @@
 //! The leader's clock for awaited instances. The table has none.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster::Core;
+use crate::pb::peer::RunningHold;
 use crate::table::{HoldExpiry, RegistryTable, TableCommand};
 use crate::timers::HOLD_TICK;
-use crate::{ConnectionKey, Incarnation, NodeId};
+use crate::{ConnectionKey, Incarnation, NodeId, RegistrationId};
 
 const MAX_EXPIRIES_PER_ENTRY: usize = 512;
+/// Keeps the request for a leadership transfer below 1 MiB.
+const MAX_TRANSFERRED: usize = 32 * 1024;
 
 /// Expires holds while this node leads. Never returns.
-pub(crate) async fn expire_holds(core: Core) {
+pub(crate) async fn expire_holds(core: Core, holds: Arc<Mutex<LeaderHolds>>) {
     let timings = core.config.timings;
-    let mut leading: Option<(u64, HoldClock)> = None;
     loop {
         core.tasks.next_tick(HOLD_TICK).await;
-        let period = core.leading_period();
-        leading.take_if(|(its, _)| Some(*its) != period);
-        let Some(period) = period else { continue };
-        let now = Instant::now();
-        let (_, clock) =
-            leading.get_or_insert_with(|| (period, HoldClock::new(timings.election_max, now)));
+        let (period, now) = (core.leading_period(), Instant::now());
         let last_heard = |node: NodeId| match node == core.id() {
             true => Some(now),
             false => core.peers.last_response(node.0),
         };
-        let due = core
-            .replica
-            .read(|state| clock.tick(&state.table, last_heard, now));
+        let due = match holds.lock().clock(period, timings.election_max, now) {
+            Some(clock) => core
+                .replica
+                .read(|state| clock.tick(&state.table, last_heard, now)),
+            None => continue,
+        };
         if !due.is_empty()
             && let Err(error) = core
                 .submit(
@@ -41,6 +43,61 @@ pub(crate) async fn expire_holds(core: Core) {
         {
             tracing::debug!(%error, "Failed to end the hold of an instance");
         }
+    }
+}
+
+/// Carries the running holds across a leadership transfer. After any other change of leader they
+/// start again, because instances could not return meanwhile. No I/O.
+#[derive(Default)]
+pub(crate) struct LeaderHolds {
+    /// With its [period](Core::leading_period).
+    current: Option<(u64, HoldClock)>,
+    /// The previous leader's deadlines, and the only period in which they count.
+    inherited: Option<(u64, BTreeMap<ConnectionKey, Instant>)>,
+}
+
+impl LeaderHolds {
+    /// `None` unless this node leads.
+    fn clock(
+        &mut self,
+        period: Option<u64>,
+        election_max: Duration,
+        now: Instant,
+    ) -> Option<&mut HoldClock> {
+        self.current.take_if(|(its, _)| Some(*its) != period);
+        let period = period?;
+        let (_, clock) = self.current.get_or_insert_with(|| {
+            let mut clock = HoldClock::new(election_max, now);
+            if let Some((_, deadlines)) = self.inherited.take().filter(|(its, _)| *its == period) {
+                clock.deadlines = deadlines;
+            }
+            (period, clock)
+        });
+        Some(clock)
+    }
+
+    /// The holds that this node times in `period`. Rounds up, because a command may run until their end.
+    pub(super) fn running(&self, period: Option<u64>, now: Instant) -> Vec<RunningHold> {
+        let current = self.current.iter().filter(|(its, _)| Some(*its) == period);
+        let deadlines = current.flat_map(|(_, clock)| &clock.deadlines);
+        let holds = deadlines.map(|((node, registration), deadline)| RunningHold {
+            node: node.0,
+            registration: registration.0,
+            remaining_ms: deadline.saturating_duration_since(now).as_millis() as u64 + 1,
+        });
+        holds.take(MAX_TRANSFERRED).collect()
+    }
+
+    /// The leader asks this node to succeed it in `period`.
+    pub(crate) fn inherit(&mut self, period: u64, holds: &[RunningHold], now: Instant) {
+        let deadlines = holds.iter().filter_map(|hold| {
+            let key = (NodeId(hold.node), RegistrationId(hold.registration));
+            Some((
+                key,
+                now.checked_add(Duration::from_millis(hold.remaining_ms))?,
+            ))
+        });
+        self.inherited = Some((period, deadlines.collect()));
     }
 }
 
@@ -134,6 +191,28 @@ mod tests {
             };
             !clock.tick(&world.table, heard, now).is_empty()
         })
+    }
+
+    #[test]
+    fn contract_c1_a_hold_continues_only_in_the_period_that_a_transfer_begins() {
+        let (mut world, start) = (World::new(Policy::Standby), Instant::now());
+        let key = world.connect(0, plain(1, Succession::Any)).unwrap();
+        world.leave(key, Some(Hold::new(15_000, true)));
+        let is_due = |holds: &mut LeaderHolds, period, second: u32| {
+            let now = start + SECOND * second;
+            let clock = holds.clock(period, SECOND, now);
+            clock.is_some_and(|it| !it.tick(&world.table, |_| Some(now), now).is_empty())
+        };
+        let (mut old, transferred) = (LeaderHolds::default(), start + 10 * SECOND);
+        assert!(!is_due(&mut old, Some(1), 0));
+        assert!(old.running(Some(2), transferred).is_empty());
+        // The node does not lead in the second `gap`.
+        for (period, gap, expected) in [(2, 10, 16), (3, 10, 26), (2, 12, 28)] {
+            let mut new = LeaderHolds::default();
+            new.inherit(2, &old.running(Some(1), transferred), transferred);
+            let end = (10..60).find(|&it| is_due(&mut new, (it != gap).then_some(period), it));
+            assert_eq!(end, Some(expected), "{period} {gap}");
+        }
     }
 
     #[test]

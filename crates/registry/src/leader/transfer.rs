@@ -166,7 +166,11 @@ impl MembershipManager {
         }
         let mut client = self.client(successor)?;
         let header = Some(self.core.identity.header(successor));
-        client.timeout_now(pb::TimeoutNowRequest { header }).await?;
+        let period = self.core.leading_period();
+        let holds = self.holds.lock().running(period, Instant::now());
+        client
+            .timeout_now(pb::TimeoutNowRequest { header, holds })
+            .await?;
         let leads = metrics.wait_for(|metrics| metrics.current_leader == Some(successor));
         leads.await.map(|_| ()).map_err(|_| not_the_leader())
     }

@@ -124,11 +124,11 @@ impl Registry {
         tasks.spawn(keeper.run(state.subscribe(), alive_tx, stale_tx));
         tasks.spawn(keep_lease_through_stalls(core.clone(), lease.clone()));
         tasks.spawn(liveness.clone().expire_leases());
-        tasks.spawn(expire_holds(core.clone()));
+        let membership = MembershipManager::new(core.clone(), liveness.clone());
+        tasks.spawn(expire_holds(core.clone(), Arc::clone(&membership.holds)));
         tasks.spawn(event_log::log_events(core.clone(), alive.clone()));
 
         let gate = PeerGate::new(&core);
-        let membership = MembershipManager::new(core.clone(), liveness.clone());
         tasks.spawn(maintain_membership(membership.clone()));
         tasks.spawn(rebalance_leadership(membership.clone()));
         let operations = AdminOperations::new(membership.clone());

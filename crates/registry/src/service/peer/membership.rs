@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::JoinError;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::gate::PeerGate;
@@ -332,12 +333,15 @@ impl membership_server::Membership for MembershipService {
         request: Request<pb::TimeoutNowRequest>,
     ) -> Result<Response<pb::TimeoutNowResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        let from = self.gate.member(&caller, request.into_inner().header)?;
+        let pb::TimeoutNowRequest { header, holds } = request.into_inner();
+        let from = self.gate.member(&caller, header)?;
         if self.core.raft.metrics().borrow().current_leader != Some(from.0) {
             return Err(Status::permission_denied(
                 "only the leader may request an election",
             ));
         }
+        let (period, now) = (self.core.next_leading_period(), Instant::now());
+        self.membership.holds.lock().inherit(period, &holds, now);
         let elected = self.core.raft.trigger().elect().await;
         elected.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::TimeoutNowResponse {}))
