@@ -164,7 +164,19 @@ fn has_stalled_with_a_queue(timeline: &Timeline<'_>, node: usize, time: Duration
 /// Until when the stanzas of `session` can wait for its join at the gateway `id`.
 pub(super) fn gate_opening(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duration {
     let run = &timeline.runs[&id];
-    let usual = run.connected + 4 * SECOND;
+    // A standby gets the join when it is promoted, which can be long after it has connected.
+    let admissions = timeline
+        .entries
+        .iter()
+        .filter_map(|(at, event)| match event {
+            Event::Admitted(user, gateway) if *user == session => Some((*at, *gateway)),
+            _ => None,
+        });
+    let first = admissions
+        .enumerate()
+        .find(|(_, (_, gateway))| *gateway == id);
+    let replayed = first.filter(|(index, _)| *index > 0).map(|(_, (at, _))| at);
+    let usual = (run.connected + 4 * SECOND).max(replayed.unwrap_or_default());
     if !timeline
         .poisonings()
         .any(|crashed| crashed.span.1 <= run.connected)
@@ -172,11 +184,7 @@ pub(super) fn gate_opening(timeline: &Timeline<'_>, session: Session, id: RunId)
         return usual;
     }
     // A suspect waits for its turn, and then for its probation (contract J7).
-    let admitted = timeline
-        .entries
-        .iter()
-        .find(|(_, event)| *event == Event::Admitted(session, id));
-    usual.max(admitted.map_or(run.span.1, |(at, _)| *at + PROBATION))
+    usual.max(first.map_or(run.span.1, |(_, (at, _))| at + PROBATION))
 }
 
 pub(super) fn lost_reply(

@@ -502,3 +502,23 @@ fn a_stalled_holder_excuses_only_a_bounce_that_it_still_has() {
         "lost",
     );
 }
+
+#[test]
+fn the_crash_of_a_standbys_node_excuses_a_loss_only_before_the_replay_is_accepted() {
+    let with = |admission: Option<u32>| {
+        let (run, node) = (RunId(2), Some(1));
+        let mut added = vec![
+            (2, Event::Started { run, copy: 1 }),
+            (3, Event::Connected { run, node }),
+            (52, Event::Fault(Host::Node(1), Fault::Killed)),
+        ];
+        added.extend(admission.map(|second| (second, Event::Admitted(USER, run))));
+        let is_missing = |second, event: &Event| {
+            (51..60).contains(&second) || *event == Event::Arrived(message(50), GATEWAY)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(Some(53)).contains("it waited for a join on a node that was lost"));
+    assert_finds(&with(Some(51)), "lost");
+    assert_finds(&with(None), "lost");
+}
