@@ -145,7 +145,19 @@ fn has_missed_move(timeline: &Timeline<'_>, node: usize, moves: &[Duration], at:
 fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
     let is_reached = |time| timeline.quorum_reaches(&[Host::Server], time);
     let steps = Span::before(at, DETECTION).steps().chain([at]);
-    steps.skip_while(|time| is_reached(*time)).any(is_reached)
+    // One that thaws returns its old probes, even if it can no longer receive.
+    let is_heard = |time| {
+        timeline.uplinks.iter().any(|(uplink, open)| {
+            open.contains(time)
+                && !timeline.has(Host::Server, Fault::CutFrom(Host::Node(uplink.node)), time)
+        })
+    };
+    let has_thawed = timeline.outages.iter().any(|outage| {
+        (outage.host, outage.fault) == (Host::Server, Fault::Frozen)
+            && Span::before(at, DETECTION).contains(outage.span.1)
+            && is_heard(outage.span.1)
+    });
+    has_thawed || steps.skip_while(|time| is_reached(*time)).any(is_reached)
 }
 
 /// Whether a gateway has just connected or ended a batch, while the uplink has a fault that is too new

@@ -108,12 +108,7 @@ fn a_new_fault_of_the_uplink_excuses_status_only_if_the_gateway_is_new_too() {
             ),
             fault,
         ];
-        let is_missing = |second, event: &Event| match event {
-            Event::Arrived(..) => (40..70).contains(&second),
-            Event::Status { .. } => second != 64,
-            _ => false,
-        };
-        report(is_missing, &added)
+        report(is_missing_in_outage, &added)
     };
     for (host, fault) in [
         (Host::Node(UPLINK.node), Fault::CutFrom(Host::Server)),
@@ -135,12 +130,7 @@ fn a_closed_uplink_excuses_status_only_if_a_power_loss_hides_the_close() {
             (closes, Event::UplinkClosed(UPLINK)),
             (62, Event::Connected { run, node }),
         ];
-        let is_missing = |second, event: &Event| match event {
-            Event::Arrived(..) => (40..70).contains(&second),
-            Event::Status { .. } => second != 64,
-            _ => false,
-        };
-        report(is_missing, &added)
+        report(is_missing_in_outage, &added)
     };
     assert!(with(Fault::PoweredOff, 60, 60).contains("only just fallen silent"));
     assert_finds(&with(Fault::PoweredOff, 50, 50), "status is ok");
@@ -155,14 +145,36 @@ fn a_new_fault_of_the_uplink_excuses_status_only_if_a_batch_has_just_ended() {
             (busy_from, Event::Busy(RUN, 6 * SECOND)),
             (fails, Event::Fault(Host::Server, Fault::Frozen)),
         ];
-        let is_missing = |second, event: &Event| match event {
-            Event::Arrived(..) => (40..70).contains(&second),
-            Event::Status { .. } => second != 64,
-            _ => false,
-        };
-        report(is_missing, &added)
+        report(is_missing_in_outage, &added)
     };
     assert!(with(56, 60).contains("only just fallen silent"));
     assert_finds(&with(45, 60), "status is ok");
     assert_finds(&with(56, 50), "status is ok");
+}
+
+#[test]
+fn a_server_that_thaws_in_a_partition_excuses_status_only_if_it_was_just_heard() {
+    let with = |thaws, is_heard| {
+        let mut added = vec![
+            (40, Event::Fault(Host::Server, Fault::Frozen)),
+            (thaws, Event::Healed(Host::Server, Fault::Frozen)),
+        ];
+        added.extend((0..3).map(Host::Node).map(|node| match is_heard {
+            true => (45, Event::Fault(node, Fault::CutFrom(Host::Server))),
+            false => (45, Event::Fault(Host::Server, Fault::CutFrom(node))),
+        }));
+        report(is_missing_in_outage, &added)
+    };
+    assert!(with(60, true).contains("the server has only just returned"));
+    assert_finds(&with(50, true), "status is ok");
+    assert_finds(&with(60, false), "status is ok");
+}
+
+/// Nothing arrives from second 40 to 70, and `status` runs only in second 64.
+fn is_missing_in_outage(second: u32, event: &Event) -> bool {
+    match event {
+        Event::Arrived(..) => (40..70).contains(&second),
+        Event::Status { .. } => second != 64,
+        _ => false,
+    }
 }
