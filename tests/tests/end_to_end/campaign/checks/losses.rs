@@ -8,7 +8,7 @@ use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
 use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Entry, Event, Exit, Fault, Host, Message, RunId, Session, Uplink};
+use crate::campaign::record::{Event, Exit, Fault, Host, Message, RunId, Session, Uplink};
 
 /// The default `hold` of an uplink (contract U8).
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
@@ -111,10 +111,6 @@ pub(super) fn lost_message(
     });
     vec![
         (
-            could_bounce && has_stalled_with_a_queue(timeline, uplink.node, span.0),
-            "R6, R8: its bounce still waits on a node whose disk never recovered",
-        ),
-        (
             timeline.was_dead(uplink, span.0),
             "U7, B4: the server wrote it to a dead uplink",
         ),
@@ -151,14 +147,6 @@ pub(super) fn lost_message(
             "U7, V5: its bounce was written to a dead uplink",
         ),
     ]
-}
-
-/// Whether the disk of `node` stalls from `time` until the run ends, and stanzas then wait there.
-/// Its links have ended with its lease.
-fn has_stalled_with_a_queue(timeline: &Timeline<'_>, node: usize, time: Duration) -> bool {
-    let is_stalled = |time| timeline.has(Host::Node(node), Fault::StalledDisk, time);
-    let is_waiting = |(at, event): &Entry| matches!(event, Event::Idle(idle) if *at > time && idle.queues.iter().any(|it| it.0 == node && it.1 == "switchyard_waiting_stanzas"));
-    Span(time, timeline.end).steps().all(is_stalled) && timeline.entries.iter().any(is_waiting)
 }
 
 /// Until when the stanzas of `session` can wait for its join at the gateway `id`.

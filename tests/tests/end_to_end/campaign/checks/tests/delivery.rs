@@ -474,36 +474,6 @@ fn a_full_disk_excuses_only_the_replies_on_its_nodes_silent_uplink() {
 }
 
 #[test]
-fn a_stalled_holder_excuses_only_a_bounce_that_it_still_has() {
-    let holder = Host::Node(UPLINK.node);
-    let queue = Idle {
-        queues: vec![(UPLINK.node, "switchyard_waiting_stanzas")],
-        ..Idle::default()
-    };
-    let causes = [
-        (45, Event::Fault(holder, Fault::StalledDisk)),
-        (49, Event::Fault(Host::Copy(0), Fault::Frozen)),
-        (110, Event::Idle(queue)),
-    ];
-    let is_missing = |second, event: &Event| match event {
-        Event::Arrived(_, GATEWAY) => second == 50,
-        Event::Idle(_) => second == 110,
-        _ => false,
-    };
-    assert!(report(is_missing, &causes).contains("disk never recovered"));
-    for index in 0..causes.len() {
-        let mut fewer = causes.to_vec();
-        fewer.remove(index);
-        assert_finds(&report(is_missing, &fewer), "lost");
-    }
-    let healed = [(80, Event::Healed(holder, Fault::StalledDisk))];
-    assert_finds(
-        &report(is_missing, &[&causes[..], &healed].concat()),
-        "lost",
-    );
-}
-
-#[test]
 fn the_crash_of_a_standbys_node_excuses_a_loss_only_before_the_replay_is_accepted() {
     let with = |admission: Option<u32>| {
         let (run, node) = (RunId(2), Some(1));
