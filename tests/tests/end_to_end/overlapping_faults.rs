@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::simulation::{self, Disk, Machine};
@@ -17,13 +17,18 @@ const USER: &str = "romeo@host.test";
 const SECOND: Duration = Duration::from_secs(1);
 
 fn start(nodes: usize, host: &Host) -> Result<Cluster> {
+    start_with_hold(nodes, host, 15 * SECOND)
+}
+
+fn start_with_hold(nodes: usize, host: &Host, hold: Duration) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(nodes)?;
     for node in &mut cluster[..] {
         node.configure(|config| {
             let (ip, port) = (config.spare.ip(), config.spare.port());
             config.more = format!(
                 "[[listen.component]]\nip_address = '{ip}'\nport = {port}\n\
-                 password = '{SECRET}'\nhold = 15000\n"
+                 password = '{SECRET}'\nhold = {}\n",
+                hold.as_millis()
             ) + &host.uplink(GATEWAY);
         })?;
     }
@@ -208,6 +213,57 @@ fn contract_r8_the_traffic_to_a_stalled_node_does_not_grow_with_the_log() -> Res
             ensure!(long < short * 3 / 2, "{short} bytes, and then {long}");
             to.set_disk(Disk::Working);
             cluster[stalled].wait_ready()
+        })
+    })
+}
+
+/// Leaves a message for an absent gateway on a node whose disk never recovers, and breaks that
+/// node's links after its lease has ended. Returns a healthy node.
+fn queue_on_a_stalled_node(cluster: &Cluster, host: &Host) -> Result<usize> {
+    let stalled = holder(cluster)?;
+    let healthy = [1, 2].map(|offset| (stalled + offset) % 3);
+    let machine = |node: usize| Machine::named(cluster[node].name());
+    let gateway = Component::connect(cluster[healthy[0]].config().spare, GATEWAY)?;
+    machine(stalled).set_disk(Disk::Stalled);
+    gateway.close()?;
+    host.send_message(USER, GATEWAY, "waiting")?;
+    thread::sleep(30 * SECOND);
+    ensure!(host.accepted() == 2, "the uplink has not moved");
+    for node in healthy {
+        simulation::network().cut(machine(stalled).id(), machine(node).id());
+    }
+    thread::sleep(10 * SECOND);
+    simulation::network().heal_all();
+    Ok(healthy[0])
+}
+
+#[test]
+fn contract_r8_a_node_that_cannot_rejoin_still_delivers_what_it_has_read() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
+            let healthy = &cluster[queue_on_a_stalled_node(cluster, &host)?];
+            let mut gateway = Component::connect(healthy.config().spare, GATEWAY)?;
+            gateway.receive_message("waiting")?;
+            let bounce = host.receive_within(70 * SECOND);
+            ensure!(bounce.is_none(), "{bounce:?}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_r8_a_node_that_cannot_rejoin_still_bounces_what_it_has_read() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
+            queue_on_a_stalled_node(cluster, &host)?;
+            let bounce = host.receive_within(40 * SECOND).context("no bounce")?;
+            ensure!(
+                bounce.attribute("id") == "waiting" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            Ok(())
         })
     })
 }

@@ -28,6 +28,8 @@ const LOST_LINK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Peers {
     config: Arc<PeersConfig>,
     incarnation: watch::Sender<Option<LocalIncarnation>>,
+    /// The incarnation in which links are opened. It can be one that has ended.
+    sender: watch::Sender<Option<LocalIncarnation>>,
     links: Arc<Links>,
     /// Links to incarnations that newer ones have replaced. Some are still returning batches.
     superseded: Mutex<Vec<Arc<PeerLink>>>,
@@ -58,6 +60,7 @@ impl Peers {
         Ok(Self {
             config: Arc::new(config),
             incarnation: watch::Sender::new(None),
+            sender: watch::Sender::new(None),
             links: Arc::default(),
             superseded: Mutex::default(),
             receivers: Arc::default(),
@@ -78,11 +81,15 @@ impl Peers {
     /// Outgoing links reconnect and resume in the new incarnation. Incoming links to the old one
     /// end.
     pub(crate) fn set_incarnation(&self, incarnation: Option<LocalIncarnation>) {
-        self.incarnation.send_if_modified(|current| {
-            let modified = *current != incarnation;
-            *current = incarnation;
-            modified
-        });
+        publish(&self.incarnation, incarnation.clone());
+        publish(&self.sender, incarnation);
+    }
+
+    /// Accepts no more stanzas from peers, but still opens links in the `last` incarnation. A node
+    /// that cannot rejoin has no other way to pass on its stanzas and their bounces (contract R8).
+    pub(crate) fn set_sending_only(&self, last: Option<LocalIncarnation>) {
+        publish(&self.incarnation, None);
+        publish(&self.sender, last);
     }
 
     /// Records that a peer has joined or changed its address. Retires the link to an earlier
@@ -268,10 +275,14 @@ impl Peers {
             link,
             links: Arc::clone(&self.links),
             config: Arc::clone(&self.config),
-            incarnation: self.incarnation.subscribe(),
+            incarnation: self.sender.subscribe(),
             process: self.process,
             attempts: Arc::clone(&self.attempts),
         };
         self.tasks.spawn(driver.run());
     }
+}
+
+fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+    channel.send_if_modified(|current| std::mem::replace(current, value) != *current);
 }

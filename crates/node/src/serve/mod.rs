@@ -8,6 +8,7 @@ mod api_server;
 mod data_dir;
 mod descriptors;
 mod draining;
+mod links;
 mod node;
 mod node_metrics;
 mod peer_server;

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use futures::FutureExt;
 use switchyard_listener::{Domain, Listener, OutboxAccount};
-use switchyard_registry::{
-    DomainKey, Incarnation, MAX_REQUEST_BYTES, NodeEvent, PeerServices, Registry,
-};
+use switchyard_registry::{DomainKey, MAX_REQUEST_BYTES, PeerServices, Registry};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,6 +15,7 @@ use tonic::service::RoutesBuilder;
 
 use super::descriptors::DescriptorBudget;
 use super::draining::{Drainer, stop_connections};
+use super::links::follow_nodes;
 use super::ports::{BoundPorts, ComponentPorts};
 use super::readiness::ServiceState;
 use super::reload::{ReloadCounters, Reloader};
@@ -37,7 +36,7 @@ use crate::events::{self, EventCopier, EventFile, EventKind};
 use crate::federation::{DialbackKeys, Federation};
 use crate::instances::Instances;
 use crate::logging::Logging;
-use crate::peer::{LinkPeer, LocalIncarnation, Peers};
+use crate::peer::Peers;
 use crate::process::run_on_own_thread;
 use crate::rooms::{RecordKeeper, Replication};
 use crate::router::Switch;
@@ -497,44 +496,4 @@ impl RunningNode {
 fn prepare(domain: &str) -> Result<DomainKey, String> {
     let prepared = Domain::prepare(domain).map_err(|error| error.to_string())?;
     Ok(DomainKey::prepared(prepared))
-}
-
-/// Opens and closes links as nodes join and leave, until the registry ends.
-async fn follow_nodes(registry: Registry, peers: Arc<Peers>) {
-    let mut nodes = registry.routes().subscribe_nodes();
-    let mut incarnation = registry.incarnation();
-    peers.set_incarnation(local_incarnation(
-        &registry,
-        *incarnation.borrow_and_update(),
-    ));
-    loop {
-        tokio::select! {
-            event = nodes.recv() => match event {
-                Some(NodeEvent::Joined { id, info }) => {
-                    peers.node_joined(LinkPeer::new(id, &info), info.address.to_string());
-                }
-                Some(NodeEvent::Gone { id, incarnation }) => peers.node_gone(id, incarnation),
-                None => return,
-            },
-            changed = incarnation.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                let incarnation = *incarnation.borrow_and_update();
-                peers.set_incarnation(local_incarnation(&registry, incarnation));
-            }
-        }
-    }
-}
-
-/// The incarnation with the cluster id, which a node knows once it has joined.
-fn local_incarnation(
-    registry: &Registry,
-    incarnation: Option<Incarnation>,
-) -> Option<LocalIncarnation> {
-    let (cluster, incarnation) = registry.cluster_id().zip(incarnation)?;
-    Some(LocalIncarnation {
-        cluster_id: cluster.to_string(),
-        incarnation,
-    })
 }

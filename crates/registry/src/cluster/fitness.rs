@@ -42,6 +42,12 @@ impl Fitness {
         self.update(|state| state.is_withdrawn = is_withdrawn);
     }
 
+    /// See [`Self::set_withdrawn`].
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.0.borrow().is_withdrawn
+    }
+
     /// Whether the cluster has a quorum, but its log has not reached this node for a whole lease.
     #[must_use]
     pub fn is_left_behind(&self) -> bool {
@@ -55,10 +61,6 @@ impl Fitness {
 
     pub(crate) fn set_left_behind(&self, is_left_behind: bool) {
         self.update(|state| state.is_left_behind = is_left_behind);
-    }
-
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        self.0.borrow().is_withdrawn
     }
 
     pub(crate) async fn until_returned(&self) {

@@ -38,7 +38,7 @@ pub(crate) struct LinkDriver {
     /// All links of this node, as candidates for a relay.
     pub(crate) links: Arc<Links>,
     pub(crate) config: Arc<PeersConfig>,
-    /// This node's own incarnation.
+    /// The incarnation of this node that a hello names.
     pub(crate) incarnation: watch::Receiver<Option<LocalIncarnation>>,
     /// A random id of this process.
     pub(crate) process: u64,
