@@ -185,7 +185,7 @@ fn has_closed_unnoticed(timeline: &Timeline<'_>, uplink: Uplink, open: Span, spa
 }
 
 /// Whether a user's message bounced in the last moment before a gap of its uplink, when it had just
-/// arrived or waited for a join on another node.
+/// reached the gateway's socket or waited for a join on another node.
 fn met_last_bounces(
     timeline: &Timeline<'_>,
     carriers: &Carriers<'_>,
@@ -209,7 +209,12 @@ fn met_last_bounces(
                 .steps()
                 .any(|time| !timeline.quorum_reaches(&[Host::Node(uplink.node)], time))
         };
-        let arriving = Span(closing.0, closing.1.max(gated_until.unwrap_or_default()));
+        // The record omits batches of up to a second.
+        let unread_until = gateway(journey)
+            .filter(|_| closing.contains(journey.sent.at))
+            .map(|id| timeline.next_read(timeline.runs[&id].host, closing.1 + SECOND));
+        let delayed_until = gated_until.max(unread_until).unwrap_or_default();
+        let arriving = Span(closing.0, closing.1.max(delayed_until));
         journey.sent.origin == Place::Server(Some(*uplink))
             && journey.bounces.iter().all(|at| closing.contains(*at))
             && outcomes(journey).all(|at| arriving.contains(at))

@@ -130,7 +130,7 @@ fn the_restart_of_a_node_excuses_only_the_replies_written_to_its_closed_connecti
 }
 
 #[test]
-fn a_last_bounce_may_precede_the_arrival_only_behind_a_join_on_another_node() {
+fn a_last_bounce_may_precede_the_arrival_behind_a_join_on_another_node() {
     let with = |node, connects, arrives| {
         let run = RunId(2);
         let added = [
@@ -155,6 +155,25 @@ fn a_last_bounce_may_precede_the_arrival_only_behind_a_join_on_another_node() {
     for (node, connects, arrives) in [(0, 49, 52), (1, 40, 52), (1, 49, 55), (1, 52, 53)] {
         assert_finds(&with(node, connects, arrives), "arrived and bounced");
     }
+}
+
+#[test]
+fn a_busy_gateway_may_read_a_message_after_its_last_bounce_if_that_had_just_been_sent() {
+    let with = |sent, arrives| {
+        let added = [
+            (48, Event::Busy(RUN, 5 * SECOND)),
+            (50, Event::Bounced(message(sent), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+            (arrives, Event::Arrived(message(sent), GATEWAY)),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(sent), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(50, 53).contains("by U13"));
+    assert_finds(&with(49, 53), "arrived and bounced");
+    assert_finds(&with(50, 54), "arrived and bounced");
 }
 
 #[test]
