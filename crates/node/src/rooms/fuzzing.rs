@@ -111,7 +111,11 @@ impl RoomsDriver {
         self.copy.trim(self.now);
         self.rooms.gates.take_released();
         self.rooms.gates.take_rejected();
-        let to_service = self.rooms.take_for_instances().into_iter().map(|it| it.2);
+        let to_service = self
+            .rooms
+            .take_for_instances()
+            .into_iter()
+            .map(|it| it.bytes);
         to_service
             .chain(self.rooms.take_output().to_users)
             .collect()

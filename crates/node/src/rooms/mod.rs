@@ -24,6 +24,7 @@ mod overtaken;
 mod placement;
 mod presence;
 mod proto;
+mod receipts;
 mod record;
 mod rejoin;
 mod replay;

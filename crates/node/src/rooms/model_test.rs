@@ -147,8 +147,11 @@ impl World {
         self.nodes[node].tell_departures(&mut |_| true, self.now);
         self.nodes[node].trim(self.now);
         assert!(self.nodes[node].gates.take_rejected().is_empty());
-        for (_, stream, stanza) in self.nodes[node].take_for_instances() {
-            self.unhandled.push_back((stream.0, stanza));
+        for stanza in self.nodes[node].take_for_instances() {
+            self.unhandled.push_back((stanza.stream.0, stanza.bytes));
+            if let Some(id) = stanza.leave {
+                self.nodes[node].leave_acknowledged(id, self.now);
+            }
         }
         for ReleasedDelivery {
             stream, delivery, ..

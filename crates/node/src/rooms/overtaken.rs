@@ -1,5 +1,7 @@
-//! Drops the joins that a node would deliver late, after a freeze or a partition (contract J1).
-//! The uplink has had another connection meanwhile, so their users' leaves may have overtaken them.
+//! Stops the stanzas for rooms that a node would deliver late, after a freeze or a partition. Their
+//! users' leaves and newer messages may have overtaken them (contract J1, D2).
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use switchyard_listener::{Delivery, DeliveryPart, Domain, Origin, Progress, Stanza};
@@ -9,6 +11,7 @@ use tokio::time::Instant;
 use super::presence::{Occupant, UserRequest};
 use super::rejoin::{Rejoin, RoomRouter};
 use crate::stanzas::stanzas_in;
+use crate::undeliverable::Undeliverable;
 
 const REASON: &str = "the user may have left the room since";
 
@@ -16,7 +19,10 @@ impl Rejoin {
     /// Removes the joins from a queued `delivery` that this node read before it returned from being
     /// declared dead, or that it would give to a link without a lease. Their users may have left
     /// since, through another node.
-    pub(crate) fn drop_overtaken_joins(
+    ///
+    /// Such messages and requests bounce if this node has taken them over, as at a gate. The node
+    /// that sent them does not keep newer ones back.
+    pub(crate) fn remove_overtaken(
         &self,
         router: &dyn RoomRouter,
         domain: &Domain,
@@ -32,28 +38,29 @@ impl Rejoin {
         {
             return;
         }
-        let mut joins = Vec::new();
-        for stanza in stanzas_in(&delivery.bytes) {
-            if let Some((occupant, UserRequest::Join(presence))) =
-                UserRequest::parse(&delivery.bytes, &stanza)
-                && (precedes_return || enters_link(router, &occupant))
-            {
-                self.state
-                    .lock()
-                    .rooms
-                    .join_dropped(occupant, &presence, Instant::now());
-                joins.push(DeliveryPart {
-                    offset: stanza.span.start as usize,
-                    size: Progress {
-                        stanzas: 1,
-                        bytes: stanza.span.of(&delivery.bytes).len(),
-                    },
-                });
+        let is_late = |occupant: &Occupant| precedes_return || enters_link(router, occupant);
+        let joins = take_requests(delivery, |occupant, request| match request {
+            UserRequest::Join(presence) if is_late(&occupant) => {
+                let rooms = &mut self.state.lock().rooms;
+                rooms.join_dropped(occupant, &presence, Instant::now());
+                true
             }
-        }
-        if !joins.is_empty() {
-            router.discard(&delivery.take_out(&joins), REASON);
+            _ => false,
+        });
+        if let Some(joins) = joins {
+            router.discard(&joins, REASON);
             self.changes.raise();
+        }
+        if !router.is_adopted(delivery) {
+            return;
+        }
+        // The bounce of a presence would tell its client that it is out of the room.
+        let others = take_requests(delivery, |occupant, request| {
+            use UserRequest::{Configure, Other, Private};
+            matches!(request, Configure(_) | Other | Private) && is_late(&occupant)
+        });
+        if let Some(others) = others {
+            router.bounce(&others, Undeliverable::Away);
         }
     }
 
@@ -85,6 +92,25 @@ impl Rejoin {
         self.changes.raise();
         true
     }
+}
+
+/// Takes the stanzas that `is_meant` selects out of `delivery`, if there are any.
+fn take_requests(
+    delivery: &mut Delivery,
+    mut is_meant: impl FnMut(Arc<Occupant>, UserRequest) -> bool,
+) -> Option<Delivery> {
+    let part_of = |stanza: Stanza| {
+        let (occupant, request) = UserRequest::parse(&delivery.bytes, &stanza)?;
+        is_meant(occupant, request).then(|| DeliveryPart {
+            offset: stanza.span.start as usize,
+            size: Progress {
+                stanzas: 1,
+                bytes: stanza.span.of(&delivery.bytes).len(),
+            },
+        })
+    };
+    let parts = Vec::from_iter(stanzas_in(&delivery.bytes).into_iter().filter_map(part_of));
+    (!parts.is_empty()).then(|| delivery.take_out(&parts))
 }
 
 /// Whether a node without a lease gives the stanzas of `occupant` to a link.

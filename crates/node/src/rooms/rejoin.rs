@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::guards::gates::ReleasedDelivery;
 use super::presence::Occupant;
+use super::receipts::AcknowledgedLeaves;
 use super::state::Rooms;
 use super::view::DomainView;
 use crate::instances::{ClusterView, Failure, InstanceStreamId, LocalInstance, RouteGeneration};
@@ -34,13 +35,13 @@ pub(crate) trait RoomRouter: Send + Sync {
     /// Calls `read` with the instances of `domain`.
     fn view(&self, domain: &Domain, read: &mut dyn FnMut(&DomainView<'_>));
 
-    /// Queues batches of stanzas, each with its count, for the instance on this node that has
-    /// `stream`. They are never rerouted or bounced.
+    /// Queues `batches` for the instance on this node that has `stream`. They are never rerouted or
+    /// bounced.
     fn announce(
         &self,
         domain: &Domain,
         stream: InstanceStreamId,
-        batches: &mut dyn Iterator<Item = (Bytes, u32)>,
+        batches: &mut dyn Iterator<Item = Delivery>,
     );
 
     /// Sends stanzas that waited at a gate, even to a full outbox. Returns them if their stream has
@@ -65,6 +66,8 @@ pub(crate) trait RoomRouter: Send + Sync {
 
     /// Makes this node responsible for a delivery from another node.
     fn adopt(&self, delivery: &mut Delivery);
+
+    fn is_adopted(&self, delivery: &Delivery) -> bool;
 }
 
 /// This node's [`Rooms`], shared between tasks (contract J).
@@ -82,6 +85,7 @@ pub(crate) struct Rejoin {
     /// The time in the id of the newest join that another node has acknowledged.
     pub(super) copied_until: AtomicU64,
     pub(super) changes: Signal,
+    acknowledged: Arc<AcknowledgedLeaves>,
     log: LogLimit,
     /// Joins sent to a new instance (contract J2).
     pub(crate) replayed: Count,
@@ -116,6 +120,7 @@ impl Rejoin {
             returned_at: Mutex::new(None),
             copied_until: AtomicU64::new(0),
             changes: Signal::default(),
+            acknowledged: Arc::default(),
             log: LogLimit::default(),
             replayed: Count::default(),
             lost: Count::default(),
@@ -137,6 +142,11 @@ impl Rejoin {
             tokio::select! {
                 () = self.changes.changed(changes) => {}
                 () = self.cluster.changed(routes), if self.recorded_joins() > 0 => {}
+                leaves = self.acknowledged.next() => self.with_rooms(router, |joins| {
+                    for id in leaves {
+                        joins.rooms.leave_acknowledged(id, Instant::now());
+                    }
+                }),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
         }
@@ -320,12 +330,16 @@ impl Rejoin {
         let is_replaying = !joins.rooms.replays.is_empty();
         self.is_replaying.store(is_replaying, Ordering::Release);
         let output = joins.rooms.take_for_instances();
-        for run in output.chunk_by(|a, b| (&a.0, a.1) == (&b.0, b.1)) {
-            let (domain, stream, _) = &run[0];
-            let mut batches = run
-                .chunks(MAX_BATCH)
-                .map(|it| concat(it.iter().map(|it| &it.2)));
-            router.announce(domain, *stream, &mut batches);
+        for run in output.chunk_by(|a, b| (&a.domain, a.stream) == (&b.domain, b.stream)) {
+            let mut batches = run.chunks(MAX_BATCH).map(|batch| {
+                let (bytes, count) = concat(batch.iter().map(|stanza| &stanza.bytes));
+                let leaves = batch.iter().filter_map(|stanza| stanza.leave);
+                Delivery {
+                    receipt: self.acknowledged.receipt(leaves.collect()),
+                    ..Delivery::reply(bytes, count)
+                }
+            });
+            router.announce(&run[0].domain, run[0].stream, &mut batches);
         }
         joins.rejected.extend(joins.rooms.gates.take_rejected());
         for released in joins.rooms.gates.take_released() {

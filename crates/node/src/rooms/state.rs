@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::NodeId;
+use switchyard_registry::{ConnectionKey, NodeId};
 use tokio::time::Instant;
 
 use super::guards::attempts::Replays;
@@ -52,8 +52,17 @@ pub(crate) struct Rooms {
     waiting: JoinUsage,
     /// Counts the calls of [`Self::check_soon`].
     wakeups: u64,
-    pub(super) to_instances: Vec<(Domain, InstanceStreamId, Bytes)>,
+    pub(super) to_instances: Vec<InstanceStanza>,
     pub(super) output: RoomOutput,
+}
+
+/// A stanza for an instance of this node.
+pub(crate) struct InstanceStanza {
+    pub(crate) domain: Domain,
+    pub(crate) stream: InstanceStreamId,
+    pub(crate) bytes: Bytes,
+    /// The id to give to [`Rooms::leave_acknowledged`] when the instance has it.
+    pub(crate) leave: Option<JoinId>,
 }
 
 #[derive(Default)]
@@ -121,6 +130,8 @@ pub(super) struct JoinProgress {
     pub(super) is_lost_in_outage: bool,
     /// This node has replayed it to a stream that had it before, and may have got the user's leave.
     pub(super) may_follow_leave: bool,
+    /// For an unsent leave: the connection whose acknowledgement it waits for.
+    pub(super) queued_on: Option<ConnectionKey>,
     /// When to ask its room for its features.
     pub(super) query_at: Option<Instant>,
     /// A new presence, which replaces the recorded one when the room accepts it.
@@ -220,7 +231,7 @@ impl Rooms {
 
     /// Takes the stanzas for instances. The caller must send them before anything else can reach
     /// those instances.
-    pub(crate) fn take_for_instances(&mut self) -> Vec<(Domain, InstanceStreamId, Bytes)> {
+    pub(crate) fn take_for_instances(&mut self) -> Vec<InstanceStanza> {
         std::mem::take(&mut self.to_instances)
     }
 
@@ -463,8 +474,12 @@ impl Rooms {
     }
 
     pub(super) fn send_to_current(&mut self, join: &Join, stanza: Bytes) {
-        let (domain, stream) = (join.occupant.domain.clone(), join.location.stream);
-        self.to_instances.push((domain, stream, stanza));
+        self.to_instances.push(InstanceStanza {
+            domain: join.occupant.domain.clone(),
+            stream: join.location.stream,
+            bytes: stanza,
+            leave: join.is_unsent_leave().then_some(join.id),
+        });
     }
 
     /// For how long `join` had been in its phase `at` that time.

@@ -13,7 +13,7 @@ use super::presence::{
     Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
     UserRequest,
 };
-use super::state::Rooms;
+use super::state::{InstanceStanza, Rooms};
 use crate::instances::InstanceStreamId;
 
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this
@@ -156,7 +156,7 @@ impl Rooms {
                     leaves.push((occupant, time));
                 }
             }
-            (UserRequest::Gone, Some(join)) => self.merge(JoinChange::End(join.id, NO_STREAM), now),
+            (UserRequest::Gone, Some(join)) => self.end_session(&join, location, now),
             // The attempts continue, with the new nickname and password.
             (UserRequest::Join(presence), Some(join)) if join.phase == JoinPhase::Replayed => {
                 self.update_progress(join.id, |it| it.withheld = None);
@@ -264,8 +264,12 @@ impl Rooms {
             && let Some(leave) = injected.repetition.take()
         {
             injected.is_pending = true;
-            self.to_instances
-                .push((key.1.domain.clone(), stream, leave));
+            self.to_instances.push(InstanceStanza {
+                domain: key.1.domain.clone(),
+                stream,
+                bytes: leave,
+                leave: None,
+            });
         }
         // The old instance's response to the injected leave would tell the client that it has left
         // the room.

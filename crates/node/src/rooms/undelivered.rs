@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
+use switchyard_registry::ConnectionKey;
 use tokio::time::Instant;
 
 use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
@@ -90,12 +91,44 @@ impl Rooms {
     /// Sends the unsent `leave` if its instance is here, and drops it if that has gone for good.
     pub(super) fn check_unsent_leave(&mut self, leave: &Join, view: &DomainView<'_>, now: Instant) {
         let is_due = match view.current_instance(&leave.location) {
-            Some(instance) => instance.is_local && instance.is_connected,
+            Some(instance) if !instance.is_local || !instance.is_connected => false,
+            Some(instance) if instance.is_plain() => true,
+            Some(instance) => return self.queue_leave(leave, instance.connection),
             // An older table may not list the instance yet.
             None => view.revision >= leave.location.revision && !view.may_return(&leave.location),
         };
         if is_due {
             self.merge(JoinChange::End(leave.id, NO_STREAM), now);
+        }
+    }
+
+    /// The session of `join` has gone, so its instance, which is now at `location`, gets a leave.
+    pub(super) fn end_session(&mut self, join: &Join, location: JoinLocation, now: Instant) {
+        if location.is_plain() {
+            return self.merge(JoinChange::End(join.id, NO_STREAM), now);
+        }
+        self.update_progress(join.id, |it| it.may_follow_leave = false);
+        self.end(join, now);
+        self.keep_leave(Arc::clone(&join.occupant), &join.presence.leave(), now);
+        match self.record.find(&join.occupant).cloned() {
+            Some(leave) => self.queue_leave(&leave, location.connection),
+            None => self.send_to_current(join, join.presence.leave()),
+        }
+    }
+
+    /// Sends the unsent `leave` once on each `connection` of a resumable stream. That keeps its rooms
+    /// if this node crashes, so the record keeps the leave until it is acknowledged.
+    fn queue_leave(&mut self, leave: &Join, connection: ConnectionKey) {
+        if self.update_progress(leave.id, |it| it.queued_on.replace(connection)) != Some(connection)
+        {
+            self.send_to_current(leave, leave.presence.leave());
+        }
+    }
+
+    /// An instance has received the unsent leave with this `id`.
+    pub(super) fn leave_acknowledged(&mut self, id: JoinId, now: Instant) {
+        if let Some(leave) = self.record.get(id).cloned() {
+            self.end(&leave, now);
         }
     }
 

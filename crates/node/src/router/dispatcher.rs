@@ -358,6 +358,11 @@ impl Dispatcher {
         });
     }
 
+    pub(super) fn is_adopted(&self, delivery: &Delivery) -> bool {
+        let origin = delivery.origin.as_ref();
+        origin.is_some_and(|origin| Arc::ptr_eq(&origin.sender, &self.departed))
+    }
+
     /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance
     /// that refused it.
     pub(super) fn take_back(&self, batch: RouteBatch, ended: Option<ConnectionRef>) {

@@ -232,13 +232,13 @@ impl RoomRouter for Arc<Dispatcher> {
         &self,
         domain: &Domain,
         stream: InstanceStreamId,
-        batches: &mut dyn Iterator<Item = (Bytes, u32)>,
+        batches: &mut dyn Iterator<Item = Delivery>,
     ) {
         let targets = self.resolver.instances(domain);
         let mut components = targets.components();
         if let Some(component) = components.find(|it| it.stream.id(it.node) == stream) {
-            for (bytes, count) in batches {
-                self.egress.announce_now(&targets, component, bytes, count);
+            for batch in batches {
+                self.egress.announce_now(&targets, component, batch);
             }
         }
     }
@@ -320,6 +320,10 @@ impl RoomRouter for Arc<Dispatcher> {
 
     fn adopt(&self, delivery: &mut Delivery) {
         Dispatcher::adopt(self, delivery);
+    }
+
+    fn is_adopted(&self, delivery: &Delivery) -> bool {
+        Dispatcher::is_adopted(self, delivery)
     }
 }
 

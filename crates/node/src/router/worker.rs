@@ -129,7 +129,7 @@ impl Worker {
             return Ok(());
         }
         let rejoin = &self.dispatcher.rejoin;
-        rejoin.drop_overtaken_joins(&self.dispatcher, &envelope.to, &mut delivery);
+        rejoin.remove_overtaken(&self.dispatcher, &envelope.to, &mut delivery);
         if delivery.count == 0 {
             return Ok(());
         }

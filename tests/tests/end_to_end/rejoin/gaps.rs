@@ -31,8 +31,15 @@ pub(super) fn expect_checks(host: &Host, users: &[&str]) -> Result<()> {
     })
 }
 
+fn bounced_check(user: &str, condition: &str) -> String {
+    format!(
+        "<message type='error' id='switchyard-rejoin' from='{user}@host.test/r' to='room@{ROOMS}'>\
+         <error type='cancel'><{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></message>"
+    )
+}
+
 /// The node that has opened the uplink for the `times`th time.
-fn holder(cluster: &Cluster, times: usize) -> Result<usize> {
+pub(super) fn holder(cluster: &Cluster, times: usize) -> Result<usize> {
     let opened = events::expect(&cluster[0], "uplink_up", &vec!["is open"; times])?;
     cluster
         .iter()
@@ -52,16 +59,24 @@ fn contract_j3_after_a_short_gap_only_the_user_who_has_gone_leaves_the_room() ->
         }
         host.hang_up()?;
         expect_checks(&host, &users)?;
-        for (user, condition) in [("remote", "remote-server-timeout"), ("gone", "service-unavailable")] {
-            let bounce = format!(
-                "<message type='error' id='switchyard-rejoin' from='{user}@host.test/r' to='room@{ROOMS}'>\
-                 <error type='cancel'><{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></message>"
-            );
-            host.send(ROOMS, &bounce)?;
+        for (user, condition) in [
+            ("remote", "remote-server-timeout"),
+            ("gone", "service-unavailable"),
+        ] {
+            host.send(ROOMS, &bounced_check(user, condition))?;
         }
         let received = [service.receive()?, service.receive()?];
-        ensure!(received.iter().all(|stanza| stanza.attribute("from") == "gone@host.test/r"), "{received:?}");
-        ensure!(received.iter().any(|stanza| stanza.attribute("type") == "unavailable"));
+        ensure!(
+            received
+                .iter()
+                .all(|stanza| stanza.attribute("from") == "gone@host.test/r"),
+            "{received:?}"
+        );
+        ensure!(
+            received
+                .iter()
+                .any(|stanza| stanza.attribute("type") == "unavailable")
+        );
         wait_for_record(cluster, 2)?;
         expect_replay(&host, &mut service, &[])
     })
@@ -137,6 +152,37 @@ fn contract_j1_a_session_end_that_a_connection_loses_reaches_the_resumed_instanc
         );
         wait_for_record(cluster, 0)
     })
+}
+
+#[test]
+fn contract_j1_the_leave_of_an_ended_session_is_repeated_until_it_is_acknowledged() -> Result<()> {
+    simulate!();
+    for (nodes, crashes) in [(1, true), (3, true), (3, false)] {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_nodes(nodes, &host, "standby", 600_000)?.run(|cluster| {
+            let (mut service, _) = resumable_room(&host, cluster, &["amy"])?;
+            host.send(ROOMS, &bounced_check("amy", "service-unavailable"))?;
+            let mut lose_connection = |service: &mut Resumable, node: usize| {
+                // The nodes save their records once a second.
+                thread::sleep(Duration::from_secs(3));
+                if crashes {
+                    cluster[node % nodes].kill();
+                    cluster.start_all()?;
+                }
+                service.resume(cluster[(node + 1) % nodes].config().spare, &[])
+            };
+            lose_connection(&mut service, 0)?;
+            lose_connection(&mut service, 1)?;
+            let leave = service.receive().context("no leave")?;
+            let found = ["type", "from"].map(|name| leave.attribute(name));
+            ensure!(found == ["unavailable", "amy@host.test/r"], "{leave:?}");
+            lose_connection(&mut service, 2)?;
+            let again = service.receive_within(Duration::from_secs(5))?;
+            ensure!(again.is_none(), "{again:?}");
+            wait_for_record(cluster, 0)
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

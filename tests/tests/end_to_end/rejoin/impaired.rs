@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use switchyard_tests::os::thread::sleep;
 use switchyard_tests::{Cluster, Host, HostFailure, SECRET, TIMEOUT, eventually};
 
+use super::gaps::holder;
 use super::{MUC, ROOMS, connect, join, notice, start, wait_for_record};
 
 #[test]
@@ -67,4 +68,50 @@ fn contract_j7_logins_that_are_refused_without_a_quorum_are_no_crashes() -> Resu
         ensure!(service.receive()?.child("x").is_some());
         Ok(())
     })
+}
+
+#[test]
+fn contract_d2_j2_gated_messages_that_outlast_their_nodes_lease_bounce() -> Result<()> {
+    simulate!();
+    for policy in ["standby", "sender", "local"] {
+        let host = Host::start("")?;
+        start(&host, policy, 15_000)?.run(|cluster| {
+            let healthy = holder(cluster, 1)?;
+            let frozen = (healthy + 1) % 3;
+            let say = |id: &str| {
+                let addresses = format!("from='amy@host.test/r' to='room@{ROOMS}'");
+                host.send(
+                    ROOMS,
+                    &format!("<message type='groupchat' id='{id}' {addresses}/>"),
+                )
+            };
+            let mut first = connect(cluster, healthy)?;
+            join(&host, &mut first, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            first.close()?;
+            let mut second = connect(cluster, frozen)?;
+            second.receive()?;
+            say("old")?;
+            // Nothing shows that it has reached the gate.
+            sleep(Duration::from_secs(1));
+            cluster[frozen].pause()?;
+            drop(second);
+            let mut third = connect(cluster, healthy)?;
+            let replayed = eventually("the replay", 3 * TIMEOUT, || third.receive())?;
+            third.send(&notice(&replayed, "", ""))?;
+            host.receive()?;
+            say("new")?;
+            ensure!(third.receive()?.attribute("id") == "new");
+            // Its lease ends. Under `local` the join moves before that, in the window of contract C5.
+            sleep(Duration::from_secs(15));
+            cluster[frozen].resume()?;
+            let late = third.receive_within(TIMEOUT)?;
+            ensure!(late.is_none(), "{policy}: {late:?}");
+            let bounce = host.receive()?;
+            let found = ["type", "id"].map(|name| bounce.attribute(name));
+            ensure!(found == ["error", "old"], "{policy}: {bounce:?}");
+            wait_for_record(cluster, 1)
+        })?;
+    }
+    Ok(())
 }

@@ -59,15 +59,18 @@ impl Egress {
         &self,
         targets: &Targets,
         component: &ComponentTarget,
-        stanzas: Bytes,
-        count: u32,
+        stanzas: Delivery,
     ) {
         let Some(RouteSink::Outbox(outbox)) = &component.sink else {
             return;
         };
         // The replay task retries those that do not fit.
         let _blocked = self.announce(targets, component);
-        let (mut delivery, mut rejected) = (self.announcement(stanzas, count).into(), Vec::new());
+        let announcement = Delivery {
+            receipt: stanzas.receipt,
+            ..self.announcement(stanzas.bytes, stanzas.count)
+        };
+        let (mut delivery, mut rejected) = (announcement.into(), Vec::new());
         self.apply_rules(outbox, &mut delivery, &mut rejected);
         if delivery.count > 0 {
             // If the stream has ended, its successor gets them.

@@ -227,7 +227,12 @@ impl Takeover {
                 .iter()
                 .map(|it| text(&it.delivery.bytes)),
         );
-        inbox.extend(rooms.take_for_instances().iter().map(|it| text(&it.2)));
+        for stanza in rooms.take_for_instances() {
+            inbox.push(text(&stanza.bytes));
+            if let Some(id) = stanza.leave {
+                rooms.leave_acknowledged(id, self.now);
+            }
+        }
         self.to_users
             .extend(rooms.take_output().to_users.iter().map(|it| text(it)));
     }

@@ -189,7 +189,7 @@ fn contract_j2_the_old_instance_gets_a_leave_if_its_user_joins_on_another_node()
     copy(&new, &mut old);
     let sent = old.rooms.take_for_instances();
     assert_eq!(sent.len(), 1);
-    assert!(sent[0].2.starts_with(b"<presence type='unavailable'"));
+    assert!(sent[0].bytes.starts_with(b"<presence type='unavailable'"));
 }
 
 #[test]
