@@ -80,6 +80,19 @@ impl Occupant {
         })
     }
 
+    /// Whether its join was dropped for crashing gateways while the uplink was silent, and the holder
+    /// then crashed with the notice. Only such a join is accepted without a stay.
+    fn has_lost_notice(&self, timeline: &Timeline<'_>, wrong: Span) -> bool {
+        let ends = timeline.poisonings().map(|run| run.span.1);
+        let dropped = ends.skip(2).max().filter(|at| wrong.contains(*at));
+        dropped.filter(|_| self.stays.is_empty()).is_some_and(|at| {
+            timeline.uplinks.iter().any(|(uplink, open)| {
+                timeline.was_dead(*uplink, at)
+                    && timeline.crashed(Span(at, open.1), |host| host == Host::Node(uplink.node))
+            })
+        })
+    }
+
     fn periods(&self, end: Duration) -> impl Iterator<Item = (Span, Belief)> {
         let ends = self.beliefs.iter().skip(1).map(|(at, _)| *at).chain([end]);
         self.beliefs
@@ -121,9 +134,13 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     is_resolved && waited_for_start(timeline, timeline.longest_calm(wrong)),
                     FROZEN_START,
                 );
+                let untold = (
+                    occupant.has_lost_notice(timeline, wrong),
+                    "J3: a node crashed before it could send the notice",
+                );
                 report.judge(
                     anomaly("out of the room without knowing"),
-                    &[unsaved, busy, held, starting],
+                    &[unsaved, busy, held, starting, untold],
                 );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));
