@@ -1,5 +1,7 @@
 //! Connects [`Rooms`] to the router: shows it the routes, runs its timers and sends its output.
 
+mod receipts;
+
 use std::convert::Infallible;
 use std::mem::take;
 use std::sync::Arc;
@@ -13,9 +15,9 @@ use switchyard_listener::{Delivery, Domain, LogLimit, Outbox, jid};
 use switchyard_registry::Name;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::receipts::AcknowledgedLeaves;
 use super::guards::gates::ReleasedDelivery;
 use super::presence::Occupant;
-use super::receipts::AcknowledgedLeaves;
 use super::state::Rooms;
 use super::view::DomainView;
 use crate::instances::{ClusterView, Failure, InstanceStreamId, LocalInstance, RouteGeneration};

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use switchyard_listener::{DeliveryPart, Progress, Receipt, ReceiptSink};
 use tokio::sync::Notify;
 
-use super::join::JoinId;
+use crate::rooms::join::JoinId;
 
 /// Collects the acknowledgements, so that a connection's writer never waits for the record's lock.
 #[derive(Default)]
