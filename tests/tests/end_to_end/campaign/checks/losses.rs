@@ -103,10 +103,21 @@ pub(super) fn lost_message(
         let is_stopping = timeline.has(holder, Fault::Stopped, open.1)
             && !timeline.is_isolated(uplink.node, open.1)
             && timeline.plan.setup.nodes > 1;
+        let loses_its_peers = timeline.outages.iter().any(|outage| {
+            let at = outage.span.0;
+            outage.is_crash()
+                && outage.host.is_node()
+                && Span(open.1, until_bounce.1.min(open.1 + FAILOVER)).contains(at)
+                && timeline.has(holder, Fault::Stopped, at)
+                && timeline.is_isolated(uplink.node, at)
+        });
+        let has_no_route = match is_stopping {
+            true => could_bounce && loses_its_peers,
+            false => crossed_the_close || could_not_write,
+        };
         *other == uplink
             && until_bounce.contains(open.1)
-            && (crossed_the_close || could_not_write)
-            && !is_stopping
+            && has_no_route
             && timeline.never_returns(uplink.node, open.1)
     });
     vec![

@@ -511,3 +511,25 @@ fn the_crash_of_a_standbys_node_excuses_a_loss_only_before_the_replay_is_accepte
     assert_finds(&with(Some(51)), "lost");
     assert_finds(&with(None), "lost");
 }
+
+#[test]
+fn a_stopping_node_may_lose_a_waiting_message_only_if_its_peers_crash_meanwhile() {
+    let with = |gateway_ends, killed: &[usize], second| {
+        let mut added = vec![
+            (gateway_ends, Event::Ended(RUN, Exit::Killed)),
+            (51, Event::Fault(Host::Node(0), Fault::Stopped)),
+            (52, Event::UplinkClosed(UPLINK)),
+        ];
+        for node in killed {
+            added.push((second, Event::Fault(Host::Node(*node), Fault::Killed)));
+        }
+        let is_missing = |second, event: &Event| {
+            (51..100).contains(&second) || *event == Event::Arrived(message(50), GATEWAY)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(45, &[1, 2], 55).contains("its bounce missed the uplink"));
+    assert_finds(&with(45, &[1], 55), "lost");
+    assert_finds(&with(45, &[1, 2], 70), "lost");
+    assert_finds(&with(90, &[1, 2], 55), "lost");
+}
