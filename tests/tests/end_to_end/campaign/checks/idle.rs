@@ -19,7 +19,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     report.verified("idle periods", periods.len(), 2);
     let [before, after] = periods[..] else { return };
     for (node, gauge) in &after.queues {
-        let is_isolated = !timeline.is_in_quorum(*node, timeline.end);
+        let is_isolated = timeline.is_cut_off(*node, timeline.end);
         report.judge(
             Anomaly::new("a queue has not drained", timeline.end, (node, gauge)),
             &[

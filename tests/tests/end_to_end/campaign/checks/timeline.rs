@@ -246,6 +246,17 @@ impl<'a> Timeline<'a> {
             > nodes / 2
     }
 
+    /// Whether `node` cannot pass its stanzas on to a quorum. A stalled disk alone does not keep it
+    /// from that (contract R8).
+    pub(super) fn is_cut_off(&self, node: usize, time: Duration) -> bool {
+        let own = Host::Node(node);
+        let is_harmless = |outage: &Outage| {
+            !outage.host.is_node() || (outage.host, outage.fault) == (own, Fault::StalledDisk)
+        };
+        let has_links = self.plan.setup.nodes > 1 && self.active(time).all(is_harmless);
+        !self.is_in_quorum(node, time) && !has_links
+    }
+
     /// Whether one node of a quorum, with a current file, can talk to all of `hosts`.
     pub(super) fn quorum_reaches(&self, hosts: &[Host], time: Duration) -> bool {
         (0..self.plan.setup.nodes).any(|node| {
@@ -317,7 +328,7 @@ impl<'a> Timeline<'a> {
             .map_or(time, |freeze| self.end_of_backlog(freeze.span.1))
     }
 
-    /// Whether the process of `node` is never again part of a quorum after `time`.
+    /// Whether the process of `node` stays [cut off](Self::is_cut_off) after `time`.
     pub(super) fn never_returns(&self, node: usize, time: Duration) -> bool {
         let ends = self.outages.iter().filter(|outage| {
             outage.host == Host::Node(node)
@@ -330,7 +341,7 @@ impl<'a> Timeline<'a> {
             .unwrap_or(self.end);
         Span(time, end)
             .steps()
-            .all(|time| !self.is_in_quorum(node, time))
+            .all(|time| self.is_cut_off(node, time))
     }
 
     /// The length of `span` without the time that a gateway spent on a backlog.

@@ -160,6 +160,23 @@ fn activity_after_the_traffic_is_found() {
 }
 
 #[test]
+fn a_node_with_a_stalled_disk_must_drain_its_queues_while_the_others_have_a_quorum() {
+    let with_stalled = |nodes| {
+        let stuck = Idle {
+            queues: vec![(0, "switchyard_waiting_stanzas")],
+            ..Idle::default()
+        };
+        let mut added = vec![(110, Event::Idle(stuck))];
+        added.extend(
+            (0..nodes).map(|node| (100, Event::Fault(Host::Node(node), Fault::StalledDisk))),
+        );
+        report(|second, _| second == 110, &added)
+    };
+    assert_finds(&with_stalled(1), "a queue");
+    assert!(!with_stalled(2).contains("violation: a queue"));
+}
+
+#[test]
 fn only_messages_that_could_not_be_served_may_stay_unverified() {
     let with_outage = |has_quorum: bool| {
         let mut added = Vec::from_iter((100..250).map(|number| {
