@@ -24,6 +24,9 @@ pub(crate) trait Topology: Send + Sync {
     /// While this holds, no other node can promote a standby in place of an instance on this node.
     fn has_lease(&self) -> bool;
 
+    /// Whether this node was frozen or cut off within the last `time`. It may have kept its lease.
+    fn was_out_of_contact(&self, time: Duration) -> bool;
+
     /// Whether all nodes route responses by their tags (contract B2).
     fn supports_replicas(&self) -> bool;
 
@@ -103,6 +106,10 @@ impl Topology for LiveTopology {
 
     fn has_lease(&self) -> bool {
         self.registry.has_valid_lease()
+    }
+
+    fn was_out_of_contact(&self, time: Duration) -> bool {
+        self.registry.was_out_of_contact(time)
     }
 
     fn supports_continuity(&self) -> bool {

@@ -21,7 +21,8 @@ impl Rejoin {
     /// since, through another node.
     ///
     /// Such messages and requests bounce if this node has taken them over, as at a gate. The node
-    /// that sent them does not keep newer ones back.
+    /// that sent them does not keep newer ones back, and except under `standby` it does not wait for
+    /// this node's lease to end. So they also stay off a link after a shorter loss of contact.
     pub(crate) fn remove_overtaken(
         &self,
         router: &dyn RoomRouter,
@@ -30,9 +31,13 @@ impl Rejoin {
     ) {
         let returned_at = *self.returned_at.lock();
         let precedes_return = returned_at.is_some_and(|at| delivery.since.elapsed() > at.elapsed());
+        let (topology, is_adopted) = (&self.cluster.topology, router.is_adopted(delivery));
+        let outlasts_lease = precedes_return || !topology.has_lease();
+        let is_delayed =
+            outlasts_lease || is_adopted && topology.was_out_of_contact(delivery.since.elapsed());
         // Nothing overtakes a component that is still connected here. A server has no open outbox.
         let has_other_route = |origin: &Origin| origin.sender.outbox.close_reason().is_some();
-        if !precedes_return && self.cluster.topology.has_lease()
+        if !is_delayed
             || !delivery.origin.as_ref().is_some_and(has_other_route)
             || !self.state.lock().rooms.has_recorded(domain)
         {
@@ -40,7 +45,7 @@ impl Rejoin {
         }
         let is_late = |occupant: &Occupant| precedes_return || enters_link(router, occupant);
         let joins = take_requests(delivery, |occupant, request| match request {
-            UserRequest::Join(presence) if is_late(&occupant) => {
+            UserRequest::Join(presence) if outlasts_lease && is_late(&occupant) => {
                 let rooms = &mut self.state.lock().rooms;
                 rooms.join_dropped(occupant, &presence, Instant::now());
                 true
@@ -51,7 +56,7 @@ impl Rejoin {
             router.discard(&joins, REASON);
             self.changes.raise();
         }
-        if !router.is_adopted(delivery) {
+        if !is_adopted {
             return;
         }
         // The bounce of a presence would tell its client that it is out of the room.
@@ -113,7 +118,7 @@ fn take_requests(
     (!parts.is_empty()).then(|| delivery.take_out(&parts))
 }
 
-/// Whether a node without a lease gives the stanzas of `occupant` to a link.
+/// Whether the stanzas of `occupant` go to a link, with or without a lease.
 fn enters_link(router: &dyn RoomRouter, occupant: &Occupant) -> bool {
     let mut enters = false;
     router.view(&occupant.domain, &mut |view| {

@@ -34,7 +34,40 @@ pub(crate) struct Quorum {
     lost: Arc<watch::Sender<bool>>,
     /// The leader has been silent for so long that an election should have finished.
     is_silent: Arc<AtomicBool>,
-    leader_contact: Arc<Mutex<Option<Instant>>>,
+    leader_contact: Arc<Mutex<LeaderContact>>,
+}
+
+/// When this node has heard from a leader, or led with a quorum.
+struct LeaderContact {
+    /// A silence of this length is a gap: an election should have finished.
+    min_gap: Duration,
+    latest: Option<Instant>,
+    gap_ended_at: Option<Instant>,
+}
+
+impl LeaderContact {
+    fn new(election_timeout: Duration) -> Self {
+        Self {
+            min_gap: election_timeout * 2,
+            latest: None,
+            gap_ended_at: None,
+        }
+    }
+
+    fn note(&mut self, at: Instant) {
+        if self.is_in_gap(at) {
+            self.gap_ended_at = Some(at);
+        }
+        self.latest = self.latest.max(Some(at));
+    }
+
+    fn is_in_gap(&self, now: Instant) -> bool {
+        self.latest.is_some_and(|at| at + self.min_gap <= now)
+    }
+
+    fn had_gap_within(&self, time: Duration, now: Instant) -> bool {
+        self.is_in_gap(now) || self.gap_ended_at.is_some_and(|at| now < at + time)
+    }
 }
 
 /// Whether the node of `metrics` is the only voter.
@@ -59,7 +92,7 @@ impl Quorum {
             stalled_cluster: Arc::default(),
             lost: Arc::new(watch::Sender::new(false)),
             is_silent: Arc::default(),
-            leader_contact: Arc::default(),
+            leader_contact: Arc::new(Mutex::new(LeaderContact::new(timings.election_max))),
         }
     }
 
@@ -89,14 +122,15 @@ impl Quorum {
 
     /// Records the time since this node last heard from its leader.
     pub(super) fn note_silence(&self, silence: Duration) {
-        let is_silent = silence >= self.election_timeout * 2;
+        let is_silent = silence >= self.leader_contact.lock().min_gap;
         self.is_silent.store(is_silent, Ordering::Relaxed);
         self.note_contact(Instant::now().checked_sub(silence));
     }
 
     fn note_contact(&self, at: Option<Instant>) {
-        let mut latest = self.leader_contact.lock();
-        *latest = at.max(*latest);
+        if let Some(at) = at {
+            self.leader_contact.lock().note(at);
+        }
     }
 
     /// Records that all members have promised to count leases and holds from `sent_at` or later.
@@ -138,7 +172,13 @@ impl Quorum {
 
     /// When this node last heard from its leader, or led with a quorum.
     pub(crate) fn leader_contact(&self) -> Option<Instant> {
-        *self.leader_contact.lock()
+        self.leader_contact.lock().latest
+    }
+
+    /// Whether that contact has a gap, or had one within the last `time`.
+    pub(crate) fn had_gap_within(&self, time: Duration) -> bool {
+        let contact = self.leader_contact.lock();
+        contact.had_gap_within(time, Instant::now())
     }
 
     /// How long there may be no leader before the quorum counts as lost.
@@ -202,5 +242,32 @@ impl Quorum {
                 .send_if_modified(|present| std::mem::replace(present, lost) != lost);
             tasks.next_tick(QUORUM_CHECK_INTERVAL).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether there was a gap in the 3 seconds before `now`. All times are in milliseconds.
+    fn had_gap(contacts: &[u64], now: u64) -> bool {
+        let (mut contact, start) = (LeaderContact::new(Duration::from_secs(1)), Instant::now());
+        for at in contacts {
+            contact.note(start + Duration::from_millis(*at));
+        }
+        contact.had_gap_within(Duration::from_secs(3), start + Duration::from_millis(now))
+    }
+
+    #[test]
+    fn a_gap_in_the_contact_counts_while_it_lasts_and_from_its_end() {
+        assert!(had_gap(&[0], 2000));
+        assert!(had_gap(&[0, 5000, 6500], 7900));
+        assert!(!had_gap(&[0, 5000, 6500], 8000));
+    }
+
+    #[test]
+    fn a_short_silence_or_an_outdated_contact_is_no_gap() {
+        assert!(!had_gap(&[0, 1900], 2000));
+        assert!(!had_gap(&[0, 1500, 100, 3000], 3100));
     }
 }

@@ -32,6 +32,13 @@ impl Registry {
         self.view(|view| view.is_isolated(Instant::now())) && !self.core.quorum.is_cluster_stalled()
     }
 
+    /// Whether this node was frozen or cut off within the last `time`, for at least an election timeout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_out_of_contact(&self, time: Duration) -> bool {
+        self.core.quorum.had_gap_within(time)
+    }
+
     /// Whether this node has its lease, and a quorum or the voters to get one. It keeps routing
     /// while it waits for a leader that can reach it.
     #[doc(hidden)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use switchyard_tests::os::thread::sleep;
-use switchyard_tests::{Cluster, Host, HostFailure, SECRET, TIMEOUT, eventually};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, TIMEOUT, eventually};
 
 use super::gaps::holder;
 use super::{MUC, ROOMS, connect, join, notice, start, wait_for_record};
@@ -70,48 +70,92 @@ fn contract_j7_logins_that_are_refused_without_a_quorum_are_no_crashes() -> Resu
     })
 }
 
+/// A node freezes with a message at its gate, and thaws `delay` after a newer one has arrived.
+fn overtaken_message_bounces(policy: &str, delay: Duration) -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, policy, 15_000)?.run(|cluster| {
+        let healthy = holder(cluster, 1)?;
+        let frozen = (healthy + 1) % 3;
+        let second = gate_message(cluster, &host, healthy, frozen)?;
+        cluster[frozen].pause()?;
+        drop(second);
+        let mut third = connect(cluster, healthy)?;
+        accept_replay(&host, &mut third)?;
+        say(&host, "new")?;
+        ensure!(third.receive()?.attribute("id") == "new");
+        sleep(delay);
+        cluster[frozen].resume()?;
+        let late = third.receive_within(TIMEOUT)?;
+        ensure!(late.is_none(), "{policy}: {late:?}");
+        let bounce = host.receive()?;
+        let found = ["type", "id"].map(|name| bounce.attribute(name));
+        ensure!(found == ["error", "old"], "{policy}: {bounce:?}");
+        wait_for_record(cluster, 1)
+    })
+}
+
+fn say(host: &Host, id: &str) -> Result<()> {
+    let addresses = format!("from='amy@host.test/r' to='room@{ROOMS}'");
+    host.send(
+        ROOMS,
+        &format!("<message type='groupchat' id='{id}' {addresses}/>"),
+    )
+}
+
+/// Moves a join between two nodes, and leaves the message "old" at its gate.
+fn gate_message(cluster: &mut Cluster, host: &Host, from: usize, to: usize) -> Result<Component> {
+    let mut first = connect(cluster, from)?;
+    join(host, &mut first, "amy", "room/amy")?;
+    wait_for_record(cluster, 1)?;
+    first.close()?;
+    let mut second = connect(cluster, to)?;
+    second.receive()?;
+    say(host, "old")?;
+    // Nothing shows that it has reached the gate.
+    sleep(Duration::from_secs(1));
+    Ok(second)
+}
+
+fn accept_replay(host: &Host, service: &mut Component) -> Result<()> {
+    let replayed = eventually("the replay", 3 * TIMEOUT, || service.receive())?;
+    service.send(&notice(&replayed, "", ""))?;
+    host.receive().map(drop)
+}
+
 #[test]
 fn contract_d2_j2_gated_messages_that_outlast_their_nodes_lease_bounce() -> Result<()> {
     simulate!();
     for policy in ["standby", "sender", "local"] {
-        let host = Host::start("")?;
-        start(&host, policy, 15_000)?.run(|cluster| {
-            let healthy = holder(cluster, 1)?;
-            let frozen = (healthy + 1) % 3;
-            let say = |id: &str| {
-                let addresses = format!("from='amy@host.test/r' to='room@{ROOMS}'");
-                host.send(
-                    ROOMS,
-                    &format!("<message type='groupchat' id='{id}' {addresses}/>"),
-                )
-            };
-            let mut first = connect(cluster, healthy)?;
-            join(&host, &mut first, "amy", "room/amy")?;
-            wait_for_record(cluster, 1)?;
-            first.close()?;
-            let mut second = connect(cluster, frozen)?;
-            second.receive()?;
-            say("old")?;
-            // Nothing shows that it has reached the gate.
-            sleep(Duration::from_secs(1));
-            cluster[frozen].pause()?;
-            drop(second);
-            let mut third = connect(cluster, healthy)?;
-            let replayed = eventually("the replay", 3 * TIMEOUT, || third.receive())?;
-            third.send(&notice(&replayed, "", ""))?;
-            host.receive()?;
-            say("new")?;
-            ensure!(third.receive()?.attribute("id") == "new");
-            // Its lease ends. Under `local` the join moves before that, in the window of contract C5.
-            sleep(Duration::from_secs(15));
-            cluster[frozen].resume()?;
-            let late = third.receive_within(TIMEOUT)?;
-            ensure!(late.is_none(), "{policy}: {late:?}");
-            let bounce = host.receive()?;
-            let found = ["type", "id"].map(|name| bounce.attribute(name));
-            ensure!(found == ["error", "old"], "{policy}: {bounce:?}");
-            wait_for_record(cluster, 1)
-        })?;
+        overtaken_message_bounces(policy, Duration::from_secs(15))?;
     }
     Ok(())
+}
+
+#[test]
+fn contract_d2_j2_gated_messages_bounce_if_their_node_thaws_right_after_the_takeover() -> Result<()>
+{
+    simulate!();
+    for policy in ["standby", "sender", "recipient", "local"] {
+        overtaken_message_bounces(policy, Duration::ZERO)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_j2_gated_messages_arrive_if_their_instance_waits_for_its_frozen_node() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "local", 15_000)?.run(|cluster| {
+        let healthy = holder(cluster, 1)?;
+        let frozen = (healthy + 1) % 3;
+        let second = gate_message(cluster, &host, healthy, frozen)?;
+        cluster[frozen].pause()?;
+        drop(second);
+        sleep(Duration::from_secs(3));
+        cluster[frozen].resume()?;
+        let mut third = eventually("a connection", TIMEOUT, || connect(cluster, frozen))?;
+        accept_replay(&host, &mut third)?;
+        ensure!(third.receive()?.attribute("id") == "old");
+        Ok(())
+    })
 }

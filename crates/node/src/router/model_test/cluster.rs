@@ -114,6 +114,10 @@ impl Topology for Cluster {
         !self.has_lease()
     }
 
+    fn was_out_of_contact(&self, _: Duration) -> bool {
+        !self.has_lease()
+    }
+
     fn has_lease(&self) -> bool {
         !self.has_no_quorum.load(Ordering::Relaxed)
     }
