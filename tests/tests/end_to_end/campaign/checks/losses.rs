@@ -89,7 +89,8 @@ pub(super) fn lost_message(
     });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);
-        lost_node_of(run.host, Span(run.span.0.max(span.0), opened.min(span.1)))
+        let closed = gate_closing(timeline, message.session, *id);
+        lost_node_of(run.host, Span(closed.max(span.0), opened.min(span.1)))
     });
     let is_stranded = timeline.uplinks.iter().any(|(other, open)| {
         let crossed_the_close = open.1 <= span.0 + TRANSIT / 10;
@@ -158,6 +159,24 @@ pub(super) fn lost_message(
             "U7, V5: its bounce was written to a dead uplink",
         ),
     ]
+}
+
+/// From when the stanzas of `session` can wait for its join at the gateway `id`. A connector gets the
+/// join when that leaves a draining copy, and starts its command only after that copy's exit (C7).
+fn gate_closing(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duration {
+    let started = timeline.runs[&id].span.0;
+    let earlier = timeline.entries.iter().filter(|(at, _)| *at < started);
+    let moved = earlier.rev().find_map(|(at, event)| match event {
+        Event::Dismissed(user, from) if *user == session => {
+            let is_draining = timeline.has(timeline.runs[from].host, Fault::Stopped, *at);
+            is_draining.then_some(*at)
+        }
+        Event::Started { .. } => Some(started),
+        _ => None,
+    });
+    moved
+        .filter(|_| timeline.plan.setup.has_connectors)
+        .unwrap_or(started)
 }
 
 /// Until when the stanzas of `session` can wait for its join at the gateway `id`.

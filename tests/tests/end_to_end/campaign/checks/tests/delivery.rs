@@ -533,3 +533,26 @@ fn a_stopping_node_may_lose_a_waiting_message_only_if_its_peers_crash_meanwhile(
     assert_finds(&with(45, &[1, 2], 70), "lost");
     assert_finds(&with(90, &[1, 2], 55), "lost");
 }
+
+#[test]
+fn a_message_can_wait_on_a_standbys_node_from_the_drain_of_its_predecessor() {
+    let with = |drained, killed| {
+        let run = RunId(2);
+        let added = [
+            (2, Event::Attached { copy: 1, node: 1 }),
+            (drained, Event::Fault(Host::Copy(0), Fault::Stopped)),
+            (drained, Event::Dismissed(USER, RUN)),
+            (52, Event::Fault(Host::Node(killed), Fault::Killed)),
+            (53, Event::Attached { copy: 1, node: 0 }),
+            (58, Event::Started { run, copy: 1 }),
+            (58, Event::Connected { run, node: None }),
+        ];
+        let is_missing = |second, event: &Event| {
+            (51..60).contains(&second) || *event == Event::Arrived(message(50), GATEWAY)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(49, 1).contains("it waited for a join on a node that was lost"));
+    assert_finds(&with(57, 1), "lost");
+    assert_finds(&with(49, 2), "lost");
+}
