@@ -53,6 +53,17 @@ pub(super) fn lost_message(
                 .steps()
                 .any(|time| timeline.was_dead(*route, time))
         });
+    // A silent uplink keeps a bounce only while the server's process lasts (contract U7).
+    let outlived_the_server = could_bounce
+        && timeline.uplinks.iter().any(|(route, open)| {
+            let is_silent = |time| {
+                timeline.are_separated(Host::Node(route.node), Host::Server, time)
+                    || !timeline.is_healthy(Host::Server, time)
+            };
+            open.contains(until_bounce.1)
+                && timeline.crashed(Span::before(open.1, TRANSIT), |host| host == Host::Server)
+                && Span(until_bounce.1, open.1).steps().all(is_silent)
+        });
     // The messages of a hung gateway must bounce (contract B6).
     let was_unread = runs().any(|run| {
         // A gateway that has started and is not busy reads its input at once.
@@ -133,6 +144,10 @@ pub(super) fn lost_message(
         (
             timeline.crashed(until_bounce, |host| host == Host::Server),
             "D1: the server crashed",
+        ),
+        (
+            outlived_the_server,
+            "U7, V5: the server crashed while its bounce was on a silent uplink",
         ),
         (
             was_unread,

@@ -556,3 +556,27 @@ fn a_message_can_wait_on_a_standbys_node_from_the_drain_of_its_predecessor() {
     assert_finds(&with(57, 1), "lost");
     assert_finds(&with(49, 2), "lost");
 }
+
+#[test]
+fn a_later_crash_of_the_server_excuses_a_missing_bounce_only_if_the_uplink_stayed_silent() {
+    let with = |cut_off_node, heals| {
+        let (node, cut) = (Host::Node(cut_off_node), Fault::CutFrom(Host::Server));
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (49, Event::Fault(Host::Node(1), Fault::PoweredOff)),
+            (58, Event::Fault(node, cut)),
+            (heals, Event::Healed(node, cut)),
+            (90, Event::Fault(Host::Server, Fault::PoweredOff)),
+            (90, Event::UplinkClosed(UPLINK)),
+            // No other node can take the uplink.
+            (58, Event::Fault(Host::Node(2), cut)),
+        ];
+        let is_missing = |second, event: &Event| {
+            (52..100).contains(&second) || *event == Event::Arrived(message(50), GATEWAY)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(0, 95).contains("while its bounce was on a silent uplink"));
+    assert_finds(&with(0, 63), "lost");
+    assert_finds(&with(1, 95), "lost");
+}
