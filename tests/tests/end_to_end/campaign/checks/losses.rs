@@ -290,11 +290,18 @@ pub(super) fn lost_reply(
             timeline.are_separated(holder, Host::Server, time)
                 || !timeline.is_healthy(Host::Server, time)
         };
+        // The holder does not see the end of a server that loses power.
+        let held = match timeline.has(Host::Server, Fault::PoweredOff, open.1) {
+            true => Span(open.0, open.1 + FAILOVER),
+            false => *open,
+        };
         timeline.outages.iter().any(|outage| {
+            let filled = outage.span.0;
             (outage.host, outage.fault) == (holder, Fault::FullDisk)
-                && open.contains(span.0)
-                && Span(span.0, open.1).contains(outage.span.0)
-                && Span(span.0 + TRANSIT, outage.span.0 + 5 * SECOND)
+                && held.contains(span.0)
+                && held.contains(filled)
+                && span.0 < filled + FAILOVER
+                && Span(span.0 + TRANSIT, (filled + 5 * SECOND).max(span.0 + SECOND))
                     .steps()
                     .all(is_silent)
         })

@@ -486,8 +486,9 @@ fn a_full_disk_excuses_only_the_replies_on_its_nodes_silent_uplink() {
         ];
         report(|second, _| (45..100).contains(&second), &added)
     };
+    assert!(!with(0, 0, 48).contains("violation: lost"));
     assert!(!with(0, 0, 52).contains("violation: lost"));
-    for (cut_off_node, full_node, fills) in [(2, 0, 52), (0, 2, 52), (0, 0, 48), (0, 0, 65)] {
+    for (cut_off_node, full_node, fills) in [(2, 0, 52), (0, 2, 52), (0, 0, 37), (0, 0, 65)] {
         assert_finds(&with(cut_off_node, full_node, fills), "lost");
     }
 }
