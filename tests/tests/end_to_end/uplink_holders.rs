@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use switchyard_listener::internal::system::{self, SocketOption};
 use switchyard_tests::os::TcpListener;
 use switchyard_tests::{
-    Cluster, Component, Host, Node, SECRET, SecondConnection, TIMEOUT, eventually,
+    Cluster, Component, Cut, Host, Node, SECRET, SecondConnection, TIMEOUT, eventually,
 };
 
 use crate::dead_hosts::relay::deafen;
@@ -132,6 +132,42 @@ fn contract_u13_waiting_messages_bounce_when_a_reload_removes_the_uplink() -> Re
             ids,
             &["remote-server-timeout", "remote-server-not-found"],
         )
+    })
+}
+
+/// The holder is cut off from the other nodes, and keeps the uplink for its own instance. Users
+/// continue to write to both instances until another node has the uplink.
+#[test]
+fn contract_u13_messages_for_other_nodes_bounce_before_a_kept_uplink_is_replaced() -> Result<()> {
+    simulate!();
+    let host = Host::start_with("", SecondConnection::KickOld)?;
+    let mut cluster = Cluster::prepare_linked(3, "")?;
+    for node in cluster.iter() {
+        let keys = "hold = 300000\nbalance = 'sender'";
+        node.edit(|text| text.replace("hold = 2000", keys) + &host.uplink(GATEWAY))?;
+    }
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let isolated = holder(cluster)?;
+        let mut remote = cluster[(isolated + 1) % 3].connect(GATEWAY)?;
+        talk(&host, &mut remote)?;
+        let mut local = cluster[isolated].connect(GATEWAY)?;
+        cluster.links().isolate(isolated, Cut::Silent);
+        let (accepted, mut missing, mut served) = (host.accepted(), BTreeSet::new(), 0);
+        for number in (0..300).take_while(|_| host.accepted() == accepted) {
+            let id = number.to_string();
+            host.send_message(&format!("{number}{USER}"), GATEWAY, &id)?;
+            match local.receive_within(Duration::from_millis(400))? {
+                Some(_) => served += 1,
+                None => ensure!(missing.insert(id)),
+            }
+        }
+        ensure!(served > 5 && missing.len() > 5, "{served}, {missing:?}");
+        receive_bounces(&host, missing, &["remote-server-timeout"])?;
+        cluster.heal()?;
+        let repeated = host.receive_within(TIMEOUT);
+        ensure!(repeated.is_none(), "{repeated:?}");
+        Ok(())
     })
 }
 

@@ -17,6 +17,7 @@ use super::server_type::ServerType;
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, OutboxAccount, Unconfirmed};
 use crate::ping::{PingSource, Position};
 use crate::system;
+use crate::timers::{IDLE_PROBE_INTERVAL, PROBE_GRACE};
 use crate::xmpp::{Stanza, jid};
 
 const ID_PREFIX: &str = "switchyard-probe-";
@@ -100,6 +101,14 @@ impl Probes {
     #[must_use]
     pub fn has_replied(&self) -> bool {
         self.state.lock().policy.scheduler.replied_at.is_some()
+    }
+
+    /// Whether the server has returned a probe as recently as it does on a working connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_responsive(&self) -> bool {
+        let replied_at = self.state.lock().policy.scheduler.replied_at;
+        replied_at.is_some_and(|at| at.elapsed() < IDLE_PROBE_INTERVAL + PROBE_GRACE)
     }
 
     /// Changes with each returned probe.

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use strum::{Display, IntoStaticStr, VariantArray};
-use switchyard_listener::{Delivery, Domain, Outbox};
+use switchyard_listener::{Delivery, Domain, Origin, Outbox, Sender};
 use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
 
 use super::LinkPeer;
@@ -42,6 +42,21 @@ impl LinkBatch {
             delivery,
             is_overtaken: false,
             flow: 0,
+        }
+    }
+
+    /// Returns a copy to bounce. What stays has the `fenced` sender, so it is never sent again or
+    /// bounced.
+    pub(super) fn abandon(&mut self, fenced: &Arc<Sender>) -> Delivery {
+        let original = &mut self.delivery;
+        let substitute = original.origin.as_ref().map(|origin| Origin {
+            sender: Arc::clone(fenced),
+            number: origin.number,
+        });
+        Delivery {
+            origin: std::mem::replace(&mut original.origin, substitute),
+            since: original.since,
+            ..Delivery::reply(original.bytes.clone(), original.count)
         }
     }
 

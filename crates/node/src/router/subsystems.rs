@@ -13,6 +13,7 @@ use switchyard_registry::internal::{Epoch, UplinkRecord};
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
 use super::egress::{Blocked, Sent};
+use super::pending::{QueueKey, QueueKind};
 use super::route::{ComponentTarget, Route, RouteSink, RouteTarget, Wait};
 use super::session::RouterSession;
 use super::switch::Switch;
@@ -108,6 +109,37 @@ impl UplinkRouter for Switch {
             .recall_replies(is_from_domain)
             .into_iter();
         earlier.map(|batch| batch.delivery).chain(bounces).collect()
+    }
+
+    fn origin_of(&self, session: &RouterSession) -> Arc<Outbox> {
+        session.origin()
+    }
+
+    fn bounce_unreachable(&self, origin: &Arc<Outbox>, domain: &Domain) {
+        let dispatcher = &self.dispatcher;
+        let links = dispatcher.cluster.topology.busy_links();
+        for delivery in links.iter().flat_map(|link| link.abandon(origin)) {
+            Dispatcher::bounce(dispatcher, &delivery, Undeliverable::PeerGone);
+        }
+        for slow in dispatcher.pending.state(domain).slow {
+            let is_away =
+                |it: &ComponentTarget| it.connection == slow.connection && it.held.is_some();
+            if !dispatcher
+                .resolver
+                .instances(domain)
+                .components()
+                .any(is_away)
+            {
+                continue;
+            }
+            let key = QueueKey {
+                domain: domain.clone(),
+                kind: QueueKind::Instance(slow),
+            };
+            for batch in dispatcher.pending.recall_from(&key, origin) {
+                Dispatcher::bounce(dispatcher, &batch.delivery, Undeliverable::Away);
+            }
+        }
     }
 
     fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery> {

@@ -24,6 +24,8 @@ use crate::task::spawn;
 pub(super) struct ConnectionTask {
     pub(super) server: ServerType,
     pub(super) outbox: Arc<Outbox>,
+    /// Identifies the server's stanzas in the router.
+    pub(super) origin: Arc<Outbox>,
     pub(super) overlap: Arc<ConnectionOverlap>,
     pub(super) probes: Arc<Probes>,
     pub(super) events: BoxStream<'static, UplinkEvent>,
@@ -47,6 +49,7 @@ impl ConnectionTask {
         let probes = Probes::new(&uplink.spelling, server, Arc::clone(outboxes));
         cx.table.add_probes(&probes);
         let mut session = HostSession::new(cx, router, uplink, server, &outbox, &overlap, &probes);
+        let origin = session.origin();
         // A server that shares connections continues to read the old one, so it needs no marker.
         let last = match server.shares_connections() {
             true => Bytes::new(),
@@ -97,6 +100,7 @@ impl ConnectionTask {
         Self {
             server,
             outbox,
+            origin,
             overlap,
             probes,
             events: events.boxed(),

@@ -41,6 +41,13 @@ pub(crate) trait UplinkRouter: Router {
     /// uplink of `domain`.
     fn take_bounces(&self, session: &mut Self::Session, domain: &Domain) -> Vec<Delivery>;
 
+    /// The outbox that identifies the stanzas of `session`.
+    fn origin_of(&self, session: &Self::Session) -> Arc<Outbox>;
+
+    /// Bounces the stanzas from `origin` that are on a broken link, or wait for an instance of `domain`
+    /// that is awaited or out of reach.
+    fn bounce_unreachable(&self, origin: &Arc<Outbox>, domain: &Domain);
+
     /// Ends the room joins of `domain` that no other node has, and returns their users' notices.
     fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery>;
 

@@ -27,6 +27,7 @@ use super::backlog;
 use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::GapRecorder;
+use super::lease;
 use super::loop_check;
 use super::machine::{
     StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord,
@@ -79,6 +80,8 @@ struct DriverResources {
     /// The outbox of the next or the current connection.
     outbox: Option<Arc<Outbox>>,
     task: Option<ConnectionTask>,
+    /// While the connection is kept without a lease.
+    bouncing: Option<AbortOnDropHandle<()>>,
     /// The type of the server on the last connection.
     server: Option<ServerType>,
 }
@@ -145,6 +148,7 @@ impl UplinkDriver {
                 task.probes
                     .set_lenient(shares && !rows.forwards_probes() && rows.siblings() > 0);
             }
+            self.follow_lease(&router, &mut resources);
             // Other nodes can see the open row before its registration returns.
             let is_settled = resources.operation.is_none();
             event = tokio::select! {
@@ -174,6 +178,19 @@ impl UplinkDriver {
                 Ok(()) = incarnation.changed() => None,
                 Ok(()) = quorum.changed() => None,
             };
+        }
+    }
+
+    /// Runs [`lease::expect_takeover`] once for each lease that the connection outlasts.
+    fn follow_lease(&self, router: &Arc<impl UplinkRouter>, resources: &mut DriverResources) {
+        let cx = &self.rows.cx;
+        let may_be_replaced = !resources.announced.is_empty()
+            && cx.incarnation().is_none()
+            && cx.can_others_form_quorum();
+        let running = resources.bouncing.take();
+        if let Some(task) = resources.task.as_ref().filter(|_| may_be_replaced) {
+            let start = || lease::expect_takeover(&self.rows, Arc::clone(router), task);
+            resources.bouncing = Some(running.unwrap_or_else(start));
         }
     }
 

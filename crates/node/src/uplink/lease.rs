@@ -1,14 +1,23 @@
 //! Tells the uplinks that this node's lease is about to end. Another node can replace their
 //! connections right after that, so the last bounces must be written before (contract U13).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::FutureExt;
 use switchyard_registry::Incarnation;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
 
-use super::context::UplinkContext;
+use super::connection_task::ConnectionTask;
+use super::context::{UplinkContext, UplinkRouter};
+use super::rows::UplinkRows;
+use crate::task::spawn;
 use crate::timers::uplink_lease_margin;
+
+/// A stanza that arrives this shortly before a takeover can miss its bounce.
+const BOUNCE_INTERVAL: Duration = Duration::from_millis(10);
 
 impl UplinkContext {
     /// This node's incarnation, unless its lease has ended or is about to.
@@ -23,6 +32,30 @@ impl UplinkContext {
         let others = joined.iter().filter(|(id, _)| *id != own);
         others.count() + self.registry.absent_members().len() >= 2
     }
+}
+
+/// Keeps bouncing the stanzas that need another node, on a connection that outlasts the lease (contract
+/// U1). The server can end that without notice when another node connects.
+///
+/// A quorum elsewhere does so within the time of one more lease. After that, stanzas wait as usual.
+pub(super) fn expect_takeover(
+    UplinkRows { cx, uplink }: &UplinkRows,
+    router: Arc<impl UplinkRouter>,
+    task: &ConnectionTask,
+) -> AbortOnDropHandle<()> {
+    let (origin, probes) = (Arc::clone(&task.origin), Arc::clone(&task.probes));
+    let until = Instant::now() + cx.registry.view(|view| view.timings.lease);
+    let domain = uplink.domain.clone();
+    AbortOnDropHandle::new(spawn(async move {
+        while Instant::now() < until {
+            // A node that was frozen may find the end of the stream meanwhile.
+            sleep(BOUNCE_INTERVAL).await;
+            // A dead connection would lose the bounces, whereas the stanzas last until the node is back.
+            if probes.is_responsive() {
+                router.bounce_unreachable(&origin, &domain);
+            }
+        }
+    }))
 }
 
 /// Runs until the registry ends.

@@ -89,6 +89,10 @@ impl HeldBatches {
         self.batches.values().map(|it| &it.batch)
     }
 
+    pub(crate) fn batches_mut(&mut self) -> impl Iterator<Item = &mut LinkBatch> {
+        self.batches.values_mut().map(|it| &mut it.batch)
+    }
+
     /// Drops the batches in `written`, and updates their flows.
     pub(crate) fn forget(&mut self, written: RangeInclusive<u64>, flows: &mut Flows) {
         if written.is_empty() {

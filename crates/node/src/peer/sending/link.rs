@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use strum::VariantArray;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_listener::{Backlog, Meter, Outbox, Timestamp};
+use switchyard_listener::{Backlog, Delivery, Meter, Outbox, Timestamp};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -216,6 +216,16 @@ impl PeerLink {
             self.events.progress.raise();
         }
         recalled
+    }
+
+    /// Gives up the batches from the connection of `outbox`, unless the link is connected. Returns them
+    /// to be bounced, although they may have arrived.
+    pub(crate) fn abandon(&self, outbox: &Arc<Outbox>) -> Vec<Delivery> {
+        let mut state = self.state.lock();
+        match state.phase {
+            LinkPhase::Open => Vec::new(),
+            _ => state.window.abandon(outbox),
+        }
     }
 
     /// Whether the peer has yet to write replies that were created by `time`.

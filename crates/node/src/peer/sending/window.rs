@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use switchyard_listener::{Backlog, DeliveryPart, Outbox, OutboxAccount, OutboxShare, Timestamp};
+use switchyard_listener::{
+    Backlog, Delivery, DeliveryPart, Outbox, OutboxAccount, OutboxShare, Sender, Timestamp,
+};
 use switchyard_registry::Name;
 
 use super::flows::Flows;
@@ -335,6 +337,19 @@ impl SendWindow {
         self.drain_unsent_if(|batch, flows| {
             batch.is_from(outbox) && !batch.is_overtaken && !flows.is_overtaken(batch.flow)
         })
+    }
+
+    /// Fences the batches from the connection of `outbox`, and returns copies to bounce. The batches
+    /// keep their sequence numbers, because the peer may have them.
+    pub(crate) fn abandon(&mut self, outbox: &Arc<Outbox>) -> Vec<Delivery> {
+        let fenced = Sender::server(Arc::default(), false);
+        fenced.outbox.fence();
+        let batches = self
+            .held
+            .batches_mut()
+            .chain(self.entries.iter_mut().flatten());
+        let own = batches.filter(|batch| batch.is_from(outbox));
+        own.map(|batch| batch.abandon(&fenced)).collect()
     }
 
     fn drain_unsent_if(&mut self, select: impl Fn(&LinkBatch, &Flows) -> bool) -> Vec<LinkBatch> {

@@ -13,11 +13,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchyard_listener::internal::flow::{Ceiling, PendingBudget, PendingLoad};
 use switchyard_listener::internal::system::{HashMap, HashSet};
-use switchyard_listener::{Domain, OutboxAccount, Sender, Timestamp};
+use switchyard_listener::{Domain, Outbox, OutboxAccount, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::queue::{Queue, SenderKey, SenderLane, key_of, sender_of};
+use self::queue::{Queue, SenderKey, SenderLane, key_of, key_of_outbox, sender_of};
 use super::batch::{Envelope, RouteBatch};
 use super::route::RouteSink;
 use crate::config::WaitingLimits;
@@ -299,6 +299,18 @@ impl PendingQueues {
             .collect();
         batches.iter().for_each(|it| inner.discount(it));
         self.room.notify_waiters();
+        batches
+    }
+
+    /// Takes the batches from the connection of `outbox` out of one queue.
+    pub(crate) fn recall_from(&self, key: &QueueKey, outbox: &Arc<Outbox>) -> Vec<RouteBatch> {
+        let mut inner = self.inner.lock();
+        let queue = inner.queues.get_mut(key);
+        let batches = queue.map_or_else(Vec::new, |queue| queue.take_lane(key_of_outbox(outbox)));
+        batches.iter().for_each(|it| inner.discount(it));
+        if !batches.is_empty() {
+            self.room.notify_waiters();
+        }
         batches
     }
 

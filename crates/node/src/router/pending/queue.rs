@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_listener::{Sender, Timestamp};
+use switchyard_listener::{Outbox, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -45,7 +45,11 @@ pub(super) fn sender_of(batch: &RouteBatch) -> SenderKey {
 }
 
 pub(super) fn key_of(sender: &Sender) -> SenderKey {
-    Some(Arc::as_ptr(&sender.outbox) as usize)
+    key_of_outbox(&sender.outbox)
+}
+
+pub(super) fn key_of_outbox(outbox: &Arc<Outbox>) -> SenderKey {
+    Some(Arc::as_ptr(outbox) as usize)
 }
 
 impl Queue {

@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use switchyard_listener::jid::domain_of;
 use switchyard_listener::{
-    Delivery, OpenConnection, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
+    Delivery, OpenConnection, Origin, Outbox, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
 };
 
 use self::backpressure::{Backpressure, TrafficTracker, wait_before_reading};
@@ -97,6 +97,11 @@ impl RouterSession {
     pub(super) fn tracked(mut self) -> Self {
         self.outstanding = Some(Box::default());
         self
+    }
+
+    /// The outbox that identifies its stanzas.
+    pub(super) fn origin(&self) -> Arc<Outbox> {
+        Arc::clone(&self.sender.outbox)
     }
 
     pub(super) const fn mark_replaced(&mut self) {

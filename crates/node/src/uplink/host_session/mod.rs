@@ -89,6 +89,10 @@ impl<R: UplinkRouter> HostSession<R> {
         }
     }
 
+    pub(super) fn origin(&self) -> Arc<Outbox> {
+        self.router.origin_of(&self.session)
+    }
+
     /// `checked` is the last sender domain that was found to be remote.
     fn classify<'a>(
         &self,
