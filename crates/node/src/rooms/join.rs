@@ -155,6 +155,12 @@ impl Join {
         (self.phase, self.exposure) == (JoinPhase::Refused, Exposure::Answered)
     }
 
+    /// Whether its replay was given up. A slow instance can still accept that.
+    pub(super) fn is_failed_replay(&self) -> bool {
+        (self.phase, self.exposure) == (JoinPhase::Refused, Exposure::Sent)
+            && self.location.moves > 0
+    }
+
     /// Its stream, and the bare JID of its user.
     pub(super) fn stream_and_user(&self) -> (InstanceStreamId, Box<str>) {
         (self.location.stream, self.occupant.bare_user().into())

@@ -423,7 +423,7 @@ impl Rooms {
 
     /// Makes the user leave the room at the instance that had `join`, if that is on this node.
     pub(super) fn inject_leave(&mut self, join: &Join, now: Instant) {
-        if !self.is_local(join) || join.phase == JoinPhase::Refused {
+        if !self.is_local(join) || join.phase == JoinPhase::Refused && !join.is_failed_replay() {
             return;
         }
         let leave = join.presence.leave();

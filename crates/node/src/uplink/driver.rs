@@ -184,9 +184,8 @@ impl UplinkDriver {
     /// Runs [`lease::expect_takeover`] once for each lease that the connection outlasts.
     fn follow_lease(&self, router: &Arc<impl UplinkRouter>, resources: &mut DriverResources) {
         let cx = &self.rows.cx;
-        let may_be_replaced = !resources.announced.is_empty()
-            && cx.incarnation().is_none()
-            && cx.can_others_form_quorum();
+        let may_be_replaced =
+            !resources.announced.is_empty() && cx.incarnation().is_none() && cx.may_be_cut_off();
         let running = resources.bouncing.take();
         if let Some(task) = resources.task.as_ref().filter(|_| may_be_replaced) {
             let start = || lease::expect_takeover(&self.rows, Arc::clone(router), task);

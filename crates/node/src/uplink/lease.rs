@@ -26,11 +26,15 @@ impl UplinkContext {
         self.registry.incarnation().borrow().filter(|_| !is_ending)
     }
 
-    /// Whether the other members could continue without this node. Those that are down may return.
-    pub(super) fn can_others_form_quorum(&self) -> bool {
+    /// Whether the other members could be continuing without this node. Once its lease has ended, those
+    /// that were down may have returned.
+    pub(super) fn may_be_cut_off(&self) -> bool {
         let (own, joined) = (self.registry.node_id(), self.registry.routes().nodes());
-        let others = joined.iter().filter(|(id, _)| *id != own);
-        others.count() + self.registry.absent_members().len() >= 2
+        let others = joined.iter().filter(|(id, _)| *id != own).count();
+        match self.incarnation() {
+            Some(_) => others >= 2 && *self.registry.quorum_lost().borrow(),
+            None => others + self.registry.absent_members().len() >= 2,
+        }
     }
 }
 

@@ -446,7 +446,7 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
         let mut bounces = self
             .router
             .take_bounces(&mut self.session, &self.uplink.domain);
-        if self.cx.incarnation().is_none() && self.cx.can_others_form_quorum() {
+        if self.cx.may_be_cut_off() {
             bounces.extend(self.router.end_uncopied_joins(&self.uplink.domain));
         }
         for bounce in &mut bounces {
