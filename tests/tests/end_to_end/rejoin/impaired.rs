@@ -103,7 +103,7 @@ fn say(host: &Host, id: &str) -> Result<()> {
 }
 
 /// Moves a join between two nodes, and leaves the message "old" at its gate.
-fn gate_message(cluster: &mut Cluster, host: &Host, from: usize, to: usize) -> Result<Component> {
+fn gate_message(cluster: &Cluster, host: &Host, from: usize, to: usize) -> Result<Component> {
     let mut first = connect(cluster, from)?;
     join(host, &mut first, "amy", "room/amy")?;
     wait_for_record(cluster, 1)?;
