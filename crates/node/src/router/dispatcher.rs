@@ -218,9 +218,13 @@ impl Dispatcher {
                 .record_sent(uplink.domain.as_str(), &delivery.bytes);
         }
         let is_active = target.component().is_none_or(|it| it.is_active);
+        // A node with a fault still owes bounces, and may never get a lease again (contract R8).
+        let is_reply_for_peer =
+            || delivery.is_reply() && target.component().is_some_and(|it| it.local.is_none());
         if is_active
             && targets.selector.policy == Policy::Standby
             && !self.cluster.topology.has_lease()
+            && !is_reply_for_peer()
         {
             return Err((delivery.into_delivery(), Blocked::Gone));
         }
