@@ -39,7 +39,7 @@ pub(super) fn lost_message(
     let met_failed_node =
         is_crash_hidden || carriers.failed(&copies, Span(span.0, span.0 + TRANSIT));
     let until_bounce = match met_failed_node {
-        true => Span(span.0, span.1.max(span.0 + FAILOVER)),
+        true => Span(span.0, span.1.max(timeline.lease_expiry(span.0))),
         false => span,
     };
     let could_bounce = met_failed_node

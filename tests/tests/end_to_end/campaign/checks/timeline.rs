@@ -276,6 +276,21 @@ impl<'a> Timeline<'a> {
             .count() as u32
     }
 
+    /// When the lease of a node that had failed by `time` has expired. That needs a quorum, and each
+    /// new one starts the wait again.
+    pub(super) fn lease_expiry(&self, time: Duration) -> Duration {
+        let mut expiry = time + FAILOVER;
+        for step in Span(time, self.end).steps() {
+            if step > expiry {
+                break;
+            }
+            if !self.quorum_reaches(&[], step) {
+                expiry = step + FAILOVER;
+            }
+        }
+        expiry
+    }
+
     pub(super) fn can_serve(&self, time: Duration) -> bool {
         (0..self.plan.setup.copies)
             .any(|copy| self.quorum_reaches(&[Host::Server, Host::Copy(copy)], time))

@@ -581,3 +581,22 @@ fn a_later_crash_of_the_server_excuses_a_missing_bounce_only_if_the_uplink_staye
     assert_finds(&with(0, 63), "lost");
     assert_finds(&with(1, 95), "lost");
 }
+
+#[test]
+fn a_dead_nodes_lease_expires_only_while_the_others_have_a_quorum() {
+    let with = |stalls, holder_crashes| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (49, Event::Fault(Host::Node(1), Fault::PoweredOff)),
+            (50, Event::Sent(message(50), SERVER)),
+            (51, Event::Attached { copy: 0, node: 2 }),
+            (stalls, Event::Fault(Host::Node(2), Fault::StalledDisk)),
+            (stalls + 6, Event::Healed(Host::Node(2), Fault::StalledDisk)),
+            (holder_crashes, Event::Fault(Host::Node(0), Fault::Killed)),
+        ];
+        report(|second, _| second == 50, &added)
+    };
+    assert!(!with(54, 70).contains("violation: lost"));
+    assert_finds(&with(54, 73), "lost");
+    assert_finds(&with(63, 70), "lost");
+}
