@@ -256,9 +256,10 @@ pub(super) fn lost_reply(
                     outage.separates(Host::Node(uplink.node), Host::Server)
                 })
         });
-    let has_expired = under_way.steps().any(|time| {
+    let is_hold_over = |time: Duration| {
         !connections().any(|open| open.overlaps(Span::before(time, UPLINK_HOLD - SECOND)))
-    });
+    };
+    let has_expired = under_way.steps().any(is_hold_over);
     // A gateway that was frozen or busy has not read the end of its stream yet.
     let has_node_closed = timeline.outages.iter().any(|outage| {
         let has_closed = match outage.fault {
@@ -274,15 +275,21 @@ pub(super) fn lost_reply(
         Some(outage.host) == run.node.map(Host::Node) && run.connected < outage.span.0 && has_closed
     });
     // One that was ended as hung first handles what it had received before.
-    let has_timed_out = matches!(&run.exit, Some(Exit::Disconnected(reason))
-        if reason.starts_with("connection-timeout"));
-    let was_ended_as_hung = has_timed_out
+    let has_ended_with = |condition: &str| match &run.exit {
+        Some(Exit::Disconnected(reason)) => reason.starts_with(condition),
+        _ => false,
+    };
+    let was_ended_as_hung = has_ended_with("connection-timeout")
         && timeline.outages.iter().any(|outage| {
             (outage.host, outage.fault) == (run.host, Fault::Frozen)
                 && outage.span.length() >= PING_TIMEOUT
                 && Span(run.connected, span.0).contains(outage.span.0)
                 && timeline.end_of_backlog(outage.span.1) + TRANSIT >= run.span.1
         });
+    // So does one that was reset at the end of the uplink's hold (contract U8).
+    let was_reset = has_ended_with("reset")
+        && Span(run.connected, span.0).steps().any(is_hold_over)
+        && timeline.end_of_backlog(span.0) + TRANSIT >= run.span.1;
     // A holder whose disk fills closes its uplink. That can outlast its lease if the server is silent.
     let failed_while_closing = timeline.uplinks.iter().any(|(uplink, open)| {
         let holder = Host::Node(uplink.node);
@@ -324,7 +331,7 @@ pub(super) fn lost_reply(
             "D1: the node of a gateway without a connector failed",
         ),
         (
-            run.span.1 <= span.0 + 2 * SECOND || has_node_closed || was_ended_as_hung,
+            run.span.1 <= span.0 + 2 * SECOND || has_node_closed || was_ended_as_hung || was_reset,
             "C7, D1: the gateway wrote it as its stream ended",
         ),
         (

@@ -600,3 +600,24 @@ fn a_dead_nodes_lease_expires_only_while_the_others_have_a_quorum() {
     assert_finds(&with(54, 73), "lost");
     assert_finds(&with(63, 70), "lost");
 }
+
+#[test]
+fn a_reset_excuses_only_the_replies_written_after_the_uplinks_hold() {
+    let reply = Message {
+        is_reply: true,
+        ..message(60)
+    };
+    let with = |closes, ends, reason: &str| {
+        let added = [
+            (closes, Event::UplinkClosed(UPLINK)),
+            (55, Event::UplinkOpened(Uplink { node: 0, port: 2 })),
+            (60, Event::Busy(RUN, 5 * SECOND)),
+            (ends, Event::Ended(RUN, Exit::Disconnected(reason.into()))),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with(20, 65, "reset").contains("as its stream ended"));
+    for (closes, ends, reason) in [(30, 65, "reset"), (20, 70, "reset"), (20, 65, "conflict")] {
+        assert!(!with(closes, ends, reason).contains("as its stream ended"));
+    }
+}
