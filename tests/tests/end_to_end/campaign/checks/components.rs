@@ -96,14 +96,15 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         && (timeline.uplinks.iter().any(|(uplink, open)| {
             // A frozen or cut-off server does not notice that a sick or stopped holder has closed its connection.
             let holder = Host::Node(uplink.node);
-            let was_stopped = timeline.outages.iter().any(|outage| {
-                (outage.host, outage.fault) == (holder, Fault::Stopped)
-                    && Span(open.0, end.saturating_sub(UPLINK_HOLD)).contains(outage.span.0)
+            let has_closed = timeline.outages.iter().any(|outage| {
+                let a_hold_ago = Span(open.0, end.saturating_sub(UPLINK_HOLD));
+                outage.host == holder
+                    && outage.closes_at().is_some_and(|at| a_hold_ago.contains(at))
             });
             let is_unnoticed = open.contains(gap.1)
                 && (timeline.has(Host::Server, Fault::Frozen, gap.1)
                     || timeline.are_separated(holder, Host::Server, gap.1))
-                && (was_stopped || !timeline.is_healthy(holder, gap.1));
+                && (has_closed || !timeline.is_healthy(holder, gap.1));
             open.1 <= gap.1 || is_unnoticed
         }) || gap.steps().any(|time| is_failing_over(timeline, time)));
     [

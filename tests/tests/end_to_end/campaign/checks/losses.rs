@@ -6,14 +6,12 @@ use super::carriers::Carriers;
 use super::components::PROBATION;
 use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
-use super::timeline::{FAILOVER, NEVER, STEP, Span, TRANSIT, Timeline};
+use super::timeline::{FAILOVER, NEVER, STEP, Span, TOLERATED_STALL, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
 use crate::campaign::record::{Event, Exit, Fault, Host, Message, RunId, Session, Uplink};
 
 /// The default `hold` of an uplink (contract U8).
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
-/// A node whose disk stalls for longer ends its connections (contract R8).
-const TOLERATED_STALL: Duration = Duration::from_secs(10);
 /// The time until the next ping, and until that makes an instance count as behind (contract B6).
 const UNTIL_BEHIND: Duration = Duration::from_secs(2);
 

@@ -15,6 +15,8 @@ pub(super) const TRANSIT: Duration = Duration::from_millis(100);
 pub(super) const FAILOVER: Duration = Duration::from_secs(12);
 /// The time that the systemd unit gives a node to stop (contract S12).
 const STOP_TIME: Duration = Duration::from_secs(60);
+/// A node whose disk stalls for longer ends its connections (contract R8).
+pub(super) const TOLERATED_STALL: Duration = Duration::from_secs(10);
 /// The interval at which conditions are sampled.
 pub(super) const STEP: Duration = Duration::from_millis(250);
 
@@ -55,6 +57,17 @@ impl Outage {
     /// Whether the process has lost its memory without warning.
     pub(super) fn is_crash(&self) -> bool {
         matches!(self.fault, Fault::Killed | Fault::PoweredOff)
+    }
+
+    /// From when a node with this fault closes its connections.
+    pub(super) fn closes_at(&self) -> Option<Duration> {
+        match self.fault {
+            Fault::Stopped | Fault::Killed | Fault::PoweredOff => Some(self.span.0),
+            Fault::StalledDisk => {
+                Some(self.span.0 + TOLERATED_STALL).filter(|at| *at <= self.span.1)
+            }
+            Fault::FullDisk | Fault::Frozen | Fault::CutFrom(_) => None,
+        }
     }
 
     /// Whether a host that `is_affected` selects has crashed, hangs or loses packets.

@@ -117,3 +117,19 @@ fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
     assert!(ending_at(61).contains("a connection ends with its node"));
     assert_finds(&ending_at(62), "a working gateway");
 }
+
+#[test]
+fn a_frozen_server_hides_the_close_after_a_stall_only_if_that_was_long() {
+    let with_stall = |from, to| {
+        let added = [
+            (from, Event::Fault(Host::Node(0), Fault::StalledDisk)),
+            (39, Event::Fault(Host::Server, Fault::Frozen)),
+            (to, Event::Healed(Host::Node(0), Fault::StalledDisk)),
+            (71, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_stall(30, 55).contains("by U8"));
+    assert_finds(&with_stall(30, 39), "a working gateway");
+    assert_finds(&with_stall(35, 55), "a working gateway");
+}
