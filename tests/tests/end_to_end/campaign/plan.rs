@@ -192,14 +192,18 @@ impl Plan {
                 _ => step.at + step.lasts.unwrap_or_default(),
             });
         let last_change = changes.chain(burst).chain(poison).fold(at, Duration::max);
-        // A batching gateway needs this long to catch up, and only then can status be judged.
+        // A slow gateway needs this long to catch up, and only then can status be judged.
         // Its backlog grows with the outage.
         let outage = steps
             .iter()
             .filter_map(|step| step.lasts)
             .max()
             .unwrap_or_default();
-        let catch_up = (30 * SECOND + outage) * u32::from(gateway.behaviour == Behaviour::Batching);
+        let catch_up = match gateway.behaviour {
+            Behaviour::Batching => 30 * SECOND + outage,
+            Behaviour::Slow if has_burst => outage,
+            _ => Duration::ZERO,
+        };
         let traffic = Traffic {
             seed: rng.u64(..),
             crowd: if setup.has_small_budgets {
