@@ -22,7 +22,8 @@ impl Rejoin {
     ///
     /// Such messages and requests bounce if this node has taken them over, as at a gate. The node
     /// that sent them does not keep newer ones back, and except under `standby` it does not wait for
-    /// this node's lease to end. So they also stay off a link after a shorter loss of contact.
+    /// this node's lease to end. So they also stay off a link after a shorter loss of contact, and
+    /// otherwise go on only if the next gate can restore their order.
     pub(crate) fn remove_overtaken(
         &self,
         router: &dyn RoomRouter,
@@ -44,7 +45,7 @@ impl Rejoin {
             return;
         }
         let is_late = |occupant: &Occupant| precedes_return || enters_link(router, occupant);
-        let joins = take_requests(delivery, |occupant, request| match request {
+        let joins = take_requests(delivery, |occupant, request, _| match request {
             UserRequest::Join(presence) if outlasts_lease && is_late(&occupant) => {
                 let rooms = &mut self.state.lock().rooms;
                 rooms.join_dropped(occupant, &presence, Instant::now());
@@ -60,9 +61,10 @@ impl Rejoin {
             return;
         }
         // The bounce of a presence would tell its client that it is out of the room.
-        let others = take_requests(delivery, |occupant, request| {
+        let others = take_requests(delivery, |occupant, request, stanza| {
             use UserRequest::{Configure, Other, Private};
-            matches!(request, Configure(_) | Other | Private) && is_late(&occupant)
+            matches!(request, Configure(_) | Other | Private)
+                && (is_late(&occupant) || !self.state.lock().rooms.knows_order(&occupant, stanza))
         });
         if let Some(others) = others {
             router.bounce(&others, Undeliverable::Away);
@@ -102,15 +104,16 @@ impl Rejoin {
 /// Takes the stanzas that `is_meant` selects out of `delivery`, if there are any.
 fn take_requests(
     delivery: &mut Delivery,
-    mut is_meant: impl FnMut(Arc<Occupant>, UserRequest) -> bool,
+    mut is_meant: impl FnMut(Arc<Occupant>, UserRequest, &[u8]) -> bool,
 ) -> Option<Delivery> {
     let part_of = |stanza: Stanza| {
         let (occupant, request) = UserRequest::parse(&delivery.bytes, &stanza)?;
-        is_meant(occupant, request).then(|| DeliveryPart {
+        let bytes = stanza.span.of(&delivery.bytes);
+        is_meant(occupant, request, bytes).then(|| DeliveryPart {
             offset: stanza.span.start as usize,
             size: Progress {
                 stanzas: 1,
-                bytes: stanza.span.of(&delivery.bytes).len(),
+                bytes: bytes.len(),
             },
         })
     };

@@ -120,6 +120,14 @@ impl Rooms {
         join.filter(|join| join.location.stream == stream && self.gates.is_closed(join.id))
     }
 
+    /// Whether `stanza` has left a closed gate, so that the next one puts it ahead of newer stanzas.
+    pub(super) fn knows_order(&self, occupant: &Occupant, stanza: &[u8]) -> bool {
+        let logins = self.record.of_user(occupant).take(MAX_LOGIN_JOINS);
+        let joins = self.record.find(occupant).into_iter().chain(logins);
+        let mut orders = joins.filter_map(|join| self.gates.orders.get(&join.id));
+        orders.any(|order| order.contains(stanza))
+    }
+
     /// Keeps a stanza of `occupant` at the [gate](Self::gate_for) of `join`.
     pub(crate) fn hold(
         &mut self,

@@ -18,6 +18,10 @@ pub(crate) struct GateOrder {
 }
 
 impl GateOrder {
+    pub(crate) fn contains(&self, stanza: &[u8]) -> bool {
+        self.checksums.contains(&checksum(stanza))
+    }
+
     /// Appends those of `stanzas` that it does not have yet.
     pub(super) fn extend(&mut self, stanzas: &[Delivery]) {
         let mut unmatched = self.unmatched();
