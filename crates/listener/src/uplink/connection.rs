@@ -382,11 +382,18 @@ impl HostStream {
             ReadEnd::Stopped => LateInput::Route,
             _ => LateInput::Discard,
         };
+        let final_ack = sleep(FINAL_ACK_TIMEOUT);
         let close = ClosePolicy {
             frame: &close_frame,
             late,
             count_timeout: async { sleep(FINAL_COUNT_TIMEOUT).await },
-            tcp_timeout: sleep(FINAL_ACK_TIMEOUT),
+            // What no probe has confirmed bounces whatever TCP says. A stopping node keeps the
+            // senders connected only briefly for that.
+            tcp_timeout: async {
+                if !probes.is_some_and(|it| it.has_replied() && it.is_overdue()) {
+                    final_ack.await;
+                }
+            },
         };
         close_stream(
             finished,
