@@ -93,8 +93,10 @@ pub(super) fn lost_message(
         outage.fault == Fault::Frozen
             && copies.contains(&outage.host)
             && (outage.span.contains(span.0) || timeline.busy.iter().any(is_in_batch))
-            && (lost_node_of(outage.host, Span(span.0, outage.span.1.min(span.1)))
-                || left_node_unsuspected(outage.host))
+            && (lost_node_of(
+                outage.host,
+                Span(span.0, timeline.read_after(outage).min(span.1)),
+            ) || left_node_unsuspected(outage.host))
     });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);

@@ -356,6 +356,13 @@ impl<'a> Timeline<'a> {
             .map_or(time, |freeze| self.end_of_backlog(freeze.span.1))
     }
 
+    /// When a gateway reads again after `freeze`, which postpones the rest of its batch.
+    pub(super) fn read_after(&self, freeze: &Outage) -> Duration {
+        let batches = self.busy.iter().filter(|busy| busy.contains(freeze.span.0));
+        let rest = batches.map(|busy| busy.1 - freeze.span.0).max();
+        freeze.span.1 + rest.unwrap_or_default()
+    }
+
     /// Whether the process of `node` stays [cut off](Self::is_cut_off) after `time`.
     pub(super) fn never_returns(&self, node: usize, time: Duration) -> bool {
         let ends = self.outages.iter().filter(|outage| {

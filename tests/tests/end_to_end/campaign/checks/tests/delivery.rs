@@ -621,3 +621,22 @@ fn a_reset_excuses_only_the_replies_written_after_the_uplinks_hold() {
         assert!(!with(closes, ends, reason).contains("as its stream ended"));
     }
 }
+
+#[test]
+fn a_thawed_gateway_has_not_read_its_input_before_the_end_of_its_batch() {
+    let with = |batch: u32| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (48, Event::Busy(RUN, batch * SECOND)),
+            (49, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (53, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (56, Event::Fault(Host::Node(1), Fault::Killed)),
+        ];
+        let is_missing = |second, event: &Event| {
+            *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(5).contains("then its node was lost"));
+    assert_finds(&with(3), "lost");
+}
