@@ -73,6 +73,11 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             .busy
             .iter()
             .any(|busy| long.contains(busy.0) && busy.1 > *at);
+        let is_newly_frozen = timeline.outages.iter().any(|outage| {
+            matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
+                && Span::before(*at, DETECTION).contains(outage.span.0)
+                && outage.span.contains(*at)
+        });
         match &**state {
             "ok" if is_out => report.judge(
                 Anomaly::new("status is ok in an outage", *at, event),
@@ -82,7 +87,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: a gateway that ignores pings looks idle",
                     ),
                     (
-                        is_in_new_batch,
+                        is_in_new_batch || is_newly_frozen,
                         "A9: the gateway has been silent for less than 20 seconds",
                     ),
                     (

@@ -178,3 +178,13 @@ fn is_missing_in_outage(second: u32, event: &Event) -> bool {
         _ => false,
     }
 }
+
+#[test]
+fn a_frozen_gateway_excuses_status_only_until_a_ping_can_show_it() {
+    let with = |second| {
+        let freeze = Event::Fault(Host::Copy(0), Fault::Frozen);
+        report(is_missing_in_outage, &[(second, freeze)])
+    };
+    assert!(with(59).contains("silent for less than 20 seconds"));
+    assert_finds(&with(55), "status is ok");
+}
