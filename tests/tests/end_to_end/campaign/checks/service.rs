@@ -15,6 +15,8 @@ use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
+/// The time in which a thawed node opens its links again, if need be through a relay.
+const RELINK_TIME: Duration = Duration::from_secs(2);
 pub(super) const FROZEN_START: &str =
     "C7: a command that froze before it connected looked like one that starts slowly";
 
@@ -143,6 +145,7 @@ fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
     };
     freezes(true).any(|node| {
         let thawed = node.span.1;
+        let delivered = Span(thawed, thawed + RELINK_TIME);
         let is_backlog = |journey: &&&Journey| {
             matches!(journey.sent.origin, Place::Server(Some(uplink)) if Host::Node(uplink.node) == node.host)
                 && node.span.contains(journey.sent.at)
@@ -150,7 +153,9 @@ fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
         };
         let backlog = journeys.values().filter(is_backlog).count() as u32;
         span.contains(thawed)
-            && freezes(false).any(|copy| Span(copy.span.0, copy.span.0 + PING_TIMEOUT).contains(thawed))
+            && freezes(false).any(|copy| {
+                Span(copy.span.0, copy.span.0 + PING_TIMEOUT).overlaps(delivered)
+            })
             && span.length() <= SERVICE_LIMIT + SECOND * backlog
     })
 }

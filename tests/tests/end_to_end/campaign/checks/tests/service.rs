@@ -52,10 +52,10 @@ fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
 
 #[test]
 fn a_thawed_nodes_backlog_excuses_a_second_for_each_of_its_messages() {
-    let with_outage_until = |end| {
+    let with = |gateway_freezes, end| {
         let freezes = [
             (30, Event::Fault(Host::Node(0), Fault::Frozen)),
-            (35, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (gateway_freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
             (40, Event::Healed(Host::Node(0), Fault::Frozen)),
             (45, Event::Healed(Host::Copy(0), Fault::Frozen)),
         ];
@@ -64,8 +64,10 @@ fn a_thawed_nodes_backlog_excuses_a_second_for_each_of_its_messages() {
             &freezes,
         )
     };
-    assert!(!with_outage_until(69).contains("violation: not served"));
-    assert_finds(&with_outage_until(73), "not served");
+    assert!(!with(35, 69).contains("violation: not served"));
+    assert_finds(&with(35, 73), "not served");
+    assert!(with(42, 69).contains("froze with a burst"));
+    assert!(!with(43, 69).contains("froze with a burst"));
 }
 
 #[test]
