@@ -38,17 +38,17 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         if let Some(resumable) = &mut self.resumable {
             resumable.note_stanza();
         }
-        if let Some(pings) = &self.pings {
-            pings.note_stanza();
-        }
     }
 
     #[inline]
     fn inspect(&mut self, buffer: &[u8], stanza: &Stanza) {
-        if let (Some(_), Some(pings)) = (&self.resumable, &self.pings)
+        let Some(pings) = &self.pings else { return };
+        if self.resumable.is_some()
             && stanza.kind_attribute.map(|kind| kind.of(buffer)) == Some(b"error")
         {
             pings.note_error(buffer, stanza);
+        } else {
+            pings.note_stanza();
         }
     }
 

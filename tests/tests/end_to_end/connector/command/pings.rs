@@ -167,3 +167,37 @@ fn contract_b6_a_command_that_crashed_at_its_start_is_still_replaced_when_it_han
         Ok(())
     })
 }
+
+#[test]
+fn contract_b6_each_message_for_a_hung_command_with_a_full_socket_bounces_once() -> Result<()> {
+    const MESSAGES: usize = 100;
+    simulate!();
+    // Either an operator kills it, or its connector gives up.
+    for is_killed in [true, false] {
+        start_declared()?.run(|cluster| {
+            let (mut copy, mut user) = (Copy::start(cluster, &[0])?, cluster[0].connect("a.test")?);
+            let mut bot = copy.activated()?;
+            let ping = bot.receive()?;
+            bot.send(&response(&ping, "result", ""))?;
+            let body = "x".repeat(8000);
+            for id in 0..MESSAGES {
+                user.send(&format!(
+                    "<message from='a.test' to='{BOT}' id='{id}'><body>{body}</body></message>"
+                ))?;
+            }
+            if is_killed {
+                ensure!(user.receive_within(Duration::from_secs(5))?.is_none());
+                drop(bot);
+                copy.signal_command(Signal::KILL)?;
+            }
+            let mut bounced = Vec::new();
+            while let Some(bounce) = user.receive_within(Duration::from_secs(90))? {
+                bounced.push(bounce.attribute("id").parse::<usize>()?);
+            }
+            bounced.sort_unstable();
+            ensure!(bounced == Vec::from_iter(0..MESSAGES), "{bounced:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}

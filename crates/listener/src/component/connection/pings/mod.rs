@@ -71,6 +71,8 @@ struct State {
     /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
     passed_last_check: bool,
     is_hung: bool,
+    /// The connector's command has closed its connection, and was not behind with its replies then.
+    has_left_in_time: bool,
     /// There is nothing to measure, so [`Pings::until_hung`] takes no samples.
     is_idle: bool,
     writer: Option<Waker>,
@@ -119,6 +121,7 @@ impl Pings {
                 blocked_for: Duration::ZERO,
                 passed_last_check: false,
                 is_hung: false,
+                has_left_in_time: false,
                 is_idle: false,
                 writer: None,
             }),
@@ -144,18 +147,27 @@ impl Pings {
     pub(super) fn note_error(&self, buffer: &[u8], stanza: &Stanza) {
         if is_connector_bounce(stanza.span.of(buffer)) {
             self.bounced.lock().add(buffer, stanza);
+        } else {
+            self.note_stanza();
         }
     }
 
     /// `xml` is the whole reply.
     pub(super) fn receive(&self, reply: PingReply, xml: &[u8]) {
         // A connector bounces the pings that its command has not read.
-        let is_bounce = || is_connector_bounce(xml);
-        self.change(|state| match state.run.has_replied() || !is_bounce() {
-            true => state.run.note_reply(),
-            false => self.end_run(state),
+        let is_bounce = is_connector_bounce(xml);
+        let confirms = self.change(|state| {
+            match (is_bounce, state.run.has_replied()) {
+                (false, _) => state.run.note_reply(),
+                (true, false) => self.end_run(state),
+                // A hung command has not read the earlier stanzas in its socket either.
+                (true, true) => return state.has_left_in_time,
+            }
+            true
         });
-        self.note_reply(reply.number.checked_sub(self.first));
+        if confirms {
+            self.note_reply(reply.number.checked_sub(self.first));
+        }
     }
 
     /// The instance has replied on an earlier connection, and may be busy with `backlog` of its
@@ -208,10 +220,13 @@ impl Pings {
                 let now = Instant::now();
                 let first_ping = self.intolerance.lock().first_ping(&self.name, now);
                 state.run.note_connected(first_ping, now);
-                state.withholds = false;
+                (state.withholds, state.has_left_in_time) = (false, false);
                 self.suspend_if_suspected(state);
             }
-            false => self.end_run(state),
+            false => {
+                state.has_left_in_time = !state.policy.is_behind(Instant::now());
+                self.end_run(state);
+            }
         });
     }
 
