@@ -90,6 +90,7 @@ impl Rooms {
                 }
             }
         }
+        self.forget_if_unused(domain);
     }
 
     /// Whether `occupant` has a join on another stream that was not refused.

@@ -180,7 +180,7 @@ impl Rooms {
         self.record.is_full(self.limit)
     }
 
-    /// The domains that have joins, each with the time of its next check.
+    /// The domains that have joins or leaves to repeat, each with the time of its next check.
     pub(crate) fn domains(&self) -> impl Iterator<Item = (&Domain, Option<Instant>)> {
         let domains = self.domains.iter();
         domains.map(|(domain, state)| {
@@ -465,12 +465,18 @@ impl Rooms {
         let domain = &join.occupant.domain;
         if let Some(state) = self.domains.get_mut(domain) {
             state.joins.remove(&join.id);
-            if state.joins.is_empty() {
-                self.domains.remove(domain);
-            }
         }
+        self.forget_if_unused(domain);
         self.waiting.remove(join.id);
         *self.progress.remove(&join.id).unwrap_or_default()
+    }
+
+    /// A domain outlasts its last join while a stream that resumes would need a leave.
+    pub(super) fn forget_if_unused(&mut self, domain: &Domain) {
+        let state = self.domains.get(domain);
+        if state.is_some_and(|state| state.joins.is_empty() && state.moved_joins.is_empty()) {
+            self.domains.remove(domain);
+        }
     }
 
     pub(super) fn send_to_current(&mut self, join: &Join, stanza: Bytes) {
