@@ -284,7 +284,7 @@ pub(super) fn lost_reply(
             (outage.host, outage.fault) == (run.host, Fault::Frozen)
                 && outage.span.length() >= PING_TIMEOUT
                 && Span(run.connected, span.0).contains(outage.span.0)
-                && timeline.end_of_backlog(outage.span.1) + TRANSIT >= run.span.1
+                && timeline.end_of_backlog(timeline.read_after(outage)) + TRANSIT >= run.span.1
         });
     // So does one that was reset at the end of the uplink's hold (contract U8).
     let was_reset = has_ended_with("reset")

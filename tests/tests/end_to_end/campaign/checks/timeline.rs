@@ -353,7 +353,7 @@ impl<'a> Timeline<'a> {
         let time = self.end_of_backlog(time);
         self.active(time)
             .find(|outage| (outage.host, outage.fault) == (copy, Fault::Frozen))
-            .map_or(time, |freeze| self.end_of_backlog(freeze.span.1))
+            .map_or(time, |freeze| self.end_of_backlog(self.read_after(freeze)))
     }
 
     /// When a gateway reads again after `freeze`, which postpones the rest of its batch.

@@ -640,3 +640,24 @@ fn a_thawed_gateway_has_not_read_its_input_before_the_end_of_its_batch() {
     assert!(with(5).contains("then its node was lost"));
     assert_finds(&with(3), "lost");
 }
+
+#[test]
+fn a_gateway_that_was_ended_as_hung_first_finishes_the_batch_in_which_it_froze() {
+    let reply = Message {
+        is_reply: true,
+        ..message(52)
+    };
+    let with = |batch: u32| {
+        let exit = Exit::Disconnected("connection-timeout".into());
+        let added = [
+            (30, Event::Busy(RUN, batch * SECOND)),
+            (35, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (50, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (52, Event::Busy(RUN, 5 * SECOND)),
+            (57, Event::Ended(RUN, exit)),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with(7).contains("as its stream ended"));
+    assert!(!with(6).contains("as its stream ended"));
+}
