@@ -2,16 +2,15 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::internal::system;
 use switchyard_listener::{Decision, Domain, Outbox, Stanza, jid};
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
 use super::guards::gates::ReleasedDelivery;
-use super::join::{CrashCount, JoinLocation};
+use super::join::{CrashCount, JoinId, JoinLocation};
 use super::presence::{Occupant, UserRequest, is_inconclusive_check};
 use super::rejoin::{Rejoin, RoomRouter};
 use super::state::Rooms;
@@ -107,10 +106,7 @@ impl Rejoin {
             .stanzas()
             .iter()
             .any(|stanza| is_inconclusive_check(&delivery.bytes, stanza));
-        let time = system::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
-        let (now, time) = (Instant::now(), u64::try_from(time.as_micros()).unwrap_or(0));
+        let (now, time) = (Instant::now(), JoinId::time_before(Duration::ZERO));
         // The lock is held throughout, so that the instance's response finds the join in the
         // record.
         self.with_rooms(router, |joins| {

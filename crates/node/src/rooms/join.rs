@@ -2,8 +2,9 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use switchyard_listener::internal::system;
 use switchyard_registry::{ConnectionKey, NodeId};
 
 use super::presence::{Occupant, Presence, Protection};
@@ -122,6 +123,12 @@ pub(crate) enum JoinChange {
 }
 
 impl JoinId {
+    /// The [`Self::time`] of the moment `age` ago.
+    pub(super) fn time_before(age: Duration) -> u64 {
+        let now = system::now().duration_since(SystemTime::UNIX_EPOCH);
+        u64::try_from(now.unwrap_or_default().saturating_sub(age).as_micros()).unwrap_or(0)
+    }
+
     /// The id for the [unsent leave](Join::is_unsent_leave) of this join. It precedes the user's next
     /// join, and no join has it, because node ids have 48 bits.
     pub(super) const fn of_unsent_leave(self) -> Self {

@@ -11,6 +11,7 @@ use switchyard_registry::{ConnectionKey, NodeId};
 use tokio::time::Instant;
 
 use super::guards::attempts::Replays;
+use super::guards::bounced_leaves::BouncedLeaves;
 use super::guards::former::{FormerInstances, LastEnd};
 use super::guards::gate_order::GateOrder;
 use super::guards::gates::Gates;
@@ -40,6 +41,7 @@ pub(crate) struct Rooms {
     pub(crate) gates: Gates,
     pub(crate) replays: Replays,
     pub(super) notices: Notices,
+    pub(super) bounced_leaves: BouncedLeaves,
     /// Only for the joins that have any.
     pub(super) progress: BTreeMap<JoinId, Box<JoinProgress>>,
     pub(super) domains: HashMap<Domain, DomainState>,
@@ -158,6 +160,7 @@ impl Rooms {
             gates: Gates::default(),
             replays: Replays::default(),
             notices: Notices::default(),
+            bounced_leaves: BouncedLeaves::default(),
             progress: BTreeMap::new(),
             domains: HashMap::default(),
             injected_leaves: HashMap::default(),
@@ -273,12 +276,15 @@ impl Rooms {
             (join.phase, join.exposure) = (known.phase, known.exposure);
             join.edit = (join.edit.0.saturating_add(1), self.own);
         }
-        // A node that was cut off can have a join whose user has since joined again, and left.
+        // A node that was cut off can have a join whose user has left since.
         if let JoinChange::Put(join, _) = &change
             && self.record.is_unknown(join.id)
-            && self.precedes_last_join(join)
         {
-            change = JoinChange::End(join.id, join.location.stream);
+            if self.precedes_last_join(join) {
+                change = JoinChange::End(join.id, join.location.stream);
+            } else if join.phase != JoinPhase::Refused && self.bounced_leaves.has_ended(join) {
+                change = JoinChange::End(join.id, NO_STREAM);
+            }
         }
         let (id, exempt) = match &change {
             JoinChange::Put(join, _) => (join.id, None),

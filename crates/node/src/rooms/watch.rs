@@ -9,6 +9,8 @@ use parking_lot::MutexGuard;
 use switchyard_listener::{Delivery, Outbox, Stanza, StanzaCondition, StanzaKind};
 use tokio::time::Instant;
 
+use super::guards::bounced_leaves::BouncedLeave;
+use super::join::JoinId;
 use super::presence::{
     Occupant, RoomNotice, RoomReport, UserRequest, is_own_removal, is_own_response,
 };
@@ -198,9 +200,14 @@ impl Rejoin {
                 (Some(it), _) => removals.extend(rooms().replace_lost_notice(it, rejoins, now)),
                 (_, Some((user, UserRequest::Join(_)))) => rooms().join_bounced(&user, now),
                 (_, Some((user, UserRequest::Leave))) => {
+                    let leave = BouncedLeave {
+                        time: JoinId::time_before(delivery.since.elapsed()),
+                        revision: self.cluster.topology.revision(),
+                    };
                     let mut rooms = rooms();
                     rooms.notices.left(&user, None);
                     if why.is_temporary() {
+                        rooms.bounced_leaves.add(Arc::clone(&user), leave);
                         rooms.keep_leave(user, stanza.span.of(bytes), now);
                     }
                 }

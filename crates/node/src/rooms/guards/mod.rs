@@ -4,6 +4,7 @@
 //! | File | Keeps track of |
 //! |---|---|
 //! | `attempts.rs` | each replayed join, and what the instance has sent meanwhile |
+//! | `bounced_leaves.rs` | the leaves whose joins only a cut-off node may have |
 //! | `crash_count.rs` | the evidence that a join crashes instances |
 //! | `former.rs` | the instances that a join has left, and may yet crash |
 //! | `gate_order.rs` | the order of the stanzas that have waited at an earlier gate |
@@ -16,6 +17,7 @@
 //! | `suspects.rs` | the order in which an instance gets such joins |
 
 pub(super) mod attempts;
+pub(super) mod bounced_leaves;
 pub(super) mod crash_count;
 pub(super) mod former;
 pub(super) mod gate_order;
