@@ -143,7 +143,7 @@ impl Rejoin {
             });
             tokio::select! {
                 () = self.changes.changed(changes) => {}
-                () = self.cluster.changed(routes), if self.recorded_joins() > 0 => {}
+                () = self.cluster.changed(routes), if self.recorded_joins() > 0 || due.is_some() => {}
                 leaves = self.acknowledged.next() => self.with_rooms(router, |joins| {
                     for id in leaves {
                         joins.rooms.leave_acknowledged(id, Instant::now());
