@@ -74,14 +74,16 @@ pub(super) fn build(
         .iter()
         .filter(|it| it.node != own && !ended.contains(&(it.incarnation, it.id)))
         .map(|row| (row, record_of((row.node, row.id)), false));
-    // A node whose log has failed cannot record that it has asked an instance to move.
+    // A node whose log has failed cannot record that it has asked an instance to move. Nor does one
+    // that is cut off learn that an instance has resumed elsewhere, with its share.
     let is_moving = |listed: &RegisteredInstance| {
         let row = &listed.registration;
-        domains.cluster.is_stopping.load(Ordering::Relaxed)
-            && row.node == own
+        row.node == own
             && listed.seat.token.is_some()
             && matches!(row.placement.policy, Policy::Sender | Policy::Recipient)
             && all.iter().all(|local| local.connection.1 != row.id)
+            && (domains.cluster.is_stopping.load(Ordering::Relaxed)
+                || topology.has_lease() && topology.was_out_of_contact(Duration::ZERO))
     };
     let awaited = listing
         .seats
