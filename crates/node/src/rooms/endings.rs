@@ -141,6 +141,13 @@ impl Rooms {
         }
     }
 
+    /// This node is about to hand over its uplinks.
+    pub(super) fn hurry_session_checks(&mut self, now: Instant) {
+        for domain in self.domains.values_mut() {
+            domain.sessions.hurry(self.own, now);
+        }
+    }
+
     /// Sends some of the session checks that are due, and returns when to continue. `is_clear` is as
     /// for [`Self::tell_departures`].
     pub(crate) fn check_sessions(

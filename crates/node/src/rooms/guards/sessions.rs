@@ -135,6 +135,14 @@ impl SessionChecks {
         (self.next_step, self.is_new_pass) = (Some(now + pause.max(SETTLE_TIME)), true);
     }
 
+    /// Starts a waiting pass at once if `own` is to send it. That node is stopping, and its successor
+    /// may have started after the gap.
+    pub(crate) fn hurry(&mut self, own: NodeId, now: Instant) {
+        if self.is_new_pass && self.sender == CheckSender::Holder(own) {
+            self.next_step = Some(now);
+        }
+    }
+
     /// Adds a new join to an unfinished pass. It can be from before the gap, and have waited for the
     /// same instance as the pass.
     pub(crate) fn include(&mut self, id: JoinId) {
