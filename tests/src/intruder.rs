@@ -563,6 +563,7 @@ impl ForgedIdentity {
             "Merge" => {
                 let request = api::MergeRequest {
                     removals: Vec::new(),
+                    bounces: Vec::new(),
                     node: self.id,
                     changes: Vec::new(),
                 };

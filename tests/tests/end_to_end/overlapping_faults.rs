@@ -105,6 +105,28 @@ fn contract_d1_a_stopping_node_bounces_what_it_has_sent_to_a_dead_one() -> Resul
 }
 
 #[test]
+fn contract_c4_bounces_outlast_a_node_that_exits_before_their_recipient_is_back() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start("")?;
+        start(3, &host)?.run(|cluster| {
+            Component::connect(cluster[0].config().spare, GATEWAY)?.close()?;
+            let mut sender = cluster[0].connect("bot.test")?;
+            sender.send_message(GATEWAY, "waiting")?;
+            ensure!(sender.receive_within(SECOND)?.is_none());
+            ensure!(cluster[0].terminate()?.success());
+            let mut sender = cluster[1].connect("bot.test")?;
+            let bounce = sender.receive()?;
+            ensure!(
+                bounce.body() == "waiting" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            ensure!(sender.receive_within(10 * SECOND)?.is_none());
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn contract_p2_a_stopping_node_holds_what_a_link_returns_late() -> Result<()> {
     simulated_seeds(4, || {
         let host = Host::start_with("", SecondConnection::KickOld)?;

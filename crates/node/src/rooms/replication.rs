@@ -1,4 +1,5 @@
-//! Copies the record of room joins to the other nodes (contract J4).
+//! Copies the record of room joins to the other nodes (contract J4), and leaves them the stanzas that
+//! a stopping node cannot send.
 
 use std::convert::Infallible;
 use std::num::NonZeroU32;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_listener::jid;
+use switchyard_listener::{Delivery, jid};
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, RegistrationId, Registry};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,6 +26,7 @@ use super::proto::{MergeRequest, MergeResponse, join};
 use super::rejoin::{Rejoin, RoomRouter};
 use super::{Join, JoinChange, JoinId, JoinLocation, JoinPhase, Occupant, Presence, proto};
 use crate::instances::{InstanceStreamId, millis};
+use crate::stanzas::stanzas_in;
 
 /// Changes are added to a request until it reaches this size.
 pub(super) const REQUEST_BYTES: usize = 128 * 1024;
@@ -110,24 +112,48 @@ impl Replication {
         let own = self.registry.node_id();
         for (id, node) in self.registry.routes().nodes() {
             while id != own && !removals.is_empty() {
-                let mut bytes = 0;
-                let part = removals.iter().take_while(|removal| {
-                    let has_room = bytes < REQUEST_BYTES;
-                    bytes += FIELD_BYTES + removal.len();
-                    has_room
-                });
                 let request = MergeRequest {
-                    node: own.0,
-                    changes: Vec::new(),
-                    removals: part.map(|removal| removal.to_vec()).collect(),
+                    removals: first_part(removals),
+                    ..self.empty_request()
                 };
                 let count = request.removals.len();
-                match timeout(HANDOVER_TIMEOUT, self.request(&node, request)).await {
-                    Ok(Ok(())) => removals = &removals[count..],
-                    _ => break,
+                if !self.is_taken(&node, request).await {
+                    break;
                 }
+                removals = &removals[count..];
             }
         }
+    }
+
+    /// Leaves `bounces` to the first other node that responds (contract C4). None is sent twice,
+    /// because a request that fails may have arrived.
+    pub(crate) async fn hand_over_bounces(&self, mut bounces: &[Bytes]) {
+        let own = self.registry.node_id();
+        for (id, node) in self.registry.routes().nodes() {
+            let mut responds = id != own
+                && !bounces.is_empty()
+                && self.is_taken(&node, self.empty_request()).await;
+            while responds && !bounces.is_empty() {
+                let request = MergeRequest {
+                    bounces: first_part(bounces),
+                    ..self.empty_request()
+                };
+                bounces = &bounces[request.bounces.len()..];
+                responds = self.is_taken(&node, request).await;
+            }
+        }
+    }
+
+    fn empty_request(&self) -> MergeRequest {
+        MergeRequest {
+            node: self.registry.node_id().0,
+            ..MergeRequest::default()
+        }
+    }
+
+    async fn is_taken(&self, node: &NodeInfo, request: MergeRequest) -> bool {
+        let response = timeout(HANDOVER_TIMEOUT, self.request(node, request)).await;
+        matches!(response, Ok(Ok(())))
     }
 
     async fn request(&self, node: &NodeInfo, request: MergeRequest) -> Result<(), Status> {
@@ -181,9 +207,8 @@ impl Replication {
             }
             let newest = changes.iter().map(|change| change.time).fold(0, u64::max);
             let request = MergeRequest {
-                node: self.registry.node_id().0,
                 changes,
-                removals: Vec::new(),
+                ..self.empty_request()
             };
             copied = match timeout(REQUEST_TIMEOUT, self.request(&node, request)).await {
                 Ok(Ok(())) => position,
@@ -259,6 +284,7 @@ impl Joins for Replication {
             node,
             changes,
             removals,
+            bounces,
         } = request.into_inner();
         let gate = self.registry.peer_gate();
         gate.check_member(&caller, NodeId(node))?;
@@ -271,8 +297,25 @@ impl Joins for Replication {
             });
             self.rejoin.changes.raise();
         }
+        for bounce in bounces.into_iter().map(Bytes::from) {
+            if let [stanza] = stanzas_in(&bounce)[..] {
+                let xml = bounce.slice_ref(stanza.span.of(&bounce));
+                self.router.send(Delivery::reply(xml, 1));
+            }
+        }
         Ok(Response::new(MergeResponse {}))
     }
+}
+
+/// As many of the first `stanzas` as belong in one request.
+fn first_part(stanzas: &[Bytes]) -> Vec<Vec<u8>> {
+    let mut bytes = 0;
+    let part = stanzas.iter().take_while(|stanza| {
+        let has_room = bytes < REQUEST_BYTES;
+        bytes += FIELD_BYTES + stanza.len();
+        has_room
+    });
+    part.map(|stanza| stanza.to_vec()).collect()
 }
 
 pub(super) fn encode(change: JoinChange) -> proto::Change {

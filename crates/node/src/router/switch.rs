@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use switchyard_listener::{Domain, OutboxAccount, Sender, jid, xml};
 use switchyard_registry::{
     Balancer, DomainKey, Incarnation, Name, NodeId, RegistrationId, Registry,
@@ -23,6 +23,7 @@ use crate::entity::Entity;
 use crate::federation::Federation;
 use crate::instances::{ClusterView, LocalComponents};
 use crate::peer::{LinkEvents, Peers};
+use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::timers::LINK_DRAIN;
 use crate::topology::{LiveTopology, Topology};
@@ -218,11 +219,19 @@ impl Switch {
     }
 
     /// Gives up the replies that still wait, because the node is about to exit. The rooms keep the
-    /// removals among them.
-    pub(crate) fn abandon_replies(&self) {
+    /// removals among them. Returns the bounces for components, which another node can deliver.
+    pub(crate) fn abandon_replies(&self) -> Vec<Bytes> {
+        let mut bounces = Vec::new();
         for batch in self.dispatcher.pending.recall_replies(|_| true) {
+            let bytes = &batch.delivery.bytes;
+            if batch.envelope.from.is_none() {
+                let stanzas = stanzas_in(bytes).into_iter();
+                let errors = stanzas.filter(|stanza| stanza.type_in(bytes) == "error");
+                bounces.extend(errors.map(|error| bytes.slice_ref(error.span.of(bytes))));
+            }
             self.dispatcher.bounce(&batch.delivery, Undeliverable::Away);
         }
+        bounces
     }
 
     /// The totals of the pending queues.

@@ -444,8 +444,9 @@ impl RunningNode {
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         // Without a quorum, the table does not learn that the node has stopped gracefully.
         (self.switch.meters().events()).record_node(EventKind::NodeLeft, "it was stopped");
-        self.switch.abandon_replies();
+        let bounces = self.switch.abandon_replies();
         let _ = tokio::join!(
+            timeout(SAVE_TIMEOUT, self.joins.hand_over_bounces(&bounces)),
             self.record.save(),
             timeout(SAVE_TIMEOUT, self.event_file.save())
         );
