@@ -114,11 +114,18 @@ impl Rooms {
         join.is_some_and(|it| it.phase != JoinPhase::Refused)
     }
 
-    /// This node has filled its record. `is_full_restart` is true if no node was serving.
-    pub(super) fn note_start(&mut self, is_full_restart: bool) {
+    /// This node has filled its record. It `has_missed_gap` if no node was serving, or if the others
+    /// [owe session checks](Self::owes_session_checks).
+    pub(super) fn note_start(&mut self, has_missed_gap: bool) {
         for domain in self.domains.values_mut() {
-            domain.sessions.note_start(is_full_restart);
+            domain.sessions.note_start(has_missed_gap);
         }
+    }
+
+    pub(super) fn owes_session_checks(&self) -> bool {
+        self.domains
+            .values()
+            .any(|domain| domain.sessions.is_owed())
     }
 
     /// The bounces that show the sessions of `occupants` gone may not have reached their instance.
@@ -138,13 +145,6 @@ impl Rooms {
                     .filter_map(|occupant| self.record.find(occupant));
                 domain.sessions.request(joins.map(|join| join.id), now);
             }
-        }
-    }
-
-    /// This node is about to hand over its uplinks.
-    pub(super) fn hurry_session_checks(&mut self, now: Instant) {
-        for domain in self.domains.values_mut() {
-            domain.sessions.hurry(self.own, now);
         }
     }
 

@@ -27,8 +27,10 @@ const HANDOVER_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct SessionChecks {
     /// What this node last saw of each uplink.
     seen: Vec<Seen>,
-    /// The node has yet to see the uplinks since its start, and whether all nodes were down.
+    /// The node has yet to see the uplinks since its start, and whether it has missed a gap.
     after_start: Option<bool>,
+    /// The unfinished pass is for all joins.
+    follows_gap: bool,
     sender: CheckSender,
     /// The joins that need a check, the longest waiting first.
     waiting: VecDeque<JoinId>,
@@ -76,11 +78,16 @@ pub(crate) fn checkable_at<'a>(
 
 impl SessionChecks {
     /// The joins are older than this process.
-    pub(crate) const fn note_start(&mut self, is_full_restart: bool) {
-        self.after_start = Some(is_full_restart);
+    pub(crate) const fn note_start(&mut self, has_missed_gap: bool) {
+        self.after_start = Some(has_missed_gap);
     }
 
-    /// Whether [`Self::observe`] has yet to see the uplinks since then.
+    /// Whether a node that starts now must take up the checks, because it may become the holder.
+    pub(crate) fn is_owed(&self) -> bool {
+        self.follows_gap || self.after_start == Some(true)
+    }
+
+    /// Whether [`Self::observe`] has yet to see the uplinks since the start.
     pub(crate) const fn is_starting(&self) -> bool {
         self.after_start.is_some()
     }
@@ -105,7 +112,7 @@ impl SessionChecks {
         let mut is_gap = self
             .after_start
             .take()
-            .is_some_and(|is_full_restart| is_full_restart || is_holder);
+            .is_some_and(|has_missed_gap| has_missed_gap || is_holder);
         self.seen.resize(uplinks.len(), Seen::Nothing);
         for (seen, uplink) in self.seen.iter_mut().zip(uplinks) {
             match (*seen, *uplink) {
@@ -119,10 +126,11 @@ impl SessionChecks {
         let has_successor = matches!(self.sender, CheckSender::Holder(_));
         let former =
             (self.last_check).take_if(|(sender, _)| has_successor && *sender != self.sender);
+        is_gap |= former.is_some_and(|(sender, due)| {
+            sender != CheckSender::Holder(own) && now < due + HANDOVER_TIME
+        });
+        self.follows_gap |= is_gap;
         is_gap
-            || former.is_some_and(|(sender, due)| {
-                sender != CheckSender::Holder(own) && now < due + HANDOVER_TIME
-            })
     }
 
     /// Schedules a check of `joins`.
@@ -133,14 +141,6 @@ impl SessionChecks {
         let debt = self.busy_until.map_or(Duration::ZERO, |until| until - now);
         let pause = debt.saturating_sub(EXTRA_PASSES * PASS_INTERVAL);
         (self.next_step, self.is_new_pass) = (Some(now + pause.max(SETTLE_TIME)), true);
-    }
-
-    /// Starts a waiting pass at once if `own` is to send it. That node is stopping, and its successor
-    /// may have started after the gap.
-    pub(crate) fn hurry(&mut self, own: NodeId, now: Instant) {
-        if self.is_new_pass && self.sender == CheckSender::Holder(own) {
-            self.next_step = Some(now);
-        }
     }
 
     /// Adds a new join to an unfinished pass. It can be from before the gap, and have waited for the
@@ -184,6 +184,7 @@ impl SessionChecks {
         self.next_step = Some(now + STEP_INTERVAL);
         if self.waiting.is_empty() {
             (self.waiting, self.listed, self.next_step) = Default::default();
+            self.follows_gap = false;
         }
         self.next_step
     }

@@ -136,9 +136,6 @@ impl Rejoin {
             let (changes, routes) = (self.changes.count(), self.cluster.generation());
             let due = self.with_rooms(router, |joins| {
                 self.reconcile(router, joins);
-                if self.cluster.is_stopping.load(Ordering::Relaxed) {
-                    joins.rooms.hurry_session_checks(Instant::now());
-                }
                 let removal = joins.rooms.resend_removals(Instant::now());
                 let paced = send_paced(router, &mut joins.rooms);
                 let checks = joins.rooms.domains().filter_map(|(_, due)| due);

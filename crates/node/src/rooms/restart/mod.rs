@@ -177,6 +177,14 @@ impl RecordKeeper {
     }
 
     fn own_offer(&self) -> OfferResponse {
+        let owes_checks = || {
+            self.replication
+                .rejoin
+                .state
+                .lock()
+                .rooms
+                .owes_session_checks()
+        };
         match &*self.phase.lock() {
             RecordPhase::Starting(None) => OfferResponse::default(),
             RecordPhase::Starting(Some(saved)) => OfferResponse {
@@ -190,6 +198,7 @@ impl RecordKeeper {
                 head: Some(self.replication.head()),
                 revision: self.saver.revision(),
                 lacks_lease: !self.registry.has_valid_lease(),
+                owes_checks: owes_checks(),
                 ..OfferResponse::default()
             },
         }
@@ -263,11 +272,11 @@ impl RecordKeeper {
             RecordPhase::Starting(Some(saved)) => saved,
             _ => SavedRecord::default(),
         };
-        let (revision, is_full_restart) = match &origin {
+        let (revision, has_missed_gap) = match &origin {
             // Release 0.3.0 does not state its revision.
             Origin::Member(offer) => (
                 (offer.revision > 0).then_some(offer.revision),
-                offer.lacks_lease,
+                offer.lacks_lease || offer.owes_checks,
             ),
             Origin::Files { .. } => (Some(own.revision), true),
             Origin::Nowhere { .. } => (None, false),
@@ -306,7 +315,7 @@ impl RecordKeeper {
                 rooms.restore_removal(removal, now);
             }
             rooms.apply_early_leaves(now);
-            rooms.note_start(is_full_restart);
+            rooms.note_start(has_missed_gap);
             joins.checked = None;
         });
         rejoin.is_restoring.store(false, Ordering::Release);
