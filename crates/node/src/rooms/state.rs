@@ -21,6 +21,7 @@ use super::join::{Join, JoinChange, JoinId, JoinPhase, NO_STREAM};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
 use super::record::{JoinRecord, MergeResult};
+use super::undelivered::{BOUNCE_WINDOW, RESUMPTION_WINDOW};
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::config::DEFAULT_JOIN_BYTES;
@@ -307,7 +308,7 @@ impl Rooms {
                 }
                 // A join bounces when its connection ends, and that leave can be lost with it.
                 if (exempt, join.phase) == (Some(NO_STREAM), JoinPhase::Requested) {
-                    self.note_injected_leave(&join, now);
+                    self.note_injected_leave(&join, BOUNCE_WINDOW, now);
                 }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
@@ -378,7 +379,7 @@ impl Rooms {
                 self.replays.end(&earlier);
                 self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
-                self.note_injected_leave(&earlier, now);
+                self.note_injected_leave(&earlier, RESUMPTION_WINDOW, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,

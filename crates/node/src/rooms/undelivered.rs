@@ -18,7 +18,10 @@ use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
 /// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
-const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
+pub(super) const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
+/// The same after a bounce (contract J1). The connection has ended then, and the stream may have to wait
+/// for a quorum.
+pub(super) const BOUNCE_WINDOW: Duration = Duration::from_secs(300);
 /// The same for a stream that was away at that time, and whose share waits for it (contract C3).
 const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
 /// For one domain. The oldest give way.
@@ -133,8 +136,8 @@ impl Rooms {
     }
 
     /// The stream of `join` gets `unavailable`, because the join has moved away or has bounced. Every
-    /// node notes that, as the stream can resume on any.
-    pub(super) fn note_injected_leave(&mut self, join: &Join, now: Instant) {
+    /// node notes that, as the stream can resume on any within `window`.
+    pub(super) fn note_injected_leave(&mut self, join: &Join, window: Duration, now: Instant) {
         let Some(state) = self.domains.get_mut(&join.occupant.domain) else {
             return;
         };
@@ -142,13 +145,13 @@ impl Rooms {
         let is_plain = old.map_or_else(|| join.location.is_plain(), RoomInstance::is_plain);
         let window = match old {
             _ if is_plain => return,
-            Some(old) if old.is_connected || !state.has_shares => RESUMPTION_WINDOW,
+            Some(old) if old.is_connected || !state.has_shares => window,
             _ if state.has_shares => LATE_RESUMPTION_WINDOW,
             _ => return,
         };
         let mut join = join.clone();
         join.location.connection = old.map_or(join.location.connection, |it| it.connection);
-        if state.moved_joins.len() >= MAX_MOVED && window == LATE_RESUMPTION_WINDOW {
+        if state.moved_joins.len() >= MAX_MOVED && window > RESUMPTION_WINDOW {
             state.moved_joins.pop_front();
         }
         state.moved_joins.push_back((now + window, join));
