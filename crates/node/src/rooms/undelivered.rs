@@ -1,7 +1,6 @@
 //! Keeps the record and the users right when presence is not routed: it is uncertain, recalled,
 //! bounced or dropped (contract J1, J3).
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -163,20 +162,22 @@ impl Rooms {
         let Some(state) = self.domains.get_mut(domain) else {
             return;
         };
-        let has_resumed = |(_, join): &(Instant, Join)| {
-            view.current_instance(&join.location).is_some_and(|old| {
+        let mut missed = Vec::new();
+        state.moved_joins.retain_mut(|(until, join)| {
+            let resumed = view.current_instance(&join.location).filter(|old| {
                 old.is_local && old.is_connected && old.connection != join.location.connection
-            })
-        };
-        let resumed: VecDeque<_>;
-        (resumed, state.moved_joins) = std::mem::take(&mut state.moved_joins)
-            .into_iter()
-            .partition(has_resumed);
-        for (_, join) in resumed.into_iter().filter(|(until, _)| now < *until) {
+            });
+            let Some(resumed) = resumed else { return true };
             let current = self.record.find(&join.occupant);
-            if current.is_none_or(|current| current.location.stream != join.location.stream) {
-                self.inject_leave(&join, now);
-            }
+            let is_due = now < *until
+                && current.is_none_or(|current| current.location.stream != join.location.stream);
+            // This resumption can still fail, as it does without a quorum.
+            join.location.connection = resumed.connection;
+            missed.extend(is_due.then(|| join.clone()));
+            is_due
+        });
+        for join in missed {
+            self.inject_leave(&join, now);
         }
     }
 
