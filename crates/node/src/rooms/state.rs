@@ -21,7 +21,6 @@ use super::join::{Join, JoinChange, JoinId, JoinPhase, NO_STREAM};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
 use super::record::{JoinRecord, MergeResult};
-use super::undelivered::{BOUNCE_WINDOW, RESUMPTION_WINDOW};
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::config::DEFAULT_JOIN_BYTES;
@@ -29,6 +28,11 @@ use crate::instances::InstanceStreamId;
 
 /// How long an instance may take to respond to the `unavailable` for a join that has moved away.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
+pub(super) const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
+/// The same after a bounce (contract J1). The connection has ended then, and the stream may have to wait
+/// for a quorum.
+const BOUNCE_WINDOW: Duration = Duration::from_secs(300);
 /// Bound on the presence that waits for a room's response or for the end of a stream.
 const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
 

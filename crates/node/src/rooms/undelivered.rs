@@ -12,16 +12,11 @@ use tokio::time::Instant;
 
 use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
-use super::state::Rooms;
+use super::state::{RESUMPTION_WINDOW, Rooms};
 use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
-/// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
-pub(super) const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
-/// The same after a bounce (contract J1). The connection has ended then, and the stream may have to wait
-/// for a quorum.
-pub(super) const BOUNCE_WINDOW: Duration = Duration::from_secs(300);
-/// The same for a stream that was away at that time, and whose share waits for it (contract C3).
+/// Replaces [`RESUMPTION_WINDOW`] for a stream that was away, and whose share waits for it (contract C3).
 const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
 /// For one domain. The oldest give way.
 const MAX_MOVED: usize = 16 * 1024;
