@@ -15,6 +15,8 @@ use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
+/// A gateway's silence counts from its next ping (contract B6).
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which a thawed node opens its links again, if need be through a relay.
 const RELINK_TIME: Duration = Duration::from_secs(2);
 pub(super) const FROZEN_START: &str =
@@ -126,7 +128,7 @@ fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
             thawed.min(froze + BURST_TIME).min(span.1),
         );
         matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
-            && burst <= froze + PING_TIMEOUT
+            && burst <= froze + IDLE_PING_INTERVAL + PING_TIMEOUT
             && timeline.time_not_busy(span) <= SERVICE_LIMIT + granted.length()
     })
 }

@@ -45,7 +45,8 @@ fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
         report(is_missing, &added)
     };
     assert!(!with_freeze(50, 90).contains("violation: not served"));
-    for (from, until) in [(50, 55), (55, 90), (30, 90)] {
+    assert!(!with_freeze(40, 90).contains("violation: not served"));
+    for (from, until) in [(50, 55), (55, 90), (39, 90)] {
         assert_finds(&with_freeze(from, until), "not served");
     }
 }
