@@ -109,7 +109,7 @@ fn take_requests(
     let part_of = |stanza: Stanza| {
         let (occupant, request) = UserRequest::parse(&delivery.bytes, &stanza)?;
         let bytes = stanza.span.of(&delivery.bytes);
-        is_meant(occupant, request, bytes).then(|| DeliveryPart {
+        is_meant(occupant, request, bytes).then_some(DeliveryPart {
             offset: stanza.span.start as usize,
             size: Progress {
                 stanzas: 1,
