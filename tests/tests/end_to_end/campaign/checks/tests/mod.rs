@@ -1,8 +1,10 @@
 //! Each check must notice a fault that is put into a flawless record.
 
 mod components;
-mod delivery;
+mod lost_messages;
+mod lost_replies;
 mod rooms;
+mod second_outcomes;
 mod service;
 mod status;
 

@@ -1,0 +1,207 @@
+//! Check 1: messages that both arrive and bounce.
+
+use super::*;
+
+#[test]
+fn a_freeze_excuses_only_what_that_node_had_not_acknowledged() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with_freeze = |second, node| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (second, Event::Fault(Host::Node(node), Fault::Frozen)),
+            (second + 2, Event::Attached { copy: 0, node: 0 }),
+            (60, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    let excused = with_freeze(50, 1);
+    assert!(
+        excused.contains("by C5") && excused.contains("by C6"),
+        "{excused}"
+    );
+    for report in [with_freeze(50, 2), with_freeze(30, 1), with_freeze(56, 1)] {
+        assert_finds(&report, "arrived and bounced");
+        assert_finds(&report, "lost");
+    }
+}
+
+#[test]
+fn a_stalled_disk_excuses_a_second_outcome_only_while_another_node_is_down() {
+    let mut added = vec![
+        (45, Event::Fault(Host::Node(0), Fault::StalledDisk)),
+        (50, Event::Bounced(message(50), String::new())),
+    ];
+    assert_finds(&report(|_, _| false, &added), "arrived and bounced");
+    added.push((40, Event::Fault(Host::Node(2), Fault::Killed)));
+    assert!(!report(|_, _| false, &added).contains("violation: arrived and bounced"));
+}
+
+#[test]
+fn a_freeze_of_the_gateway_delays_the_confirmation_only_of_what_has_just_arrived() {
+    let with_freeze = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (second, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Fault(Host::Node(1), Fault::Frozen)),
+            (59, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (70, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_freeze(50).contains("by B3, B6"));
+    assert_finds(&with_freeze(56), "arrived and bounced");
+}
+
+#[test]
+fn a_last_bounce_may_precede_the_arrival_behind_a_join_on_another_node() {
+    let with = |node, connects, arrives| {
+        let run = RunId(2);
+        let added = [
+            (connects, Event::Started { run, copy: 1 }),
+            (
+                connects,
+                Event::Connected {
+                    run,
+                    node: Some(node),
+                },
+            ),
+            (50, Event::Bounced(message(50), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+            (arrives, Event::Arrived(message(50), Place::Gateway(run))),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(1, 49, 52).contains("by U13"));
+    for (node, connects, arrives) in [(0, 49, 52), (1, 40, 52), (1, 49, 55), (1, 52, 53)] {
+        assert_finds(&with(node, connects, arrives), "arrived and bounced");
+    }
+}
+
+#[test]
+fn a_busy_gateway_may_read_a_message_after_its_last_bounce_if_that_had_just_been_sent() {
+    let with = |sent, arrives| {
+        let added = [
+            (48, Event::Busy(RUN, 5 * SECOND)),
+            (50, Event::Bounced(message(sent), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+            (arrives, Event::Arrived(message(sent), GATEWAY)),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(sent), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(50, 53).contains("by U13"));
+    assert_finds(&with(49, 53), "arrived and bounced");
+    assert_finds(&with(50, 54), "arrived and bounced");
+}
+
+#[test]
+fn a_holder_that_has_just_lacked_a_quorum_writes_last_bounces_despite_a_successor() {
+    let with = |nodes: &[usize], heals| {
+        let mut added = vec![
+            (50, Event::Bounced(message(50), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+            (50, Event::UplinkOpened(Uplink { node: 1, port: 2 })),
+        ];
+        for node in nodes {
+            added.push((30, Event::Fault(Host::Node(*node), Fault::Frozen)));
+            added.push((heals, Event::Healed(Host::Node(*node), Fault::Frozen)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with(&[1, 2], 47).contains("violation: arrived and bounced"));
+    assert_finds(&with(&[2], 47), "arrived and bounced");
+    assert_finds(&with(&[1, 2], 35), "arrived and bounced");
+}
+
+#[test]
+fn only_an_uplink_without_a_successor_may_bounce_what_has_just_arrived() {
+    let closing = |sent| {
+        vec![
+            (50, Event::Bounced(message(sent), String::new())),
+            (50, Event::UplinkClosed(UPLINK)),
+        ]
+    };
+    let successor = vec![(50, Event::UplinkOpened(Uplink { node: 1, port: 2 }))];
+    assert!(report(|_, _| false, &closing(50)).contains("by U13"));
+    for added in [closing(49), [closing(50), successor].concat()] {
+        assert_finds(&report(|_, _| false, &added), "arrived and bounced");
+    }
+}
+
+#[test]
+fn a_freeze_during_a_batch_delays_the_confirmation_only_by_its_length() {
+    let with_bounce_at = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Busy(RUN, 10 * SECOND)),
+            (52, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (53, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (57, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (second, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_bounce_at(64).contains("by B3, B6"));
+    assert_finds(&with_bounce_at(67), "arrived and bounced");
+}
+
+#[test]
+fn a_thawed_node_excuses_a_second_outcome_only_if_no_quorum_could_replace_it() {
+    let with = |other_returns, thaws| {
+        let added = [
+            (30, Event::Fault(Host::Node(2), Fault::StalledDisk)),
+            (
+                other_returns,
+                Event::Healed(Host::Node(2), Fault::StalledDisk),
+            ),
+            (40, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (50, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with(47, 48).contains("violation: arrived and bounced"));
+    assert_finds(&with(39, 48), "arrived and bounced");
+    assert_finds(&with(44, 45), "arrived and bounced");
+}
+
+#[test]
+fn a_withdrawal_may_bounce_a_batch_only_after_its_wait_for_a_ping() {
+    let with = |heals| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (38, Event::Fault(Host::Node(1), Fault::StalledDisk)),
+            (heals, Event::Healed(Host::Node(1), Fault::StalledDisk)),
+            (50, Event::Busy(RUN, 15 * SECOND)),
+            (62, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(51).contains("by B3, B6"));
+    assert_finds(&with(49), "arrived and bounced");
+}
+
+#[test]
+fn a_ping_that_comes_during_a_freeze_waits_for_the_batch_that_follows_it() {
+    let with = |batch: u32| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (51, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (57, Event::Busy(RUN, batch * SECOND)),
+            (70, Event::Fault(Host::Node(1), Fault::FullDisk)),
+            (72, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(20).contains("by B3, B6"));
+    assert_finds(&with(5), "arrived and bounced");
+}
