@@ -154,7 +154,7 @@ fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
                 && outcomes(journey).all(|at| at > thawed + PING_TIMEOUT)
         };
         let backlog = journeys.values().filter(is_backlog).count() as u32;
-        span.contains(thawed)
+        span.overlaps(delivered)
             && freezes(false).any(|copy| {
                 Span(copy.span.0, copy.span.0 + PING_TIMEOUT).overlaps(delivered)
             })

@@ -105,3 +105,25 @@ fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
     assert_finds(&with_start(26, 60, 109), "not served");
     assert_finds(&with_start(26, 27, 26), "not served");
 }
+
+#[test]
+fn a_backlog_also_excuses_a_wait_that_begins_while_a_thawed_node_delivers_it() {
+    let with_wait_from = |second| {
+        let other = Session { user: 1, login: 0 };
+        let added = [
+            (20, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (29, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (30, Event::Healed(Host::Node(0), Fault::Frozen)),
+            (35, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (second, Event::Believes(other, Belief::Joining)),
+            (second + 15, Event::Believes(other, Belief::Joining)),
+            (second + 35, Event::Believes(other, Belief::Inside)),
+        ];
+        report(
+            |second, event| (20..45).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(!with_wait_from(32).contains("violation: not served"));
+    assert_finds(&with_wait_from(33), "not served");
+}
