@@ -155,11 +155,12 @@ fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
             Span::before(run.span.1, HANDOVER_WAIT).contains(open.1)
                 && !timeline.is_healthy(Host::Node(uplink.node), open.1)
         });
+        let has_uplink = (timeline.uplinks.iter()).any(|(_, open)| open.contains(run.span.1));
         if has_outlived_poison(timeline, Span(previous, run.span.1)) {
             counted = 0;
         }
         previous = run.span.1;
-        counted += usize::from(!is_uncounted && !is_handing_over);
+        counted += usize::from(has_uplink && !is_uncounted && !is_handing_over);
         if index >= MAX_CRASHES {
             report.judge(
                 Anomaly::new("one input caused over three crashes", run.span.1, index + 1),

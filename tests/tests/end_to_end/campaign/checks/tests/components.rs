@@ -32,6 +32,7 @@ fn a_handover_from_a_faulty_node_excuses_only_the_crashes_during_it() {
         let mut added = [40, 42, 50, 60].map(poisoning).concat();
         added.push((20, Event::Fault(Host::Node(0), Fault::StalledDisk)));
         added.push((second, Event::UplinkClosed(UPLINK)));
+        added.push((second, Event::UplinkOpened(Uplink { node: 1, port: 1 })));
         report(|_, _| false, &added)
     };
     assert!(!with_handover(48).contains("violation: one input"));
@@ -132,4 +133,16 @@ fn a_frozen_server_hides_the_close_after_a_stall_only_if_that_was_long() {
     assert!(with_stall(30, 55).contains("by U8"));
     assert_finds(&with_stall(30, 39), "a working gateway");
     assert_finds(&with_stall(35, 55), "a working gateway");
+}
+
+#[test]
+fn a_gap_of_the_uplink_excuses_only_the_crashes_during_it() {
+    let with_gap_until = |second| {
+        let mut added = [40, 42, 50, 60].map(poisoning).concat();
+        added.push((45, Event::UplinkClosed(UPLINK)));
+        added.push((second, Event::UplinkOpened(Uplink { node: 0, port: 2 })));
+        report(|_, _| false, &added)
+    };
+    assert!(!with_gap_until(51).contains("violation: one input"));
+    assert_finds(&with_gap_until(49), "one input");
 }
