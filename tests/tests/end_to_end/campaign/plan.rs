@@ -201,7 +201,7 @@ impl Plan {
             .unwrap_or_default();
         let catch_up = match gateway.behaviour {
             Behaviour::Batching => 30 * SECOND + outage,
-            Behaviour::Slow if has_burst => outage,
+            Behaviour::Slow => outage,
             _ => Duration::ZERO,
         };
         let traffic = Traffic {
