@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::ExitStatus;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -158,7 +159,11 @@ impl Deployment {
             }
             let is_down = self.has(host, &[Fault::Killed, Fault::Stopped, Fault::PoweredOff]);
             let is_gateway = matches!(host, Host::Copy(_)) && !self.plan.setup.has_connectors;
-            if self.services.remove(&host).is_some() && !is_down && !is_gateway {
+            // A node that is told to stop may already be shutting down after an error.
+            let has_failed = |status: ExitStatus| host.is_node() && status.code() == Some(1);
+            if let Some(process) = self.services.remove(&host)
+                && (!is_down && !is_gateway || process.status().is_some_and(has_failed))
+            {
                 self.record.add(Event::Exited(host));
             }
             if !is_down && !self.has(host, &[Fault::FullDisk]) {

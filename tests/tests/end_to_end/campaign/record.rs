@@ -161,7 +161,7 @@ pub(super) enum Event {
     Fault(Host, Fault),
     Healed(Host, Fault),
     Reloaded,
-    /// A node or connector exited although nobody had told it to.
+    /// A node or connector exited although nobody had told it to, or a node exited with an error.
     Exited(Host),
     UplinkOpened(Uplink),
     UplinkClosed(Uplink),
