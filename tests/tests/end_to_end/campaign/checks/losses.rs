@@ -6,9 +6,11 @@ use super::carriers::Carriers;
 use super::components::PROBATION;
 use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
-use super::timeline::{FAILOVER, NEVER, STEP, Span, TOLERATED_STALL, TRANSIT, Timeline};
+use super::timeline::{
+    FAILOVER, NEVER, Outage, Run, STEP, Span, TOLERATED_STALL, TRANSIT, Timeline,
+};
 use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Event, Exit, Fault, Host, Message, RunId, Session, Uplink};
+use crate::campaign::record::{Event, Exit, Fault, Host, Message, Place, RunId, Session, Uplink};
 
 /// The default `hold` of an uplink (contract U8).
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
@@ -72,6 +74,7 @@ pub(super) fn lost_message(
         let had_time =
             reading.contains(span.0) && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
         !had_time
+            && !went_to_other_copy(timeline, carriers, message, span.0, run)
             && run.connected < run.span.1
             && Span(span.0, timeline.end_of_backlog(span.1))
                 .overlaps(Span(run.span.1, run.span.1 + TRANSIT / 10))
@@ -174,6 +177,42 @@ pub(super) fn lost_message(
             "U7, V5: its bounce was written to a dead uplink",
         ),
     ]
+}
+
+/// Whether a copy other than that of `run` had the conversation of `message` when that was `sent`.
+fn went_to_other_copy(
+    timeline: &Timeline<'_>,
+    carriers: &Carriers<'_>,
+    message: &Message,
+    sent: Duration,
+    run: &Run,
+) -> bool {
+    let recently = Span::before(sent, PING_TIMEOUT - UNTIL_BEHIND);
+    let previous = timeline
+        .entries
+        .iter()
+        .rev()
+        .find_map(|(at, event)| match event {
+            Event::Arrived(earlier, Place::Gateway(id))
+                if recently.contains(*at)
+                    && (earlier.session, earlier.is_in_room)
+                        == (message.session, message.is_in_room) =>
+            {
+                Some((*at, &timeline.runs[id]))
+            }
+            _ => None,
+        });
+    previous.is_some_and(|(arrived, other)| {
+        let since = Span(arrived, sent + TRANSIT);
+        let is_leaving = |outage: &Outage| {
+            outage.closes_at().is_some() && (outage.host == other.host || outage.host.is_node())
+        };
+        other.host != run.host
+            && run.connected + FAILOVER < arrived
+            && other.span.contains(since.1)
+            && !carriers.failed(&[other.host, run.host], since)
+            && !timeline.any(since, is_leaving)
+    })
 }
 
 /// From when the stanzas of `session` can wait for its join at the gateway `id`. A connector gets the

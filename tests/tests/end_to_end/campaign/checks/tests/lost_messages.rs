@@ -266,3 +266,21 @@ fn a_thawed_gateway_has_not_read_its_input_before_the_end_of_its_batch() {
     assert!(with(5).contains("then its node was lost"));
     assert_finds(&with(3), "lost");
 }
+
+#[test]
+fn the_end_of_a_copy_excuses_no_loss_in_a_conversation_of_the_other() {
+    let with_second_copy_from = |second| {
+        let run = RunId(2);
+        let added = [
+            (second, Event::Started { run, copy: 1 }),
+            (second, Event::Connected { run, node: None }),
+            (51, Event::Ended(run, Exit::Killed)),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert_finds(&with_second_copy_from(5), "lost");
+    assert!(!with_second_copy_from(49).contains("violation: lost"));
+}
