@@ -126,8 +126,12 @@ fn is_failing_over(timeline: &Timeline<'_>, time: Duration) -> bool {
     timeline.uplinks.iter().any(|(uplink, open)| {
         open.contains(time)
             && timeline.any(Span(time, time), |outage| {
-                outage.host == Host::Node(uplink.node)
-                    && (outage.is_crash() || outage.fault == Fault::Frozen)
+                let is_lost = match outage.fault {
+                    Fault::CutFrom(_) => timeline.is_isolated(uplink.node, time),
+                    _ => true,
+                };
+                is_lost
+                    && outage.is_failure_of(|host| host == Host::Node(uplink.node))
                     && recently.contains(outage.span.0)
             })
     })

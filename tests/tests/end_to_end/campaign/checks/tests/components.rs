@@ -146,3 +146,24 @@ fn a_gap_of_the_uplink_excuses_only_the_crashes_during_it() {
     assert!(!with_gap_until(51).contains("violation: one input"));
     assert_finds(&with_gap_until(49), "one input");
 }
+
+#[test]
+fn a_partition_counts_as_a_failover_only_if_it_isolates_the_holder() {
+    let with_cut_from = |peers: &[usize]| {
+        let cut = |peer: &usize| {
+            (
+                40,
+                Event::Fault(Host::Node(*peer), Fault::CutFrom(Host::Node(0))),
+            )
+        };
+        let mut added = Vec::from_iter(peers.iter().map(cut));
+        added.extend([
+            (51, Event::Fault(Host::Server, Fault::Killed)),
+            (51, Event::UplinkClosed(UPLINK)),
+            (75, Event::Ended(RUN, Exit::Terminated)),
+        ]);
+        report(|_, _| false, &added)
+    };
+    assert!(with_cut_from(&[1, 2]).contains("by U8"));
+    assert_finds(&with_cut_from(&[1]), "a working gateway");
+}
