@@ -110,7 +110,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: the node has no quorum",
                     ),
                     (
-                        is_served_in_isolation(timeline, *node, *at),
+                        // The nodes take a moment to reconnect.
+                        moment
+                            .steps()
+                            .any(|time| is_served_in_isolation(timeline, *node, time)),
                         "A9, R6: only a node that is cut off from this one serves the users",
                     ),
                     (

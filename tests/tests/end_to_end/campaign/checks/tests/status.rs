@@ -188,3 +188,27 @@ fn a_frozen_gateway_excuses_status_only_until_a_ping_can_show_it() {
     assert!(with(59).contains("silent for less than 20 seconds"));
     assert_finds(&with(55), "status is ok");
 }
+
+#[test]
+fn an_isolated_holder_may_count_as_dead_only_just_after_its_return() {
+    let with_return = |second| {
+        let (cut, state) = (Fault::CutFrom(Host::Node(0)), "down".to_owned());
+        let mut added = vec![(
+            50,
+            Event::Status {
+                node: 1,
+                state,
+                problem: String::new(),
+            },
+        )];
+        for peer in [1, 2].map(Host::Node) {
+            added.extend([
+                (30, Event::Fault(peer, cut)),
+                (second, Event::Healed(peer, cut)),
+            ]);
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with_return(47).contains("violation: status is down"));
+    assert_finds(&with_return(46), "status is down");
+}
