@@ -175,7 +175,8 @@ impl Network {
         self.0.lock().wire.path(from, to).latency = latency;
     }
 
-    /// The payload sent in one direction, including what was dropped or retransmitted.
+    /// The payload sent in one direction, including what was dropped. A retransmission counts as one
+    /// segment.
     #[must_use]
     pub fn bytes_sent(&self, from: MachineId, to: MachineId) -> u64 {
         self.0.lock().wire.path(from, to).bytes_sent

@@ -15,6 +15,7 @@ pub(super) struct Segment {
     pub(super) position: u64,
     pub(super) data: Vec<u8>,
     pub(super) has_fin: bool,
+    pub(super) is_retransmission: bool,
     /// A window or keepalive probe, which asks for an acknowledgement.
     pub(super) is_probe: bool,
     pub(super) acknowledged: u64,
@@ -57,6 +58,16 @@ impl Packet {
 }
 
 impl Segment {
+    /// The payload that counts as traffic. A retransmission has all unacknowledged data here, whereas
+    /// TCP repeats one segment until that gets through.
+    pub(super) fn traffic(&self) -> usize {
+        const MSS: usize = 1448;
+        match self.is_retransmission {
+            true => self.data.len().min(MSS),
+            false => self.data.len(),
+        }
+    }
+
     pub(super) const fn end(&self) -> u64 {
         self.position + self.data.len() as u64 + self.has_fin as u64
     }

@@ -234,3 +234,12 @@ fn every_waiting_task_is_woken_once() {
         [1, 1]
     );
 }
+
+#[test]
+fn a_retransmission_counts_as_one_segment() {
+    let (network, near, _far) = pair();
+    network.cut(0, 1);
+    write(&near, &[0; 10_000]);
+    pass(&network, 300);
+    assert_eq!(network.bytes_sent(0, 1), 10_000 + 1448);
+}

@@ -105,7 +105,7 @@ impl Wire {
         let now = self.now;
         let path = self.path(from.machine, to.machine);
         if let Packet::Segment(segment) = &packet {
-            path.bytes_sent += segment.data.len() as u64;
+            path.bytes_sent += segment.traffic() as u64;
         }
         if path.is_cut {
             return None;

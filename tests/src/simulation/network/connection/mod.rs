@@ -203,6 +203,7 @@ impl Connection {
             position: range.start,
             data: self.output.copy(range),
             has_fin: range.end > self.output.written,
+            is_retransmission: range.end <= self.recovery_end,
             ..self.empty_segment()
         };
         if !segment.data.is_empty() {
@@ -228,6 +229,7 @@ impl Connection {
             position: self.output.sent,
             data: Vec::new(),
             has_fin: false,
+            is_retransmission: false,
             is_probe: false,
             acknowledged: self.input.received,
             window_end: self.input.advertise(),
