@@ -19,6 +19,8 @@ const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which a thawed node opens its links again, if need be through a relay.
 const RELINK_TIME: Duration = Duration::from_secs(2);
+/// For so long, the replies of a gateway do not prove that it has handled a burst.
+const BURST_MEMORY: Duration = Duration::from_secs(6);
 pub(super) const FROZEN_START: &str =
     "C7: a command that froze before it connected looked like one that starts slowly";
 
@@ -43,7 +45,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     "B6: a gateway that ignores pings never counts as hung",
                 ),
                 (
-                    waited_for_burst(timeline, chance) || waited_for_backlog(timeline, chance),
+                    waited_for_burst(timeline, chance)
+                        || waited_for_backlog(timeline, chance)
+                        || waited_for_batch(timeline, chance),
                     "B6: a gateway that froze with a burst looked like one that handles it",
                 ),
                 (waited_for_start(timeline, chance), FROZEN_START),
@@ -159,6 +163,24 @@ fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
                 Span(copy.span.0, copy.span.0 + PING_TIMEOUT).overlaps(delivered)
             })
             && span.length() <= SERVICE_LIMIT + SECOND * backlog
+    })
+}
+
+/// The same for a gateway that froze in a batch, wherever those messages had waited.
+fn waited_for_batch(timeline: &Timeline<'_>, span: Span) -> bool {
+    timeline.any(span, |outage| {
+        let froze = outage.span.0;
+        let batch = timeline.busy.iter().find(|busy| busy.contains(froze));
+        let Some(batch) = batch.filter(|_| outage.fault == Fault::Frozen) else {
+            return false;
+        };
+        let recently = Span(batch.0.min(froze.saturating_sub(BURST_MEMORY)), froze);
+        let arrivals = timeline.entries.iter().filter(|(at, event)| {
+            recently.contains(*at)
+                && matches!(event, Event::Arrived(_, Place::Gateway(run)) if timeline.runs[run].host == outage.host)
+        });
+        let granted = outage.span.length().min(SECOND * arrivals.count() as u32);
+        timeline.time_not_busy(span) <= SERVICE_LIMIT + granted
     })
 }
 

@@ -127,3 +127,21 @@ fn a_backlog_also_excuses_a_wait_that_begins_while_a_thawed_node_delivers_it() {
     assert!(!with_wait_from(32).contains("violation: not served"));
     assert_finds(&with_wait_from(33), "not served");
 }
+
+#[test]
+fn a_gateway_that_freezes_in_a_batch_gets_a_second_for_each_of_its_messages() {
+    let with = |freezes, messages: u32| {
+        let mut added = vec![
+            (62, Event::Busy(RUN, 3 * SECOND)),
+            (freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
+        ];
+        added.extend((50..50 + messages).map(|sent| (62, Event::Arrived(message(sent), GATEWAY))));
+        report(
+            |second, event| (50..90).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(!with(64, 10).contains("violation: not served"));
+    assert_finds(&with(64, 5), "not served");
+    assert_finds(&with(66, 10), "not served");
+}
