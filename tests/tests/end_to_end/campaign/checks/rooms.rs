@@ -239,6 +239,28 @@ pub(super) fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
         || timeline.crashed(soon, Host::is_node)
             && !timeline.time_without_quorum(&[], soon).is_zero()
         || nodes.all(|node| timeline.crashed(saving, |host| host == node))
+        || crashed_in_isolation(timeline, changed)
+}
+
+/// Whether the holder that read a change crashed before it could reach a peer or lose its lease.
+fn crashed_in_isolation(timeline: &Timeline<'_>, changed: Duration) -> bool {
+    let mut uplinks = timeline.uplinks.iter();
+    timeline.plan.setup.nodes > 1
+        && uplinks.any(|(uplink, open)| {
+            timeline.outages.iter().any(|outage| {
+                let mut meanwhile = Span(changed, outage.span.0).steps();
+                outage.is_crash()
+                    && outage.host == Host::Node(uplink.node)
+                    && open.contains(changed)
+                    && Span(changed, open.1.min(changed + FAILOVER)).contains(outage.span.0)
+                    && meanwhile.all(|time| {
+                        let mut peers = (0..timeline.plan.setup.nodes).map(Host::Node);
+                        peers.all(|peer| {
+                            peer == outage.host || timeline.are_separated(outage.host, peer, time)
+                        })
+                    })
+            })
+        })
 }
 
 fn check_discards(

@@ -102,3 +102,21 @@ fn a_crash_excuses_a_missing_notice_only_if_that_was_on_its_nodes_silent_uplink(
         assert_finds(&unexcused, "out of the room without knowing");
     }
 }
+
+#[test]
+fn a_holders_crash_excuses_a_change_only_if_it_has_been_cut_off_since() {
+    let (user, holder) = (Session { user: 5, login: 0 }, Host::Node(UPLINK.node));
+    let with = |is_cut, crashes| {
+        let added = [
+            (is_cut, Event::Fault(holder, Fault::CutFrom(Host::Node(1)))),
+            (is_cut, Event::Fault(holder, Fault::CutFrom(Host::Node(2)))),
+            (40, Event::Believes(user, Belief::Inside)),
+            (crashes, Event::Fault(holder, Fault::Killed)),
+            (crashes, Event::Dismissed(user, RUN)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with(39, 44).contains("violation: out of the room"));
+    assert_finds(&with(41, 44), "out of the room");
+    assert_finds(&with(39, 53), "out of the room");
+}
