@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::report::{Anomaly, Exemption, Report};
 use super::timeline::{FAILOVER, NEVER, Run, STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
-use crate::campaign::record::{Event, Exit, Fault, Host};
+use crate::campaign::record::{Belief, Event, Exit, Fault, Host};
 
 /// A command's lease outlasts a shorter loss of the quorum, including the election after it.
 const SHORT_OUTAGE: Duration = Duration::from_secs(4);
@@ -147,7 +147,7 @@ fn awaits_last_holder(timeline: &Timeline<'_>, time: Duration) -> bool {
 
 /// The cluster must not keep crashing a gateway with one input.
 fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
-    let (mut counted, mut previous) = (0, Duration::ZERO);
+    let (mut counted, mut previous, mut has_blamed_other) = (0, Duration::ZERO, false);
     for (index, run) in timeline.poisonings().enumerate() {
         let around = Span(run.span.1.saturating_sub(FAILOVER), run.span.1 + SECOND);
         let is_uncounted = timeline.any(around, |outage| {
@@ -164,7 +164,12 @@ fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
             counted = 0;
         }
         previous = run.span.1;
-        counted += usize::from(has_uplink && !is_uncounted && !is_handing_over);
+        // After uncounted crashes, a newer join can become a suspect first and take the blame for one.
+        let is_blamed_on_other =
+            counted < index && !has_blamed_other && has_dropped_newer_join(timeline, run);
+        has_blamed_other |= is_blamed_on_other;
+        counted +=
+            usize::from(has_uplink && !is_uncounted && !is_handing_over && !is_blamed_on_other);
         if index >= MAX_CRASHES {
             report.judge(
                 Anomaly::new("one input caused over three crashes", run.span.1, index + 1),
@@ -183,4 +188,21 @@ fn has_outlived_poison(timeline: &Timeline<'_>, span: Span) -> bool {
         span.contains(*at)
             && matches!(event, Event::Crashing(run) if timeline.runs[run].span.1 > *at + PROBATION)
     })
+}
+
+/// Whether the crash of `run` was not the last, and has removed a user who joined after the first.
+fn has_dropped_newer_join(timeline: &Timeline<'_>, run: &Run) -> bool {
+    let crashes = || timeline.poisonings().map(|run| run.span.1);
+    let is_newer = |user| {
+        timeline.entries.iter().any(|(at, event)| {
+            *event == Event::Believes(user, Belief::Joining)
+                && crashes().min() < Some(*at)
+                && *at < run.span.0
+        })
+    };
+    Some(run.span.1) < crashes().max()
+        && timeline.entries.iter().any(|(at, event)| {
+            Span(run.span.1, run.span.1 + SECOND).contains(*at)
+                && matches!(event, Event::Believes(user, Belief::Removed) if is_newer(*user))
+        })
 }

@@ -167,3 +167,22 @@ fn a_partition_counts_as_a_failover_only_if_it_isolates_the_holder() {
     assert!(with_cut_from(&[1, 2]).contains("by U8"));
     assert_finds(&with_cut_from(&[1]), "a working gateway");
 }
+
+#[test]
+fn a_newer_join_takes_the_blame_for_one_crash_only_after_an_uncounted_one() {
+    let with = |crashes: &[u32], joins| {
+        let mut added = Vec::from_iter(crashes.iter().copied().flat_map(poisoning));
+        added.extend([
+            (29, Event::UplinkClosed(UPLINK)),
+            (31, Event::UplinkOpened(Uplink { node: 0, port: 2 })),
+            (joins, Event::Believes(USER, Belief::Joining)),
+            (50, Event::Believes(USER, Belief::Removed)),
+            (60, Event::Believes(USER, Belief::Removed)),
+        ]);
+        report(|_, _| false, &added)
+    };
+    assert!(!with(&[30, 40, 50, 60, 70], 41).contains("violation: one input"));
+    assert_finds(&with(&[30, 40, 50, 60, 70], 25), "one input");
+    assert_finds(&with(&[40, 50, 60, 70], 41), "one input");
+    assert_finds(&with(&[30, 40, 50, 60, 70, 80], 41), "one input");
+}
