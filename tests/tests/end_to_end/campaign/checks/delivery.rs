@@ -230,9 +230,15 @@ fn has_stream_end(timeline: &Timeline<'_>, span: Span) -> bool {
         .filter(|busy| busy.contains(span.1))
         .fold(span.1, |end, busy| end.max(busy.1));
     timeline.runs.values().any(|run| {
+        // After a freeze, it stays silent for the rest of its batch.
+        let is_still_silent = timeline.outages.iter().any(|outage| {
+            (outage.host, outage.fault) == (run.host, Fault::Frozen)
+                && Span(outage.span.1, timeline.read_after(outage)).contains(span.1)
+        });
         run.connected <= span.1
             && (Span(span.0, late + 2 * SECOND).contains(run.span.1)
-                || timeline.has(run.host, Fault::Frozen, span.1))
+                || timeline.has(run.host, Fault::Frozen, span.1)
+                || is_still_silent && run.exit.is_some() && run.span.contains(span.1))
     })
 }
 

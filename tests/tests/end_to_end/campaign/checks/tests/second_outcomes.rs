@@ -205,3 +205,20 @@ fn a_ping_that_comes_during_a_freeze_waits_for_the_batch_that_follows_it() {
     assert!(with(20).contains("by B3, B6"));
     assert_finds(&with(5), "arrived and bounced");
 }
+
+#[test]
+fn a_thawed_gateway_can_be_ended_as_hung_until_it_has_finished_its_batch() {
+    let with = |bounces, ends: bool| {
+        let mut added = vec![
+            (50, Event::Busy(RUN, 8 * SECOND)),
+            (51, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (70, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (bounces, Event::Bounced(message(50), String::new())),
+        ];
+        added.extend(ends.then_some((100, Event::Ended(RUN, Exit::Terminated))));
+        report(|_, _| false, &added)
+    };
+    assert!(with(77, true).contains("by B3, B6"));
+    assert_finds(&with(78, true), "arrived and bounced");
+    assert_finds(&with(77, false), "arrived and bounced");
+}
