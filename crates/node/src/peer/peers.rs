@@ -215,14 +215,14 @@ impl Peers {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// Runs `stopping`, and closes each link that is down with batches before or during it. Those then
-    /// bounce while their senders can still be reached.
-    pub(crate) async fn close_lost_links_during(&self, stopping: impl Future<Output = ()>) {
+    /// Runs `stopping`, and returns the batches of each link that is down before or during it. Those
+    /// then bounce while their senders can still be reached, perhaps through the same peer.
+    pub(crate) async fn return_lost_batches_during(&self, stopping: impl Future<Output = ()>) {
         let mut stopping = pin!(stopping);
         loop {
             for link in self.busy_links() {
                 if link.is_down() && link.is_stuck() {
-                    link.close();
+                    link.give_up_sent();
                 }
             }
             if timeout(LOST_LINK_INTERVAL, &mut stopping).await.is_ok() {

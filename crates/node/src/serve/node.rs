@@ -429,7 +429,7 @@ impl RunningNode {
         }
         self.switch.stop();
         self.peers
-            .close_lost_links_during(self.drain_connections())
+            .return_lost_batches_during(self.drain_connections())
             .await;
         let links = async {
             if self

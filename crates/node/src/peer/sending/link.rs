@@ -289,6 +289,11 @@ impl PeerLink {
         self.state.lock().is_stuck()
     }
 
+    /// Returns the batches whose outcome is unknown, if the link is down.
+    pub(crate) fn give_up_sent(&self) {
+        self.update_and_return(|state, returned| returned.extend(state.give_up_sent()));
+    }
+
     /// Ends the link because the peer's incarnation has ended. Returns all remaining batches.
     pub(crate) fn retire(&self) {
         self.end(LinkState::retire);

@@ -137,7 +137,8 @@ impl LinkState {
         welcome: &proto::Welcome,
         returned: &mut Vec<Returned>,
     ) -> Result<(), SequenceViolation> {
-        if self.phase == LinkPhase::Gone {
+        // It can be the response to a stream that was given up.
+        if self.phase == LinkPhase::Gone || (self.phase, self.session) == (LinkPhase::Down, None) {
             return Ok(());
         }
         let undecided = self.window.drain_sent(welcome.known_after);
@@ -197,6 +198,14 @@ impl LinkState {
         self.session = None;
         self.window.begin_session();
         (self.window.drain_sent(u64::MAX), ReturnReason::PeerGone)
+    }
+
+    /// Stops waiting for the outcomes of the sent batches, if the link is down. It can still reconnect.
+    pub(crate) fn give_up_sent(&mut self) -> Option<Returned> {
+        (self.phase == LinkPhase::Down && self.is_stuck()).then(|| {
+            self.stream = 0;
+            self.reset_session()
+        })
     }
 
     /// Whether [`Self::close`] would return any batch.
