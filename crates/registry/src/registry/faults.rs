@@ -53,6 +53,12 @@ impl Registry {
     /// or the cluster may have no quorum.
     #[doc(hidden)]
     pub fn has_successor(&self) -> BoxFuture<'_, Option<bool>> {
+        self.has_successor_besides(Vec::new())
+    }
+
+    /// Like [`Self::has_successor`], without the `excluded` nodes.
+    #[doc(hidden)]
+    pub fn has_successor_besides(&self, excluded: Vec<NodeId>) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async move {
             if !self.fitness().is_left_behind() {
                 self.confirm().await.ok()?;
@@ -66,6 +72,7 @@ impl Registry {
             {
                 match report {
                     _ if NodeId(id) == self.node_id()
+                        || excluded.contains(&NodeId(id))
                         || self.routes().node(NodeId(id)).is_none() => {}
                     MemberReport::Received(other) if other.drained || other.has_fault => {}
                     MemberReport::Received(_) | MemberReport::Unsupported => return Some(true),

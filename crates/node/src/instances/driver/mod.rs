@@ -177,12 +177,26 @@ impl Instances {
         let _best_effort = timeout(TURN_TIMEOUT, self.wait_until(has_turn)).await;
     }
 
-    /// Returns when components have no node to come back to, because all are stopping.
+    /// Returns when components have no node to come back to, because all that could serve are stopping.
     pub(crate) async fn until_all_stop(&self) {
         let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
         let all_stop = || registry.view(restart::announcements) >= registry.routes().nodes().len();
-        self.wait_until(|| topology.is_last_node() || all_stop())
-            .await;
+        let rest_cannot_serve = async {
+            loop {
+                let stopping = registry.view(restart::stopping_nodes);
+                let count = stopping.len();
+                if count > 1 && registry.has_successor_besides(stopping).await == Some(false) {
+                    return;
+                }
+                self.wait_until(|| registry.view(restart::announcements) != count)
+                    .await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.wait_until(|| topology.is_last_node() || all_stop()) => {}
+            () = rest_cannot_serve => {}
+        }
     }
 
     async fn wait_until(&self, is_done: impl Fn() -> bool) {

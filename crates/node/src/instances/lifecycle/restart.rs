@@ -34,6 +34,12 @@ pub(crate) fn announcements(table: NodeView<'_>) -> usize {
     table.rows(&RecordKey::Stopping.name()).len()
 }
 
+/// The nodes that have announced their stop.
+pub(crate) fn stopping_nodes(table: NodeView<'_>) -> Vec<NodeId> {
+    let rows = table.rows(&RecordKey::Stopping.name()).into_iter();
+    rows.map(|row| row.registration.node).collect()
+}
+
 /// Whether each lease row has its [`LEASE_EXTENSION`] beyond the hold of its instance.
 pub(crate) fn is_prepared(table: NodeView<'_>) -> bool {
     let longest_hold = |name: &Name| {
