@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::os::{Instant, thread};
+use switchyard_tests::os::{Instant, mpsc, thread};
 use switchyard_tests::simulation::{self, Disk, Machine};
 use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
 
@@ -285,6 +285,103 @@ fn contract_r8_a_node_that_cannot_rejoin_still_bounces_what_it_has_read() -> Res
                 bounce.attribute("id") == "waiting" && bounce.stanza_error().is_some(),
                 "{bounce:?}"
             );
+            Ok(())
+        })
+    })
+}
+
+/// A server that does not share its machine with the test's components.
+fn start_host_on(machine: Machine) -> Result<Host> {
+    let (started, host) = mpsc::channel();
+    machine.spawn("server", move || {
+        let _ = started.send(Host::start(""));
+        loop {
+            thread::sleep(3600 * SECOND);
+        }
+    });
+    host.recv_timeout(SECOND)?
+}
+
+#[test]
+fn contract_u7_the_last_node_bounces_what_it_has_written_to_a_silent_server() -> Result<()> {
+    simulated(|| {
+        for silence in [4, 5, 6, 20] {
+            let server = Machine::named("server");
+            let host = start_host_on(server)?;
+            start(1, &host)?.run(|cluster| {
+                let mut gateway = Resumable::connect(cluster[0].config().spare, GATEWAY)?;
+                let message = |id| [format!("<message from='{GATEWAY}' to='{USER}' id='{id}'/>")];
+                gateway.send(&message("first"))?;
+                host.receive()?;
+                host.wait_for_probes()?;
+                simulation::network().cut(Machine::named(cluster[0].name()).id(), server.id());
+                gateway.send(&message("second"))?;
+                // Its packets still arrive, so TCP takes longer to count it as silent.
+                for tick in 0..2 * silence + 4 {
+                    if tick == 2 * silence {
+                        cluster[0].signal(Signal::TERM)?;
+                    }
+                    host.send(GATEWAY, " ")?;
+                    thread::sleep(SECOND / 2);
+                }
+                let bounce = gateway.receive()?;
+                ensure!(
+                    bounce.attribute("id") == "second" && bounce.stanza_error().is_some(),
+                    "after {silence} s: {bounce:?}"
+                );
+                Ok(())
+            })?;
+            simulation::network().heal_all();
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_p2_a_stopping_node_reaches_a_peer_again_after_it_has_given_up_their_batches()
+-> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let [stopping, peer, other] = [0, 1, 2].map(|node| &cluster[node]);
+            let (mut sender, mut bot) =
+                (stopping.connect("sender.test")?, peer.connect("bot.test")?);
+            Component::connect(other.config().spare, GATEWAY)?.close()?;
+            sender.send_message("bot.test", "first")?;
+            bot.receive_message("first")?;
+            for node in [stopping, other] {
+                let [from, to] = [node, peer].map(|node| Machine::named(node.name()).id());
+                simulation::network().cut(from, to);
+            }
+            sender.send_message("bot.test", "uncertain")?;
+            sender.send_message(GATEWAY, "waiting")?;
+            thread::sleep(3 * SECOND);
+            stopping.signal(Signal::TERM)?;
+            thread::sleep(7 * SECOND / 2);
+            simulation::network().heal_all();
+            thread::sleep(3 * SECOND);
+            Component::connect(peer.config().spare, GATEWAY)?.receive_message("waiting")?;
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_d1_waiting_stanzas_bounce_if_all_nodes_stop_but_one_that_cannot_serve() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let [first, second, drained] = [0, 1, 2].map(|offset| &cluster[(holder + offset) % 3]);
+            ensure!(first.cluster(&["drain", drained.name()])?.code == 0);
+            Component::connect(first.config().spare, GATEWAY)?.close()?;
+            host.send_message(USER, GATEWAY, "waiting")?;
+            for node in [first, second] {
+                thread::sleep(SECOND);
+                node.signal(Signal::TERM)?;
+            }
+            let bounce = host.receive_within(30 * SECOND).context("no bounce")?;
+            ensure!(bounce.attribute("id") == "waiting", "{bounce:?}");
             Ok(())
         })
     })
