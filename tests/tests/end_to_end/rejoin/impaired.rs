@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use switchyard_tests::os::thread::sleep;
-use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, TIMEOUT, eventually};
+use switchyard_tests::{
+    Cluster, Component, Element, Host, HostFailure, SECRET, TIMEOUT, eventually,
+};
 
 use super::gaps::holder;
 use super::{MUC, ROOMS, connect, join, notice, start, wait_for_record};
@@ -76,7 +78,7 @@ fn overtaken_message_bounces(policy: &str, delay: Duration) -> Result<()> {
     start(&host, policy, 15_000)?.run(|cluster| {
         let healthy = holder(cluster, 1)?;
         let frozen = (healthy + 1) % 3;
-        let second = gate_message(cluster, &host, healthy, frozen)?;
+        let (second, _) = gate_message(cluster, &host, healthy, frozen)?;
         cluster[frozen].pause()?;
         drop(second);
         let mut third = connect(cluster, healthy)?;
@@ -102,18 +104,24 @@ fn say(host: &Host, id: &str) -> Result<()> {
     )
 }
 
-/// Moves a join between two nodes, and leaves the message "old" at its gate.
-fn gate_message(cluster: &Cluster, host: &Host, from: usize, to: usize) -> Result<Component> {
+/// Moves a join between two nodes, and leaves the message "old" at its gate. Returns the instance
+/// and the join that it has yet to accept.
+fn gate_message(
+    cluster: &Cluster,
+    host: &Host,
+    from: usize,
+    to: usize,
+) -> Result<(Component, Element)> {
     let mut first = connect(cluster, from)?;
     join(host, &mut first, "amy", "room/amy")?;
     wait_for_record(cluster, 1)?;
     first.close()?;
     let mut second = connect(cluster, to)?;
-    second.receive()?;
+    let replayed = second.receive()?;
     say(host, "old")?;
     // Nothing shows that it has reached the gate.
     sleep(Duration::from_secs(1));
-    Ok(second)
+    Ok((second, replayed))
 }
 
 fn accept_replay(host: &Host, service: &mut Component) -> Result<()> {
@@ -148,7 +156,7 @@ fn contract_j2_gated_messages_arrive_if_their_instance_waits_for_its_frozen_node
     start(&host, "local", 15_000)?.run(|cluster| {
         let healthy = holder(cluster, 1)?;
         let frozen = (healthy + 1) % 3;
-        let second = gate_message(cluster, &host, healthy, frozen)?;
+        let (second, _) = gate_message(cluster, &host, healthy, frozen)?;
         cluster[frozen].pause()?;
         drop(second);
         sleep(Duration::from_secs(3));
@@ -156,6 +164,58 @@ fn contract_j2_gated_messages_arrive_if_their_instance_waits_for_its_frozen_node
         let mut third = eventually("a connection", TIMEOUT, || connect(cluster, frozen))?;
         accept_replay(&host, &mut third)?;
         ensure!(third.receive()?.attribute("id") == "old");
+        Ok(())
+    })
+}
+
+/// A thawed node reads the acceptance of a join and the end of its instance at once.
+fn released_message_is_not_overtaken(policy: &str, delay: Duration) -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, policy, 15_000)?.run(|cluster| {
+        let healthy = holder(cluster, 1)?;
+        let frozen = (healthy + 1) % 3;
+        let (mut second, replayed) = gate_message(cluster, &host, healthy, frozen)?;
+        cluster[frozen].pause()?;
+        second.send(&notice(&replayed, "", ""))?;
+        drop(second);
+        let mut third = eventually("a connection", TIMEOUT, || connect(cluster, healthy))?;
+        sleep(Duration::from_secs(3));
+        cluster[frozen].resume()?;
+        let mut sent = vec!["old".to_owned()];
+        for number in 0..50 {
+            sent.push(format!("then{number:02}"));
+            sleep(delay);
+            say(&host, &sent[number + 1])?;
+        }
+        let mut ids = Vec::new();
+        while let Some(stanza) = third.receive_within(TIMEOUT)? {
+            match &*stanza.name {
+                "presence" => third.send(&notice(&stanza, "", ""))?,
+                _ => ids.push(stanza.attribute("id").to_owned()),
+            }
+        }
+        ensure!(ids.is_sorted(), "{policy}: {ids:?}");
+        while let Some(stanza) = host.receive_within(Duration::from_secs(1)) {
+            ids.extend(
+                stanza
+                    .stanza_error()
+                    .map(|_| stanza.attribute("id").to_owned()),
+            );
+        }
+        ids.sort();
+        ensure!(ids == sent, "{policy}: {ids:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_d2_j2_a_gate_that_opens_as_its_instance_ends_delivers_nothing_late() -> Result<()> {
+    crate::simulated_seeds(1, || {
+        for policy in ["standby", "sender"] {
+            for delay in [1, 5, 20].map(Duration::from_millis) {
+                released_message_is_not_overtaken(policy, delay)?;
+            }
+        }
         Ok(())
     })
 }
