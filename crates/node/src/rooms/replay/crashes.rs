@@ -11,7 +11,7 @@ use crate::instances::InstanceStreamId;
 use crate::rooms::guards::attempts::TICK;
 use crate::rooms::guards::crash_count::{Run, SHORT_RUN};
 use crate::rooms::guards::suspects::{LostSuspects, Verdict};
-use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase};
+use crate::rooms::join::{CrashCount, Exposure, Join, JoinPhase, NO_STREAM};
 use crate::rooms::state::Rooms;
 use crate::rooms::view::DomainView;
 
@@ -28,7 +28,12 @@ impl Rooms {
         now: Instant,
     ) -> Option<CrashCount> {
         let (before, run) = (join.location.crashes, self.run_of(join, now));
-        if is_rebalanced(join, view) {
+        let connected = view
+            .current_instance(&join.location)
+            .filter(|it| it.is_connected);
+        // Stanzas from a node with an older table can move a join back and forth between two copies.
+        let is_running = connected.is_some_and(|it| it.is_local && !it.runs_command);
+        if is_running || is_rebalanced(join, view) {
             return Some(before.after_move(run));
         }
         // The cluster may have failed the instance. The first end counts anyway, as one does no harm.
@@ -50,7 +55,12 @@ impl Rooms {
         let Some(count) = crashes.fatal() else {
             return Some(crashes);
         };
-        self.end_for_crashes(join, count, now);
+        let mut join = join.clone();
+        // That crash is only presumed, and the instance must not keep the user if it still runs.
+        if connected.is_some() {
+            join.location.stream = NO_STREAM;
+        }
+        self.end_for_crashes(&join, count, now);
         None
     }
 

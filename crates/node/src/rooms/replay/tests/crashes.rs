@@ -336,10 +336,12 @@ fn contract_j7_a_command_that_never_got_the_join_does_not_count() {
 #[test]
 fn contract_j7_a_crash_counts_if_its_traffic_arrives_before_the_table_shows_it() {
     // The table names the old instance after a crash, and the new one if a share has moved.
-    for (policy, serving, expected) in [
-        (Policy::Standby, 0, 2),
-        (Policy::Sender, 0, 2),
-        (Policy::Sender, 1, 1),
+    // A node sees for itself that its own instance still runs.
+    for (policy, serving, is_local, expected) in [
+        (Policy::Standby, 0, false, 2),
+        (Policy::Sender, 0, false, 2),
+        (Policy::Sender, 1, false, 1),
+        (Policy::Standby, 0, true, 1),
     ] {
         let mut takeover = Takeover::of(&["bad"], "").started();
         let members = [2, 3].map(|stream| {
@@ -349,7 +351,7 @@ fn contract_j7_a_crash_counts_if_its_traffic_arrives_before_the_table_shows_it()
                 connection: takeover.location().connection,
                 is_connected: true,
                 is_active: stream == 2 || policy == Policy::Sender,
-                is_local: stream == 3,
+                is_local: is_local || stream == 3,
                 runs_command: false,
                 rejoin: Some(HOLD),
             }
