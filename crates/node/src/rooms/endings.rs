@@ -58,24 +58,23 @@ impl Rooms {
 
     /// Ends the joins that this node has recorded after `copied_until`, and returns their removals.
     /// Their instances may reconnect to nodes that could neither replay them nor tell their users.
-    /// A resumable instance keeps its rooms when it moves, so its joins stay.
+    /// A resumable instance keeps its rooms when it moves, so its joins stay unless it has ended.
     pub(super) fn end_uncopied(
         &mut self,
         domain: &Domain,
         copied_until: u64,
         now: Instant,
     ) -> Vec<Bytes> {
-        let ids = self
-            .domains
-            .get(domain)
-            .into_iter()
-            .flat_map(|state| state.joins.keys().rev());
+        let state = self.domains.get(domain);
+        let ended = state.and_then(|state| Some(state.last_end.as_ref()?.stream));
+        let ids = state.into_iter().flat_map(|state| state.joins.keys().rev());
         let joins = ids
             .take_while(|id| id.time > copied_until)
             .filter_map(|id| self.record.get(*id))
             .filter(|join| {
                 let plain = InstanceStreamId(self.own.0, join.location.connection.1.0);
-                (join.location.stream, join.location.moves) == (plain, 0)
+                (join.location.stream == plain || Some(join.location.stream) == ended)
+                    && join.location.moves == 0
                     && join.phase != JoinPhase::Refused
             });
         let mut removals = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 
 use super::fixture::{MUC, ROOM, Takeover, join, present, uplink};
@@ -223,4 +224,13 @@ fn contract_j1_a_join_that_is_replayed_again_after_its_leave_gets_another() {
     copy(&old, &mut new);
     new.step();
     assert!(new.inbox.iter().any(|it| it.contains("'unavailable'")));
+}
+
+#[test]
+fn contract_j4_an_uncopied_join_of_a_resumable_instance_ends_only_if_that_has_ended() {
+    let (mut room, domain) = (room_of(1), Domain::prepare("muc.test").unwrap());
+    assert!(room.rooms.end_uncopied(&domain, 0, room.now).is_empty());
+    let stream = room.location().stream;
+    room.rooms.count_end(&domain, stream, None, room.now);
+    assert_eq!(room.rooms.end_uncopied(&domain, 0, room.now).len(), 1);
 }
