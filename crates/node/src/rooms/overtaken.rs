@@ -2,23 +2,28 @@
 //! users' leaves and newer messages may have overtaken them (contract J1, D2).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::{Delivery, DeliveryPart, Domain, Origin, Progress, Stanza};
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
-use super::presence::{Occupant, UserRequest};
+use super::join::JoinId;
+use super::presence::{Occupant, Presence, UserRequest};
 use super::rejoin::{Rejoin, RoomRouter};
 use crate::stanzas::stanzas_in;
 use crate::undeliverable::Undeliverable;
 
 const REASON: &str = "the user may have left the room since";
+/// A thawed node can hear from the leader this long before it has read its old input.
+const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
 impl Rejoin {
     /// Removes the joins from a queued `delivery` that this node read before it returned from being
     /// declared dead, or that it would give to a link without a lease. Their users may have left
-    /// since, through another node.
+    /// since, through another node. After any loss of contact, it also removes those that the record
+    /// replays, because the user can leave after that replay.
     ///
     /// Such messages and requests bounce if this node has taken them over, as at a gate. The node
     /// that sent them does not keep newer ones back, and except under `standby` it does not wait for
@@ -34,8 +39,8 @@ impl Rejoin {
         let precedes_return = returned_at.is_some_and(|at| delivery.since.elapsed() > at.elapsed());
         let (topology, is_adopted) = (&self.cluster.topology, router.is_adopted(delivery));
         let outlasts_lease = precedes_return || !topology.has_lease();
-        let is_delayed =
-            outlasts_lease || is_adopted && topology.was_out_of_contact(delivery.since.elapsed());
+        let age = delivery.since.elapsed();
+        let is_delayed = outlasts_lease || topology.was_out_of_contact(age + BACKLOG_TIME);
         // Nothing overtakes a component that is still connected here. A server has no open outbox.
         let has_other_route = |origin: &Origin| origin.sender.outbox.close_reason().is_some();
         if !is_delayed
@@ -45,8 +50,17 @@ impl Rejoin {
             return;
         }
         let is_late = |occupant: &Occupant| precedes_return || enters_link(router, occupant);
+        let read_at = JoinId::time_before(age + BACKLOG_TIME);
+        let is_replayed = |occupant: &Occupant, join: &Presence| {
+            self.state
+                .lock()
+                .rooms
+                .has_taken_over(occupant, join, read_at)
+        };
         let joins = take_requests(delivery, |occupant, request, _| match request {
-            UserRequest::Join(presence) if outlasts_lease && is_late(&occupant) => {
+            UserRequest::Join(presence)
+                if outlasts_lease && is_late(&occupant) || is_replayed(&occupant, &presence) =>
+            {
                 let rooms = &mut self.state.lock().rooms;
                 rooms.join_dropped(occupant, &presence, Instant::now());
                 true
@@ -57,7 +71,7 @@ impl Rejoin {
             router.discard(&joins, REASON);
             self.changes.raise();
         }
-        if !is_adopted {
+        if !is_adopted || !outlasts_lease && !topology.was_out_of_contact(age) {
             return;
         }
         // The bounce of a presence would tell its client that it is out of the room.

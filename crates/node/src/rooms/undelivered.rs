@@ -40,6 +40,27 @@ impl UncertainEnds {
 }
 
 impl Rooms {
+    /// Whether this node has recorded `join` since the wall-clock `time`, and a replay
+    /// stands in for it. Its instance has then ended and returned it unwritten.
+    pub(super) fn has_taken_over(&self, occupant: &Occupant, join: &Presence, time: u64) -> bool {
+        let (recorded, nick) = match self.record.find(occupant) {
+            Some(known) => (
+                Some((known.id, known.location)),
+                known.presence.nick.as_deref(),
+            ),
+            None => (
+                self.notices.last_join(occupant),
+                self.notices.last_nick(occupant),
+            ),
+        };
+        recorded.is_some_and(|(id, location)| {
+            id.node == self.own
+                && id.time >= time
+                && nick == join.nick.as_deref()
+                && (location.is_plain() || location.moves > 0)
+        })
+    }
+
     /// The `leave` of `occupant` has ended its join, and then bounced or reached another instance.
     /// Nobody repeats it, so the instance that had the join would keep the user in the room.
     pub(super) fn keep_leave(&mut self, occupant: Arc<Occupant>, leave: &[u8], now: Instant) {
