@@ -52,6 +52,8 @@ struct EndedJoin {
     nick: Option<Arc<str>>,
     /// The other occupants may still list it.
     is_listed: bool,
+    /// Its instance can still accept it, and then respond to its leave.
+    is_unanswered: bool,
     /// The stream whose room had accepted it, and announces its leave.
     stream: Option<InstanceStreamId>,
 }
@@ -65,6 +67,7 @@ impl Notices {
             location: join.location,
             nick: join.presence.nick.clone(),
             is_listed: was_listed,
+            is_unanswered: join.phase != JoinPhase::Joined,
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
         };
         self.ended.insert(Arc::clone(&join.occupant), ended);
@@ -108,6 +111,14 @@ impl Notices {
                 false => self.unanswered.push_back((reached, occupant)),
             }
         }
+    }
+
+    /// Whether the responses that `join` gets can be those to its user's previous join and leave.
+    pub(super) fn follows_unanswered(&self, join: &Join) -> bool {
+        let ended = self.ended.get(&join.occupant);
+        ended.is_some_and(|ended| {
+            ended.is_unanswered && ended.location.stream == join.location.stream
+        })
     }
 
     pub(super) fn has_just_ended(&self, occupant: &Occupant, now: Instant) -> bool {

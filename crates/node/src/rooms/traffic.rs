@@ -342,6 +342,9 @@ impl Rooms {
             RoomNoticeKind::Fault if join.phase == JoinPhase::Replayed => return false,
             // A second notice waits with the first.
             _ if self.update_progress(join.id, |it| it.withheld.is_some()) => return false,
+            RoomNoticeKind::Absent if self.notices.follows_unanswered(&join) => {
+                self.set(join, JoinPhase::Refused, None, now);
+            }
             _ if join.phase == JoinPhase::Joined => self.end(&join, now),
             // It can be the response to a leave that came just before this join.
             _ => self.set(join, JoinPhase::Refused, None, now),

@@ -401,3 +401,26 @@ fn contract_j1_a_join_that_was_refused_to_the_bare_jid_is_not_replayed() {
     it.replace();
     assert_eq!((it.presence("eve"), it.inbox.len()), (vec!["error"], 0));
 }
+
+#[test]
+fn contract_j1_a_join_outlasts_a_slow_rooms_responses_to_an_earlier_join_and_leave() {
+    let leave = format!("<presence type='unavailable' from='amy@a.test/r' to='{ROOM}/amy'/>");
+    let absent = present("amy", "").replace("<presence", "<presence type='unavailable'");
+    for (rounds, is_accepted) in [(1, true), (3, true), (1, false)] {
+        let mut room = Takeover::of(&[], "").started();
+        for _ in 0..rounds {
+            room.user_sends(&join("amy", ""));
+            room.user_sends(&leave);
+        }
+        room.user_sends(&join("amy", ""));
+        for _ in 0..rounds {
+            room.room_sends(&present("amy", ""));
+            room.room_sends(&absent);
+        }
+        if is_accepted {
+            room.room_sends(&present("amy", ""));
+        }
+        room.replace();
+        assert_eq!(room.inbox.concat().contains("<presence"), is_accepted);
+    }
+}
