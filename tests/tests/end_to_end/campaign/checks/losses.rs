@@ -42,7 +42,14 @@ pub(super) fn lost_message(
         true => Span(span.0, span.1.max(timeline.lease_expiry(span.0))),
         false => span,
     };
+    let is_frozen_over_it = |outage: &Outage| {
+        let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.contains(outage.span.0);
+        outage.fault == Fault::Frozen
+            && copies.contains(&outage.host)
+            && (outage.span.contains(span.0) || timeline.busy.iter().any(is_in_batch))
+    };
     let could_bounce = met_failed_node
+        || timeline.outages.iter().any(is_frozen_over_it)
         || copies
             .iter()
             .any(|copy| !timeline.is_healthy(*copy, span.0))
@@ -92,10 +99,7 @@ pub(super) fn lost_message(
     };
     // Only its node had the copies of what a frozen gateway had acknowledged.
     let was_unconfirmed = timeline.outages.iter().any(|outage| {
-        let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.contains(outage.span.0);
-        outage.fault == Fault::Frozen
-            && copies.contains(&outage.host)
-            && (outage.span.contains(span.0) || timeline.busy.iter().any(is_in_batch))
+        is_frozen_over_it(outage)
             && (lost_node_of(
                 outage.host,
                 Span(span.0, timeline.read_after(outage).min(span.1)),

@@ -284,3 +284,24 @@ fn the_end_of_a_copy_excuses_no_loss_in_a_conversation_of_the_other() {
     assert_finds(&with_second_copy_from(5), "lost");
     assert!(!with_second_copy_from(49).contains("violation: lost"));
 }
+
+#[test]
+fn a_message_behind_a_frozen_batch_can_bounce_on_a_dead_uplink() {
+    let with = |batch: u32| {
+        let added = [
+            (48, Event::Busy(RUN, batch * SECOND)),
+            (53, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (
+                54,
+                Event::Fault(Host::Node(0), Fault::CutFrom(Host::Server)),
+            ),
+            (59, Event::UplinkClosed(UPLINK)),
+        ];
+        let is_missing = |second, event: &Event| {
+            *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(6).contains("its bounce was written to a dead uplink"));
+    assert_finds(&with(4), "lost");
+}
