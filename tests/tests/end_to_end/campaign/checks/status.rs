@@ -87,7 +87,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: a gateway that ignores pings looks idle",
                     ),
                     (
-                        is_in_new_batch || is_newly_frozen,
+                        is_in_new_batch || is_newly_frozen || was_lost_unnoticed(timeline, *at),
                         "A9: the gateway has been silent for less than 20 seconds",
                     ),
                     (
@@ -126,6 +126,22 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether a copy was cut off within the last 20 seconds, while no traffic could show that.
+fn was_lost_unnoticed(timeline: &Timeline<'_>, at: Duration) -> bool {
+    timeline.runs.values().any(|run| {
+        timeline.outages.iter().any(|outage| {
+            let cut = outage.span.0;
+            run.node
+                .is_some_and(|node| outage.separates(run.host, Host::Node(node)))
+                && run.span.contains(cut)
+                && Span::before(at, OUTAGE).contains(cut)
+                && outage.effect().contains(at)
+                && !timeline.quorum_reaches(&[Host::Server], cut)
+                && timeline.quorum_reaches(&[Host::Server], at)
+        })
+    })
 }
 
 /// Whether the uplink's holder has no quorum and cannot talk to `node`, which must take it for dead.

@@ -212,3 +212,23 @@ fn an_isolated_holder_may_count_as_dead_only_just_after_its_return() {
     assert!(!with_return(47).contains("violation: status is down"));
     assert_finds(&with_return(46), "status is down");
 }
+
+#[test]
+fn a_copy_that_is_cut_off_during_an_outage_of_the_server_gets_20_seconds() {
+    let with_cut = |second| {
+        let node = Some(0);
+        let added = [
+            (4, Event::Connected { run: RUN, node }),
+            (40, Event::Fault(Host::Server, Fault::Frozen)),
+            (
+                second,
+                Event::Fault(Host::Copy(0), Fault::CutFrom(Host::Node(0))),
+            ),
+            (50, Event::Healed(Host::Server, Fault::Frozen)),
+        ];
+        report(is_missing_in_outage, &added)
+    };
+    assert!(with_cut(45).contains("silent for less than 20 seconds"));
+    assert_finds(&with_cut(43), "status is ok");
+    assert_finds(&with_cut(51), "status is ok");
+}
