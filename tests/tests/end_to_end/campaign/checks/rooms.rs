@@ -223,7 +223,8 @@ fn disagreement(
 pub(super) fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
     let can_save_at = |node| {
         let stalls = timeline.outages.iter().filter(|outage| {
-            (outage.host, outage.fault) == (Host::Node(node), Fault::StalledDisk)
+            outage.host == Host::Node(node)
+                && matches!(outage.fault, Fault::StalledDisk | Fault::FullDisk)
                 && outage.span.overlaps(Span(changed, changed + SECOND))
         });
         stalls.fold(changed, |at, stall| at.max(stall.span.1))

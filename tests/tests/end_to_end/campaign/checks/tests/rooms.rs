@@ -35,11 +35,11 @@ fn a_frozen_server_delays_the_notice_for_a_discarded_message_only_until_it_thaws
 #[test]
 fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
     let user = Session { user: 5, login: 0 };
-    let with = |stalled: usize, killed: usize, second| {
+    let with = |fault, failed: usize, killed: usize, second| {
         let mut added = vec![(40, Event::Believes(user, Belief::Left(Some(UPLINK))))];
-        for host in (0..stalled).map(Host::Node) {
-            added.push((38, Event::Fault(host, Fault::StalledDisk)));
-            added.push((47, Event::Healed(host, Fault::StalledDisk)));
+        for host in (0..failed).map(Host::Node) {
+            added.push((38, Event::Fault(host, fault)));
+            added.push((47, Event::Healed(host, fault)));
         }
         for host in (0..killed).map(Host::Node) {
             added.push((second, Event::Fault(host, Fault::Killed)));
@@ -47,9 +47,14 @@ fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
         }
         report(|_, _| false, &added)
     };
-    assert!(!with(3, 3, 47).contains("violation: in the room"));
-    for report in [with(2, 3, 47), with(3, 2, 47), with(3, 3, 50)] {
-        assert_finds(&report, "in the room without knowing");
+    for fault in [Fault::StalledDisk, Fault::FullDisk] {
+        assert!(!with(fault, 3, 3, 47).contains("violation: in the room"));
+        for (failed, killed, second) in [(2, 3, 47), (3, 2, 47), (3, 3, 50)] {
+            assert_finds(
+                &with(fault, failed, killed, second),
+                "in the room without knowing",
+            );
+        }
     }
 }
 
