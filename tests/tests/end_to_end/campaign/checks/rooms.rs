@@ -71,12 +71,26 @@ impl Occupant {
         let carriers = Carriers::new(timeline);
         let stays = self.stays.iter().filter(|(_, stay)| stay.contains(left));
         let copies = Vec::from_iter(stays.map(|(run, _)| timeline.runs[run].host));
+        let nodes = Vec::from_iter(
+            copies
+                .iter()
+                .flat_map(|copy| carriers.nodes(*copy, Span(left, left))),
+        );
+        // A link keeps it until a silent node's lease ends (C5), and a move needs a quorum (R6).
+        let is_stuck = |time| {
+            nodes.iter().any(|node| {
+                let has = |fault| timeline.has(Host::Node(*node), fault, time);
+                has(Fault::PoweredOff)
+                    || has(Fault::Frozen)
+                    || has(Fault::Stopped) && !timeline.quorum_reaches(&[], time)
+            })
+        };
         timeline.outages.iter().any(|outage| {
             let mut waiting = Span(left, outage.span.0).steps();
             outage.is_crash()
                 && outage.host == Host::Node(holder)
                 && Span(left, left + FAILOVER).contains(outage.span.0)
-                && waiting.all(|time| carriers.failed(&copies, Span(time, time)))
+                && waiting.all(|time| is_stuck(time) || carriers.failed(&copies, Span(time, time)))
         })
     }
 
