@@ -107,6 +107,18 @@ impl Occupant {
         })
     }
 
+    /// Whether only a holder that stays cut off had the join of `since`, and its uplink was dead when the
+    /// gateway `lost` that join.
+    fn has_stranded_notice(timeline: &Timeline<'_>, since: Duration, lost: Duration) -> bool {
+        timeline.uplinks.iter().any(|(uplink, open)| {
+            open.contains(since)
+                && timeline.was_dead(*uplink, lost)
+                && Span(since - TRANSIT, timeline.end)
+                    .steps()
+                    .all(|time| timeline.is_isolated(uplink.node, time))
+        })
+    }
+
     fn periods(&self, end: Duration) -> impl Iterator<Item = (Span, Belief)> {
         let ends = self.beliefs.iter().skip(1).map(|(at, _)| *at).chain([end]);
         self.beliefs
@@ -152,9 +164,14 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     occupant.has_lost_notice(timeline, wrong),
                     "J3: a node crashed before it could send the notice",
                 );
+                let stranded = (
+                    occupant.is_unrecorded(timeline)
+                        && Occupant::has_stranded_notice(timeline, period.0, wrong.0),
+                    "J3, U13: the notice missed the uplink, and its node never had a quorum again",
+                );
                 report.judge(
                     anomaly("out of the room without knowing"),
-                    &[unsaved, busy, held, starting, untold],
+                    &[unsaved, busy, held, starting, untold, stranded],
                 );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));

@@ -158,3 +158,29 @@ fn a_leave_waits_on_the_link_to_a_silent_node_and_for_a_quorum() {
         assert_finds(&report, "in the room without knowing");
     }
 }
+
+#[test]
+fn a_notice_may_stay_only_on_a_node_that_has_lost_both_its_peers_and_the_server() {
+    let (user, holder) = (Session { user: 5, login: 0 }, Host::Node(UPLINK.node));
+    let with = |loses_peers, loses_server, returns: bool| {
+        let [one, other] = [1, 2].map(|peer| Fault::CutFrom(Host::Node(peer)));
+        let mut added = vec![
+            (loses_peers, Event::Fault(holder, one)),
+            (loses_peers, Event::Fault(holder, other)),
+            (40, Event::Believes(user, Belief::Joining)),
+            (42, Event::Believes(user, Belief::Inside)),
+            (
+                loses_server,
+                Event::Fault(holder, Fault::CutFrom(Host::Server)),
+            ),
+            (45, Event::Dismissed(user, RUN)),
+            (50, Event::UplinkClosed(UPLINK)),
+        ];
+        added.extend(returns.then_some((70, Event::Healed(holder, one))));
+        report(|_, _| false, &added)
+    };
+    assert!(with(39, 43, false).contains("the notice missed the uplink"));
+    for report in [with(41, 43, false), with(39, 47, false), with(39, 43, true)] {
+        assert_finds(&report, "out of the room");
+    }
+}
