@@ -160,7 +160,9 @@ fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
         let backlog = journeys.values().filter(is_backlog).count() as u32;
         span.overlaps(delivered)
             && freezes(false).any(|copy| {
-                Span(copy.span.0, copy.span.0 + PING_TIMEOUT).overlaps(delivered)
+                // The node's own freeze does not count towards the timeout.
+                let silence = Span(copy.span.0, copy.span.0 + PING_TIMEOUT);
+                silence.overlaps(delivered) || silence.overlaps(node.span) && copy.span.contains(thawed)
             })
             && span.length() <= SERVICE_LIMIT + SECOND * backlog
     })

@@ -67,6 +67,8 @@ fn a_thawed_nodes_backlog_excuses_a_second_for_each_of_its_messages() {
     };
     assert!(!with(35, 69).contains("violation: not served"));
     assert_finds(&with(35, 73), "not served");
+    assert!(with(21, 69).contains("froze with a burst"));
+    assert!(!with(19, 69).contains("froze with a burst"));
     assert!(with(42, 69).contains("froze with a burst"));
     assert!(!with(43, 69).contains("froze with a burst"));
 }
