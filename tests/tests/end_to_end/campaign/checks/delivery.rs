@@ -233,7 +233,11 @@ fn has_stream_end(timeline: &Timeline<'_>, span: Span) -> bool {
         // After a freeze, it stays silent for the rest of its batch.
         let is_still_silent = timeline.outages.iter().any(|outage| {
             (outage.host, outage.fault) == (run.host, Fault::Frozen)
-                && Span(outage.span.1, timeline.read_after(outage)).contains(span.1)
+                && Span(
+                    outage.span.1,
+                    timeline.end_of_backlog(timeline.read_after(outage)),
+                )
+                .contains(span.1)
         });
         run.connected <= span.1
             && (Span(span.0, late + 2 * SECOND).contains(run.span.1)

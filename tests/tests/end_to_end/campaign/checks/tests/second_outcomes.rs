@@ -222,3 +222,19 @@ fn a_thawed_gateway_can_be_ended_as_hung_until_it_has_finished_its_batch() {
     assert_finds(&with(78, true), "arrived and bounced");
     assert_finds(&with(77, false), "arrived and bounced");
 }
+
+#[test]
+fn a_gateway_stays_silent_during_a_batch_that_begins_with_its_thaw() {
+    let with_bounce = |second| {
+        let added = [
+            (50, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (60, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (60, Event::Busy(RUN, 10 * SECOND)),
+            (second, Event::Bounced(message(50), String::new())),
+            (80, Event::Ended(RUN, Exit::Disconnected(String::new()))),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_bounce(69).contains("violation: arrived and bounced"));
+    assert_finds(&with_bounce(71), "arrived and bounced");
+}
