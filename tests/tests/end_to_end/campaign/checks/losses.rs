@@ -16,6 +16,10 @@ use crate::campaign::record::{Event, Exit, Fault, Host, Message, Place, RunId, S
 const UPLINK_HOLD: Duration = Duration::from_secs(30);
 /// The time until the next ping, and until that makes an instance count as behind (contract B6).
 const UNTIL_BEHIND: Duration = Duration::from_secs(2);
+/// A gateway whose TCP is silent gets stanzas for at most this long (contract B3).
+const DISCONNECTION: Duration = Duration::from_secs(5);
+/// When its connection can be closing.
+const CLOSING: Span = Span(Duration::from_secs(2), Duration::from_secs(10));
 
 pub(super) fn lost_message(
     timeline: &Timeline<'_>,
@@ -105,6 +109,17 @@ pub(super) fn lost_message(
                 Span(span.0, timeline.read_after(outage).min(span.1)),
             ) || left_node_unsuspected(outage.host))
     });
+    let was_closing = timeline.outages.iter().any(|outage| {
+        let lost = outage.span.0;
+        let closing = Span(span.0.max(lost + CLOSING.0), lost + CLOSING.1);
+        outage.fault == Fault::PoweredOff
+            && copies.contains(&outage.host)
+            && Span(lost, lost + DISCONNECTION).contains(span.0)
+            && carriers
+                .nodes(outage.host, Span::before(lost, TRANSIT))
+                .into_iter()
+                .any(|node| timeline.crashed(closing, |host| host == Host::Node(node)))
+    });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);
         let closed = gate_closing(timeline, message.session, *id);
@@ -167,6 +182,10 @@ pub(super) fn lost_message(
         (
             was_unconfirmed,
             "D1: a hung gateway acknowledged it, and then its node was lost",
+        ),
+        (
+            was_closing,
+            "D1: its node crashed while it closed the connection of a dead gateway",
         ),
         (
             was_gated,

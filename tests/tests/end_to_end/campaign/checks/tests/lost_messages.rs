@@ -305,3 +305,22 @@ fn a_message_behind_a_frozen_batch_can_bounce_on_a_dead_uplink() {
     assert!(with(6).contains("its bounce was written to a dead uplink"));
     assert_finds(&with(4), "lost");
 }
+
+#[test]
+fn a_crash_loses_the_messages_for_a_dead_gateway_only_while_its_connection_closes() {
+    let with = |node, crashes| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (49, Event::Fault(Host::Copy(0), Fault::PoweredOff)),
+            (crashes, Event::Fault(Host::Node(node), Fault::Killed)),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(1, 53).contains("while it closed the connection"));
+    for report in [with(1, 50), with(1, 60), with(2, 53)] {
+        assert_finds(&report, "lost");
+    }
+}
