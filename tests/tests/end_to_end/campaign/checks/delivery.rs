@@ -84,7 +84,8 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     ),
                 ],
                 ledger::Anomaly::BouncedAgain(bounces) => vec![(
-                    bounces.len() == 2 && node_failed(),
+                    bounces.len() <= 2 + usize::from(has_unconfirmed_bounce(timeline, journey))
+                        && node_failed(),
                     "C5, D1: a node failed before the acknowledgement, and both sides bounced it",
                 )],
             };
@@ -182,6 +183,18 @@ fn has_closed_unnoticed(timeline: &Timeline<'_>, uplink: Uplink, open: Span, spa
                 && (outage.separates(Host::Node(uplink.node), Host::Server)
                     || (outage.host, outage.fault) == (Host::Server, Fault::Frozen))
         })
+}
+
+/// Whether a bounce reached the server only with the close of a silent uplink. Its node cannot know that,
+/// and repeats it on the next connection (contract U13).
+fn has_unconfirmed_bounce(timeline: &Timeline<'_>, journey: &Journey) -> bool {
+    timeline.uplinks.iter().any(|(uplink, open)| {
+        journey.sent.origin == Place::Server(Some(*uplink))
+            && journey.bounces.iter().any(|at| {
+                Span::before(open.1, TRANSIT).contains(*at)
+                    && has_closed_unnoticed(timeline, *uplink, *open, Span(*at, *at))
+            })
+    })
 }
 
 /// Whether a user's message bounced in the last moment before a gap of its uplink, when it had just
