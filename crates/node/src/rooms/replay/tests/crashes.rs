@@ -486,3 +486,43 @@ fn contract_j7_an_end_with_another_explanation_is_no_failure() {
         );
     }
 }
+
+#[test]
+fn contract_j7_an_instance_whose_crash_is_only_presumed_gets_the_leave_of_a_dropped_join() {
+    let mut takeover = Takeover::of(&["bad"], "").started();
+    takeover.replace();
+    takeover.wait(1);
+    let Some((_, JoinChange::Put(join, _))) = takeover.rooms.since(0).next() else {
+        panic!("no join");
+    };
+    let draining = RoomInstance {
+        stream: join.location.stream,
+        connection: join.location.connection,
+        is_connected: true,
+        is_active: false,
+        is_local: true,
+        runs_command: true,
+        rejoin: Some(HOLD),
+    };
+    let view = DomainView {
+        members: vec![draining],
+        policy: Policy::Standby,
+        serving: &|_| None,
+        revision: 3,
+        is_settled: true,
+        is_impaired: false,
+        uplinks: Vec::new(),
+        has_node_survived: &|_| true,
+        node_rank: 0,
+    };
+    takeover.inbox.clear();
+    assert!(
+        takeover
+            .rooms
+            .count_crash(&join, &view, takeover.now)
+            .is_none()
+    );
+    takeover.step();
+    assert_eq!(takeover.presence("bad"), ["removed"]);
+    assert!(takeover.inbox.concat().contains("'unavailable'"));
+}
