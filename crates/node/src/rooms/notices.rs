@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::departures::Departures;
 use super::join::{Join, JoinId, JoinLocation, JoinPhase};
-use super::presence::Occupant;
+use super::presence::{Occupant, Presence};
 use super::usage::JoinUsage;
 use crate::instances::InstanceStreamId;
 
@@ -50,6 +50,8 @@ struct EndedJoin {
     at: Instant,
     location: JoinLocation,
     nick: Option<Arc<str>>,
+    /// Of its presence, unless the room had refused that.
+    checksum: Option<u32>,
     /// The other occupants may still list it.
     is_listed: bool,
     /// Its instance can still accept it, and then respond to its leave.
@@ -66,6 +68,8 @@ impl Notices {
             at: now,
             location: join.location,
             nick: join.presence.nick.clone(),
+            checksum: (join.phase != JoinPhase::Refused)
+                .then(|| crc32fast::hash(join.presence.bytes())),
             is_listed: was_listed,
             is_unanswered: join.phase != JoinPhase::Joined,
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
@@ -136,6 +140,12 @@ impl Notices {
     /// The nickname of the [last join](Self::last_join) of `occupant`.
     pub(super) fn last_nick(&self, occupant: &Occupant) -> Option<&str> {
         self.ended.get(occupant)?.nick.as_deref()
+    }
+
+    /// Whether `join` was the [last join](Self::last_join) of `occupant`, and was not refused.
+    pub(super) fn was_last(&self, occupant: &Occupant, join: &Presence) -> bool {
+        let ended = self.ended.get(occupant);
+        ended.is_some_and(|ended| ended.checksum == Some(crc32fast::hash(join.bytes())))
     }
 
     pub(super) fn has_ended(&self, occupant: &Occupant) -> bool {

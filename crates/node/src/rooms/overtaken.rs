@@ -52,10 +52,7 @@ impl Rejoin {
         let is_late = |occupant: &Occupant| precedes_return || enters_link(router, occupant);
         let read_at = JoinId::time_before(age + BACKLOG_TIME);
         let is_replayed = |occupant: &Occupant, join: &Presence| {
-            self.state
-                .lock()
-                .rooms
-                .has_taken_over(occupant, join, read_at)
+            self.state.lock().rooms.is_replayed(occupant, join, read_at)
         };
         let joins = take_requests(delivery, |occupant, request, _| match request {
             UserRequest::Join(presence)

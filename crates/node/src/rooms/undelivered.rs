@@ -40,24 +40,19 @@ impl UncertainEnds {
 }
 
 impl Rooms {
-    /// Whether this node has recorded `join` since the wall-clock `time`, and a replay
+    /// Whether this node has recorded this very `join` since the wall-clock `time`, so that a replay
     /// stands in for it. Its instance has then ended and returned it unwritten.
-    pub(super) fn has_taken_over(&self, occupant: &Occupant, join: &Presence, time: u64) -> bool {
-        let (recorded, nick) = match self.record.find(occupant) {
-            Some(known) => (
-                Some((known.id, known.location)),
-                known.presence.nick.as_deref(),
-            ),
-            None => (
-                self.notices.last_join(occupant),
-                self.notices.last_nick(occupant),
-            ),
+    pub(super) fn is_replayed(&self, occupant: &Occupant, join: &Presence, time: u64) -> bool {
+        let recorded = match self.record.find(occupant) {
+            Some(known) if known.phase != JoinPhase::Refused => {
+                Some((known.id, known.location)).filter(|_| known.presence == *join)
+            }
+            _ => {
+                (self.notices.last_join(occupant)).filter(|_| self.notices.was_last(occupant, join))
+            }
         };
         recorded.is_some_and(|(id, location)| {
-            id.node == self.own
-                && id.time >= time
-                && nick == join.nick.as_deref()
-                && (location.is_plain() || location.moves > 0)
+            id.node == self.own && id.time >= time && (location.is_plain() || location.moves > 0)
         })
     }
 

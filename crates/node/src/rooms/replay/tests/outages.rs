@@ -5,8 +5,9 @@ use std::sync::Arc;
 use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 
-use super::fixture::{MUC, ROOM, Takeover, join, present, uplink};
-use crate::rooms::Rooms;
+use super::fixture::{MUC, ROOM, Takeover, error, join, present, uplink};
+use crate::rooms::{Rooms, UserRequest};
+use crate::stanzas::stanzas_in;
 
 /// A running instance with so many users in its room.
 fn room_of(users: usize) -> Takeover {
@@ -233,4 +234,32 @@ fn contract_j4_an_uncopied_join_of_a_resumable_instance_ends_only_if_that_has_en
     let stream = room.location().stream;
     room.rooms.count_end(&domain, stream, None, room.now);
     assert_eq!(room.rooms.end_uncopied(&domain, 0, room.now).len(), 1);
+}
+
+#[test]
+fn contract_j1_a_replay_stands_in_only_for_the_join_that_it_repeats() {
+    let is_replayed = |takeover: &Takeover, password, since| {
+        let xml = join("amy", password).into_bytes();
+        let Some((amy, UserRequest::Join(join))) = UserRequest::parse(&xml, &stanzas_in(&xml)[0])
+        else {
+            panic!("no join");
+        };
+        takeover.rooms.is_replayed(&amy, &join, since)
+    };
+    let [first, corrected] = ["<password>a</password>", "<password>b</password>"];
+    let leave = format!("<presence type='unavailable' from='amy@a.test/r' to='{ROOM}/amy'/>");
+    let mut takeover = Takeover::of(&["amy"], first).started();
+    for _before_and_after_the_leave in 0..2 {
+        assert!(is_replayed(&takeover, first, 0));
+        assert!(!is_replayed(&takeover, corrected, 0));
+        assert!(!is_replayed(&takeover, first, 1_000_000));
+        takeover.user_sends(&leave);
+    }
+
+    // This stream is a plain one.
+    takeover.stream = Some(0);
+    takeover.user_sends(&join("amy", corrected));
+    assert!(is_replayed(&takeover, corrected, 0));
+    takeover.room_sends(&error("amy", "/r", "not-authorized"));
+    assert!(!is_replayed(&takeover, corrected, 0));
 }
