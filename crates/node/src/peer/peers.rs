@@ -221,9 +221,7 @@ impl Peers {
         let mut stopping = pin!(stopping);
         loop {
             for link in self.busy_links() {
-                if link.is_down() && link.is_stuck() {
-                    link.give_up_sent();
-                }
+                link.give_up_sent();
             }
             if timeout(LOST_LINK_INTERVAL, &mut stopping).await.is_ok() {
                 return;
