@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::os::{Instant, mpsc, thread};
 use switchyard_tests::simulation::{self, Disk, Machine};
-use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, SecondConnection};
 
 use crate::resumable::Resumable;
 use crate::simulated::{simulated, simulated_seeds};
@@ -21,7 +21,10 @@ fn start(nodes: usize, host: &Host) -> Result<Cluster> {
 }
 
 fn start_with_hold(nodes: usize, host: &Host, hold: Duration) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(nodes)?;
+    start_prepared(Cluster::prepare(nodes)?, host, hold)
+}
+
+fn start_prepared(mut cluster: Cluster, host: &Host, hold: Duration) -> Result<Cluster> {
     for node in &mut cluster[..] {
         node.configure(|config| {
             let (ip, port) = (config.spare.ip(), config.spare.port());
@@ -382,6 +385,40 @@ fn contract_d1_waiting_stanzas_bounce_if_all_nodes_stop_but_one_that_cannot_serv
             }
             let bounce = host.receive_within(30 * SECOND).context("no bounce")?;
             ensure!(bounce.attribute("id") == "waiting", "{bounce:?}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_a9_a_silent_uplink_is_not_ok_when_its_holder_cannot_remove_the_row() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start("")?;
+        // The row outlasts the connection by several seconds.
+        let cluster = Cluster::prepare_linked(3, "lease = 20000")?;
+        start_prepared(cluster, &host, 15 * SECOND)?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let (holder, asked) = (&cluster[holder], &cluster[(holder + 1) % 3]);
+            let _gateway = asked.connect(GATEWAY)?;
+            let is_ok = || {
+                let status = asked.switchyard(&["status"])?.stdout;
+                let is_ok = |row: &str| row.split_whitespace().take(2).eq([GATEWAY, "ok"]);
+                anyhow::Ok(status.lines().any(is_ok))
+            };
+            ensure!(is_ok()?);
+            host.fail(HostFailure::Frozen);
+            thread::sleep(14 * SECOND);
+            // A waiting stanza keeps the holder from exiting as soon as it has closed the uplink.
+            Component::connect(asked.config().spare, "away.test")?.close()?;
+            let mut sender = holder.connect("sender.test")?;
+            sender.send_message("away.test", "waiting")?;
+            thread::sleep(SECOND / 5);
+            Machine::named(holder.name()).set_disk(Disk::Full);
+            let _causes_a_write = asked.connect("bot.test");
+            for _ in 0..100 {
+                ensure!(!is_ok()?);
+                thread::sleep(SECOND / 5);
+            }
             Ok(())
         })
     })

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
 use switchyard_registry::internal::{RecordKey, UplinkRecord, UplinkTopic};
-use switchyard_registry::{Name, Registration, Registry};
+use switchyard_registry::{Name, NodeId, Registration, Registry};
 use tokio::time::{Instant, timeout_at};
 
 use super::table::{Outage, Uplink, UplinkGroup, Uplinks};
@@ -242,6 +242,13 @@ impl UplinkContext {
             true if is_lossy() => UplinkState::Lossy,
             true => UplinkState::Open,
         }
+    }
+
+    /// The node whose row says that `uplink` is open.
+    pub(crate) fn holder_of(&self, uplink: &Uplink) -> Option<NodeId> {
+        let rows = self.registry.routes().lookup(uplink.name.domain.as_str())?;
+        let open = rows.iter().find(|row| UplinkRecord::is_open(row));
+        open.map(|row| row.node)
     }
 
     /// Whether a reachable node keeps the connection to a silent server (contract U7).

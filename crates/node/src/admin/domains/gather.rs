@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::{self, HashMap, HashSet};
-use switchyard_registry::internal::UplinkRecord;
 use switchyard_registry::{DomainKey, InstanceRecord, NodeId, Policy, Registration};
 
 use super::exchange::Exchange;
@@ -19,7 +18,7 @@ use crate::admin::verdict::{DomainFacts, History, InstanceFacts, UplinkFacts};
 use crate::events::proto::Event;
 use crate::router::{ComponentTarget, HoldReason, RouteSink, Switch};
 use crate::units::unix_millis;
-use crate::uplink::{Uplink, UplinkState};
+use crate::uplink::UplinkState;
 
 /// What the facts of all domains are drawn from.
 pub(crate) struct FactSource<'a> {
@@ -163,7 +162,7 @@ impl<'a> FactSource<'a> {
                 UplinkState::Down => continue,
                 UplinkState::Lossy => UplinkHealth::Lossy.into(),
                 UplinkState::Open => {
-                    let holder = self.holder_of(uplink);
+                    let holder = self.switch.uplinks.holder_of(uplink);
                     let report = holder.and_then(|node| self.report_of(node));
                     let silent = holder.filter(|_| report.is_none());
                     facts
@@ -184,17 +183,6 @@ impl<'a> FactSource<'a> {
             let symptom = failure.unwrap_or_else(|| UplinkHealth::Connecting.into());
             facts.uplinks.push(UplinkFacts { server, symptom });
         }
-    }
-
-    fn holder_of(&self, uplink: &Uplink) -> Option<NodeId> {
-        let rows = self
-            .switch
-            .registry()
-            .routes()
-            .lookup(uplink.name.domain.as_str())?;
-        rows.iter()
-            .find(|row| UplinkRecord::is_open(row))
-            .map(|row| row.node)
     }
 
     fn add_instances(&self, facts: &mut DomainFacts, address: &Domain) {

@@ -21,6 +21,7 @@ use crate::admin::verdict::proto::{
 };
 use crate::instances::{Changed, LocalInstance};
 use crate::router::Switch;
+use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
 use crate::uplink::UplinkManager;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +34,8 @@ const START_REPORT: Duration = Duration::from_secs(1);
 const MAX_WAIT: Duration = Duration::from_secs(15);
 /// An instance keeps its symptoms for this long after its end, because tables may still list it.
 const LINGER: Duration = Duration::from_secs(5);
+/// A successor replaces the row of a closed uplink within this time.
+const HANDOVER: Duration = Duration::from_secs(1);
 
 /// Owns this node's report.
 pub(super) struct Observer {
@@ -259,7 +262,8 @@ impl Observer {
 
     /// The domains outside `scope` keep those of the last report.
     fn add_uplink_symptoms(&self, scope: &Changed, symptoms: &mut NodeSymptoms) {
-        for (domain, earlier) in &self.report().symptoms.unwrap_or_default().domains {
+        let last = self.report().symptoms.unwrap_or_default();
+        for (domain, earlier) in &last.domains {
             if !earlier.uplinks.is_empty() && !scope.contains(domain) {
                 symptoms.of(domain).uplinks.clone_from(&earlier.uplinks);
             }
@@ -267,11 +271,28 @@ impl Observer {
         for stream in self.uplinks.status_of(scope) {
             let failure = stream.failure.as_deref();
             let symptom = UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure);
-            if symptom.is_fault() {
+            if symptom.is_fault() || self.has_stale_row(&stream, &last) {
                 let (domain, server) = stream.endpoints.names();
                 symptoms.of(&domain).uplinks.insert(server, symptom);
             }
         }
+    }
+
+    /// Whether this node has closed the uplink of `stream` and is still listed as its holder, as with a
+    /// failed disk. That is normal during a handover, unless the `last` report had a fault for it.
+    fn has_stale_row(&self, stream: &StreamStatus, last: &NodeSymptoms) -> bool {
+        let (StreamPhase::Standby, Endpoints::Uplink { own, server }) =
+            (stream.phase, &stream.endpoints)
+        else {
+            return false;
+        };
+        let (uplinks, node) = (&self.switch.uplinks, self.switch.registry().node_id());
+        let had_fault = (last.domains.get(own.as_str()))
+            .is_some_and(|found| found.uplinks.contains_key(server));
+        let group = uplinks.table.group_of(own);
+        let mut all = group.iter().flat_map(|group| &group.all);
+        (had_fault || stream.duration > HANDOVER)
+            && all.any(|uplink| uplink.server == *server && uplinks.holder_of(uplink) == Some(node))
     }
 
     fn add_domain_symptoms(&self, symptoms: &mut NodeSymptoms) {
