@@ -27,6 +27,9 @@ pub(crate) trait Topology: Send + Sync {
     /// Whether this node was frozen or cut off within the last `time`. It may have kept its lease.
     fn was_out_of_contact(&self, time: Duration) -> bool;
 
+    /// Whether `domain` belongs to an uplink's server, so that no component can register it (contract U11).
+    fn is_server_domain(&self, domain: &Domain) -> bool;
+
     /// Whether all nodes route responses by their tags (contract B2).
     fn supports_replicas(&self) -> bool;
 
@@ -110,6 +113,10 @@ impl Topology for LiveTopology {
 
     fn was_out_of_contact(&self, time: Duration) -> bool {
         self.registry.was_out_of_contact(time)
+    }
+
+    fn is_server_domain(&self, domain: &Domain) -> bool {
+        self.registry.claims().is_server_domain(domain.as_str())
     }
 
     fn supports_continuity(&self) -> bool {

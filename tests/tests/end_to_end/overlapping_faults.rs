@@ -423,3 +423,23 @@ fn contract_a9_a_silent_uplink_is_not_ok_when_its_holder_cannot_remove_the_row()
         })
     })
 }
+
+#[test]
+fn contract_r7_a_first_stanza_for_the_uplinks_server_needs_no_quorum() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start("")?;
+        start(3, &host)?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let mut gateway = cluster[holder].connect(GATEWAY)?;
+            for offset in [1, 2] {
+                cluster[(holder + offset) % 3].kill();
+            }
+            gateway.send_message(USER, "first")?;
+            let received = host.receive_within(6 * SECOND).context("nothing arrived")?;
+            ensure!(received.body() == "first", "{received:?}");
+            gateway.send_message("unknown.test", "second")?;
+            ensure!(gateway.receive()?.stanza_error().is_some());
+            Ok(())
+        })
+    })
+}

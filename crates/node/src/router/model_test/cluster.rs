@@ -118,6 +118,10 @@ impl Topology for Cluster {
         !self.has_lease()
     }
 
+    fn is_server_domain(&self, _: &Domain) -> bool {
+        false
+    }
+
     fn has_lease(&self) -> bool {
         !self.has_no_quorum.load(Ordering::Relaxed)
     }

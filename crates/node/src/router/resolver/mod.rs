@@ -127,6 +127,11 @@ impl Resolver {
         if needs_confirmation {
             match confirmation {
                 None => return Route::Queue(Wait::Confirmation),
+                Some(false)
+                    if exit.is_ok() && self.domains.cluster.topology.is_server_domain(to) =>
+                {
+                    self.note_remote(to)
+                }
                 Some(false) => return Route::Bounce(Undeliverable::RegistryUnavailable),
                 Some(true) if exit.is_ok() => self.note_remote(to),
                 Some(true) => {}
