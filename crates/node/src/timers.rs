@@ -261,6 +261,9 @@ const _: () = {
 pub(crate) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for those that began before it.
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(4);
+/// How much longer the holder of an uplink waits if all nodes are stopping. It is taken from
+/// [`WAITING_DRAIN`].
+pub(crate) const LAST_HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node keeps its components while its uplinks move. It outlasts an offer that no node
 /// takes.
 pub(crate) const UPLINK_HEAD_START: Duration = sum(&[OFFER_TIMEOUT, Duration::from_secs(1)]);
@@ -284,6 +287,10 @@ pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const _: () = {
     // S12: a node waits up to 4 seconds for those that are already stopping.
     assert!(fits(&[TURN_TIMEOUT], Duration::from_secs(4)));
+    assert!(fits(
+        &[LAST_HOLDER_TIMEOUT, FINAL_WAITING_DRAIN],
+        WAITING_DRAIN
+    ));
     // A component that sends until the end gets its responses.
     assert!(fits(
         &[

@@ -443,3 +443,29 @@ fn contract_r7_a_first_stanza_for_the_uplinks_server_needs_no_quorum() -> Result
         })
     })
 }
+
+#[test]
+fn contract_s12_the_last_holder_waits_for_the_bounces_of_a_node_that_stops_slowly() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = start_host_on(Machine::named("server"))?;
+        start(3, &host)?.run(|cluster| {
+            let first = holder(cluster)?;
+            let mut gateway = Resumable::connect(cluster[first].config().spare, GATEWAY)?;
+            host.send_message(USER, GATEWAY, "first")?;
+            gateway.receive()?;
+            let node = Machine::named(cluster[first].name());
+            simulation::network().cut(node.id(), Machine::current().id());
+            host.send_message(USER, GATEWAY, "second")?;
+            for offset in 0..3 {
+                thread::sleep(SECOND / 20);
+                cluster[(first + offset) % 3].signal(Signal::TERM)?;
+            }
+            loop {
+                let bounce = host.receive_within(30 * SECOND).context("no bounce")?;
+                if bounce.attribute("id") == "second" {
+                    return Ok(());
+                }
+            }
+        })
+    })
+}

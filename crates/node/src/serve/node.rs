@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use futures::FutureExt;
@@ -42,7 +43,8 @@ use crate::rooms::{RecordKeeper, Replication};
 use crate::router::Switch;
 use crate::telemetry::metrics::MetricsRegistry;
 use crate::timers::{
-    COMPONENT_DRAIN, FINAL_WAITING_DRAIN, LINK_DRAIN, SAVE_TIMEOUT, WAITING_DRAIN,
+    COMPONENT_DRAIN, FINAL_WAITING_DRAIN, LAST_HOLDER_TIMEOUT, LINK_DRAIN, SAVE_TIMEOUT,
+    WAITING_DRAIN,
 };
 use crate::uplink::UplinkManager;
 
@@ -424,12 +426,22 @@ impl RunningNode {
     pub(super) async fn drain(mut self) {
         self.state.stop();
         self.instances.announce_stop().await;
+        let began = Instant::now();
+        // No node would take these uplinks, and the others still need them for their bounces.
+        if self.uplinks.holds_any() {
+            let _ = timeout(
+                LAST_HOLDER_TIMEOUT,
+                self.instances.until_earlier_nodes_leave(),
+            )
+            .await;
+        }
+        let queue_time = WAITING_DRAIN.saturating_sub(began.elapsed());
         if self.registry.has_joined_majority() {
             self.registry.transfer_leadership().await;
         }
         self.switch.stop();
         self.peers
-            .return_lost_batches_during(self.drain_connections())
+            .return_lost_batches_during(self.drain_connections(queue_time))
             .await;
         let links = async {
             if self
@@ -462,8 +474,8 @@ impl RunningNode {
         tracing::info!(event = "stopped", "Stopped");
     }
 
-    /// Closes everything but the links, and empties the queues.
-    async fn drain_connections(&self) {
+    /// Closes everything but the links, and then empties the queues within `queue_time`.
+    async fn drain_connections(&self, queue_time: Duration) {
         let closed = stop_connections(&self.switch, &self.components, &self.uplinks);
         let closed = timeout(COMPONENT_DRAIN, closed);
         let written = async { self.federation.drain(Instant::now() + LINK_DRAIN).await };
@@ -487,7 +499,7 @@ impl RunningNode {
             self.instances.until_all_stop().await;
             sleep(FINAL_WAITING_DRAIN).await;
         };
-        let limit = timeout(WAITING_DRAIN, no_return);
+        let limit = timeout(queue_time, no_return);
         self.switch.drain_queues(limit).await;
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
     }

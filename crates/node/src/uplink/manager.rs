@@ -206,6 +206,14 @@ impl UplinkManager {
             .collect()
     }
 
+    /// Whether this node has an open uplink.
+    pub(crate) fn holds_any(&self) -> bool {
+        self.handles
+            .lock()
+            .iter()
+            .any(|handle| handle.tracker.is_open())
+    }
+
     /// Hands all uplinks over to other nodes, and waits for that. It takes a few seconds at most.
     pub(crate) async fn stop(&self) {
         self.stop.lock().cancel();

@@ -172,29 +172,43 @@ impl Instances {
             Some(())
         };
         let _best_effort = timeout(ANNOUNCEMENT_TIMEOUT, prepared).await;
-        let own = registry.node_id();
-        let has_turn = || topology.is_last_node() || registry.view(|it| restart::has_turn(it, own));
-        let _best_effort = timeout(TURN_TIMEOUT, self.wait_until(has_turn)).await;
+        let _best_effort = timeout(TURN_TIMEOUT, self.wait_until(|| self.has_turn())).await;
+    }
+
+    /// Waits while all nodes are stopping, until those that began before this one have left.
+    pub(crate) async fn until_earlier_nodes_leave(&self) {
+        self.wait_until(|| self.has_turn() || !self.are_all_stopping())
+            .await;
+    }
+
+    fn has_turn(&self) -> bool {
+        let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
+        topology.is_last_node() || registry.view(|it| restart::has_turn(it, registry.node_id()))
+    }
+
+    fn are_all_stopping(&self) -> bool {
+        let registry = &self.0.registry;
+        registry.view(restart::stopping_nodes).len() >= registry.routes().nodes().len()
     }
 
     /// Returns when components have no node to come back to, because all that could serve are stopping.
     pub(crate) async fn until_all_stop(&self) {
         let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
-        let all_stop = || registry.view(restart::announcements) >= registry.routes().nodes().len();
+        let stopping = || registry.view(restart::stopping_nodes);
         let rest_cannot_serve = async {
             loop {
-                let stopping = registry.view(restart::stopping_nodes);
-                let count = stopping.len();
-                if count > 1 && registry.has_successor_besides(stopping).await == Some(false) {
+                let known = stopping();
+                if known.len() > 1
+                    && registry.has_successor_besides(known.clone()).await == Some(false)
+                {
                     return;
                 }
-                self.wait_until(|| registry.view(restart::announcements) != count)
-                    .await;
+                self.wait_until(|| stopping() != known).await;
             }
         };
         tokio::select! {
             biased;
-            () = self.wait_until(|| topology.is_last_node() || all_stop()) => {}
+            () = self.wait_until(|| topology.is_last_node() || self.are_all_stopping()) => {}
             () = rest_cannot_serve => {}
         }
     }

@@ -118,7 +118,7 @@ impl Lease {
             let soonest = cx.now + EXTENSION_PERIOD;
             self.until.map_or(soonest, |it| it.max(soonest))
         });
-        self.shorten_at = (restart::announcements(cx.table) == 0).then_some(at);
+        self.shorten_at = restart::stopping_nodes(cx.table).is_empty().then_some(at);
         // One change at a time, so that no lease relies on a hold that is about to be replaced.
         let id = self.row.filter(|_| self.is_listed(cx))?;
         let wanted = match self.shorten_at {
@@ -216,7 +216,7 @@ impl Lease {
 
     fn request_row(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) {
         let mut record = self.record;
-        if restart::announcements(cx.table) > 0 {
+        if !restart::stopping_nodes(cx.table).is_empty() {
             self.row_hold = self.row_hold.max(self.hold + LEASE_EXTENSION);
         }
         if let Some(previous) = self.own_row(cx) {

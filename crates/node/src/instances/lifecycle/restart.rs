@@ -29,11 +29,6 @@ pub(crate) fn has_turn(table: NodeView<'_>, own: NodeId) -> bool {
     !table.has_quorum || first.is_some_and(|row| row.node == own)
 }
 
-/// How many nodes have announced their stop.
-pub(crate) fn announcements(table: NodeView<'_>) -> usize {
-    table.rows(&RecordKey::Stopping.name()).len()
-}
-
 /// The nodes that have announced their stop.
 pub(crate) fn stopping_nodes(table: NodeView<'_>) -> Vec<NodeId> {
     let rows = table.rows(&RecordKey::Stopping.name()).into_iter();
