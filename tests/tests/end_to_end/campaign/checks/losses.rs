@@ -240,6 +240,7 @@ fn went_to_other_copy(
 
 /// From when the stanzas of `session` can wait for its join at the gateway `id`. A connector gets the
 /// join when that leaves a draining copy, and starts its command only after that copy's exit (C7).
+/// After a power loss, it has the join while the lease of that copy runs out.
 fn gate_closing(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duration {
     let started = timeline.runs[&id].span.0;
     let earlier = timeline.entries.iter().filter(|(at, _)| *at < started);
@@ -248,12 +249,15 @@ fn gate_closing(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duratio
             let is_draining = timeline.has(timeline.runs[from].host, Fault::Stopped, *at);
             is_draining.then_some(*at)
         }
+        Event::Ended(run, _) if timeline.has(timeline.runs[run].host, Fault::PoweredOff, *at) => {
+            Some(*at + CLOSING.0)
+        }
         Event::Started { .. } => Some(started),
         _ => None,
     });
     moved
         .filter(|_| timeline.plan.setup.has_connectors)
-        .unwrap_or(started)
+        .map_or(started, |at| at.min(started))
 }
 
 /// Until when the stanzas of `session` can wait for its join at the gateway `id`.

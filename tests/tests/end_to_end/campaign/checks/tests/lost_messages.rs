@@ -324,3 +324,25 @@ fn a_crash_loses_the_messages_for_a_dead_gateway_only_while_its_connection_close
         assert_finds(&report, "lost");
     }
 }
+
+#[test]
+fn a_gate_is_closed_while_the_lease_of_a_copy_without_power_runs_out() {
+    let with = |fault, crashed| {
+        let run = RunId(2);
+        let added = [
+            (2, Event::Attached { copy: 1, node: 1 }),
+            (42, Event::Fault(Host::Copy(0), fault)),
+            (42, Event::Ended(RUN, Exit::Killed)),
+            (51, Event::Fault(Host::Node(crashed), Fault::Killed)),
+            (58, Event::Started { run, copy: 1 }),
+            (59, Event::Connected { run, node: None }),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(Fault::PoweredOff, 1).contains("it waited for a join"));
+    assert_finds(&with(Fault::PoweredOff, 2), "lost");
+    assert_finds(&with(Fault::Stopped, 1), "lost");
+}
