@@ -308,7 +308,7 @@ fn start_host_on(machine: Machine) -> Result<Host> {
 #[test]
 fn contract_u7_the_last_node_bounces_what_it_has_written_to_a_silent_server() -> Result<()> {
     simulated(|| {
-        for silence in [4, 5, 6, 20] {
+        for silence in [1, 2, 4, 5, 6, 20] {
             let server = Machine::named("server");
             let host = start_host_on(server)?;
             start(1, &host)?.run(|cluster| {

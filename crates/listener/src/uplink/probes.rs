@@ -111,6 +111,13 @@ impl Probes {
         replied_at.is_some_and(|at| at.elapsed() < IDLE_PROBE_INTERVAL + PROBE_GRACE)
     }
 
+    /// Whether a server that returns probes has yet to return one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owes_reply(&self) -> bool {
+        self.has_replied() && self.state.lock().policy.scheduler.backlog().is_some()
+    }
+
     /// Changes with each returned probe.
     #[must_use]
     pub fn reports(&self) -> watch::Receiver<ProbeReport> {

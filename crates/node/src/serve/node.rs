@@ -427,14 +427,7 @@ impl RunningNode {
         self.state.stop();
         self.instances.announce_stop().await;
         let began = Instant::now();
-        // No node would take these uplinks, and the others still need them for their bounces.
-        if self.uplinks.holds_any() {
-            let _ = timeout(
-                LAST_HOLDER_TIMEOUT,
-                self.instances.until_earlier_nodes_leave(),
-            )
-            .await;
-        }
+        let _ = timeout(LAST_HOLDER_TIMEOUT, self.wait_as_last_holder()).await;
         let queue_time = WAITING_DRAIN.saturating_sub(began.elapsed());
         if self.registry.has_joined_majority() {
             self.registry.transfer_leadership().await;
@@ -472,6 +465,17 @@ impl RunningNode {
         self.tasks.stop_servers.cancel();
         self.tasks.servers.shutdown().await;
         tracing::info!(event = "stopped", "Stopped");
+    }
+
+    /// Waits if no node will take this one's uplinks. The others still need them for their bounces, and
+    /// the last must know whether to bounce what it has written.
+    async fn wait_as_last_holder(&self) {
+        if self.uplinks.holds_any() {
+            self.instances.until_earlier_nodes_leave().await;
+        }
+        if self.switch.is_last_node() {
+            self.uplinks.settle_probes().await;
+        }
     }
 
     /// Closes everything but the links, and then empties the queues within `queue_time`.

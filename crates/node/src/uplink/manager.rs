@@ -221,6 +221,12 @@ impl UplinkManager {
         self.tasks.wait().await;
     }
 
+    /// Waits for the open probes, so that [`Self::stop_silent`] finds a server that has only just failed.
+    pub(crate) async fn settle_probes(&self) {
+        let trackers = Vec::from_iter(self.trackers.lock().values().cloned());
+        join_all(trackers.iter().map(|tracker| tracker.settle_probe())).await;
+    }
+
     /// Like [`Self::stop`], for the uplinks whose servers do not respond.
     pub(crate) async fn stop_silent(&self) {
         let mut stopped = Vec::new();

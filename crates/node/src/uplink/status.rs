@@ -1,12 +1,12 @@
 //! Tracks one uplink's state for the status API, and logs its changes.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::{Domain, Outbox, Probes, ServerType};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::machine::{RowError, STABLE_AFTER, StatusChange, UplinkFailure};
@@ -26,6 +26,7 @@ const SILENT_MESSAGE: &str =
     "the server stopped responding; its silent connection is kept in case it recovers";
 /// A working server rarely takes this long for a probe.
 const LATE_RESPONSE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often an unchanged failure is logged.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -37,6 +38,7 @@ struct State {
     phase: StreamPhase,
     since: Instant,
     outbox: Option<Arc<Outbox>>,
+    probes: Weak<Probes>,
     failure: Option<String>,
     retry_at: Option<Instant>,
     is_lossy: bool,
@@ -52,6 +54,7 @@ impl Default for StatusTracker {
             phase: StreamPhase::Standby,
             since: Instant::now(),
             outbox: None,
+            probes: Weak::new(),
             failure: None,
             retry_at: None,
             is_lossy: false,
@@ -68,6 +71,19 @@ impl StatusTracker {
 
     pub(super) fn is_open(&self) -> bool {
         self.0.lock().phase == StreamPhase::Open
+    }
+
+    /// Waits until the server has returned its open probe, or counts as [silent](Self::is_silent).
+    pub(super) async fn settle_probe(&self) {
+        let Some(probes) = self.0.lock().probes.upgrade() else {
+            return;
+        };
+        let mut reports = probes.reports();
+        while probes.owes_reply() && self.is_open() && !self.is_silent() {
+            if timeout(POLL_INTERVAL, reports.changed()).await.is_ok() {
+                return;
+            }
+        }
     }
 
     /// Whether the server owes a response on a connection that this node still has.
@@ -88,9 +104,11 @@ impl StatusTracker {
     }
 
     /// Reports whether the server ignores `probes`, for as long as their connection is open.
-    pub(super) fn watch_probes(&self, uplink: &Arc<Uplink>, probes: &Probes) {
+    pub(super) fn watch_probes(&self, uplink: &Arc<Uplink>, probes: &Arc<Probes>) {
         let logging = spawn(log_unprobed(Arc::clone(uplink), probes.is_ignored()));
-        self.0.lock().unprobed = Some((probes.is_ignored(), AbortOnDropHandle::new(logging)));
+        let mut state = self.0.lock();
+        state.probes = Arc::downgrade(probes);
+        state.unprobed = Some((probes.is_ignored(), AbortOnDropHandle::new(logging)));
     }
 
     pub(super) fn apply(&self, uplink: &Uplink, change: StatusChange) {
@@ -178,7 +196,7 @@ impl State {
             (self.phase, self.since) = (phase, Instant::now());
         }
         (self.outbox, self.retry_at, self.is_lossy) = (None, None, false);
-        self.unprobed = None;
+        (self.unprobed, self.probes) = (None, Weak::new());
     }
 
     fn log(
