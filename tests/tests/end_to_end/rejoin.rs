@@ -10,6 +10,7 @@ mod moves;
 mod reloads;
 mod restarts;
 mod suspects;
+mod transit;
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -137,6 +137,18 @@ impl JoinId {
             node: NodeId(self.node.0 | 1 << 63),
         }
     }
+
+    /// The id for the leave of this join while that is on its way. It precedes the unsent leave.
+    pub(super) const fn of_leave_in_transit(self) -> Self {
+        Self {
+            time: self.time,
+            node: NodeId(self.node.0 & !(1 << 63) | 1 << 62),
+        }
+    }
+
+    pub(super) const fn is_leave_in_transit(self) -> bool {
+        self.node.0 >> 62 == 1
+    }
 }
 
 /// Whether `stream` ends with its connection.

@@ -6,7 +6,7 @@
 //! copies changes to the other nodes, and [`RecordKeeper`] keeps the record across a restart.
 //!
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
-//! Start at [`Rejoin`] in `rejoin/`, then [`Rooms`] in `state.rs`. `traffic.rs` and
+//! Start at [`Rejoin`] in `rejoin/`, then [`Rooms`] in `state.rs`. `traffic.rs`, `transit.rs` and
 //! `undelivered.rs` update the record from the stanzas that `delivery.rs` and `watch.rs` pick.
 //! `placement.rs` moves joins between instances, `replay/` follows them there with the state in
 //! `guards/`, and `endings.rs` reports their ends.
@@ -31,6 +31,7 @@ mod replication;
 mod restart;
 mod state;
 mod traffic;
+mod transit;
 mod undelivered;
 mod usage;
 mod view;

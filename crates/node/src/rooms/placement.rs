@@ -218,6 +218,10 @@ impl Rooms {
             }
             self.replays.end(join);
         }
+        if join.id.is_leave_in_transit() {
+            let next = self.check_transit(join, view, now);
+            return deadline.into_iter().chain(next).min();
+        }
         if view.is_settled && join.is_unsent_leave() {
             self.check_unsent_leave(join, view, now);
         }

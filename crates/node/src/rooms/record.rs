@@ -20,6 +20,8 @@ const MIN_ENDED: usize = 64 * 1024;
 /// How many *late* ends are remembered besides. An end is late if its join is unknown, and no newer
 /// than a join whose end the node has already forgotten.
 const MAX_LATE_ENDS: usize = 16 * 1024;
+/// The same for the ends of leaves in transit. A forgotten one can only cause a second leave.
+const MAX_TRANSIT_ENDS: usize = 16 * 1024;
 /// A record counts as full with less than this part of its limit free.
 const FULL_PART: usize = 100;
 
@@ -43,6 +45,9 @@ pub(super) struct JoinRecord {
     /// The [late ends](MAX_LATE_ENDS). An old file is full of them, and in `ended_order` they would
     /// push out all recent ends.
     late_order: VecDeque<JoinId>,
+    transit_order: VecDeque<JoinId>,
+    /// How many of `joins` only stand for a leave in transit.
+    in_transit: usize,
     /// The newest join whose end is no longer remembered.
     forgotten: Option<JoinId>,
     /// The highest position in `log` that such an end had.
@@ -81,7 +86,7 @@ impl JoinRecord {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.joins.len()
+        self.joins.len() - self.in_transit
     }
 
     pub(super) fn get(&self, id: JoinId) -> Option<&Join> {
@@ -94,6 +99,12 @@ impl JoinRecord {
     }
 
     pub(super) fn find(&self, occupant: &Occupant) -> Option<&Join> {
+        self.entry_of(occupant)
+            .filter(|join| !join.id.is_leave_in_transit())
+    }
+
+    /// The join of `occupant`, or its leave in transit.
+    pub(super) fn entry_of(&self, occupant: &Occupant) -> Option<&Join> {
         self.get(*self.by_occupant.get(occupant)?)
     }
 
@@ -260,7 +271,7 @@ impl JoinRecord {
         let same = self
             .get(join.id)
             .filter(|known| known.occupant == join.occupant);
-        let earlier = same.or_else(|| self.find(&join.occupant)).cloned();
+        let earlier = same.or_else(|| self.entry_of(&join.occupant)).cloned();
         // The older of a user's two joins ends. Only the stream of the newer one needs no leave.
         match &earlier {
             Some(known) if known.id > join.id => {
@@ -332,6 +343,7 @@ impl JoinRecord {
                 .entry(join.occupant.room.clone())
                 .or_insert(offered);
         }
+        self.in_transit += usize::from(join.id.is_leave_in_transit());
         self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
         let room = self.by_room.entry(join.occupant.room.clone()).or_default();
         room.insert((join.presence.nick.clone(), join.id));
@@ -368,10 +380,12 @@ impl JoinRecord {
             return None;
         }
         // An end that this node may have forgotten would circulate for ever.
-        let is_news = self.joins.contains_key(&id) || Some(id) > self.forgotten;
+        let is_news =
+            self.joins.contains_key(&id) || Some(id) > self.forgotten && !id.is_leave_in_transit();
         let position = is_news.then(|| self.append(id));
         self.ended.insert(id, (stream, position));
         let (order, limit) = match is_news {
+            _ if id.is_leave_in_transit() => (&mut self.transit_order, MAX_TRANSIT_ENDS),
             true => (&mut self.ended_order, MIN_ENDED.max(self.most_joins)),
             false => (&mut self.late_order, MAX_LATE_ENDS),
         };
@@ -380,10 +394,12 @@ impl JoinRecord {
             && let Some(oldest) = order.pop_front()
             && let Some((_, position)) = self.ended.remove(&oldest)
         {
-            self.forgotten = self.forgotten.max(Some(oldest));
             if let Some(position) = position {
                 self.log.remove(&position);
-                self.forgotten_position = self.forgotten_position.max(position);
+            }
+            if !oldest.is_leave_in_transit() {
+                self.forgotten = self.forgotten.max(Some(oldest));
+                self.forgotten_position = self.forgotten_position.max(position.unwrap_or(0));
             }
         }
         self.take(id)
@@ -393,6 +409,7 @@ impl JoinRecord {
         let (join, position) = self.joins.remove(&id)?;
         self.log.remove(&position);
         self.count_place(&join, -1);
+        self.in_transit -= usize::from(id.is_leave_in_transit());
         self.by_occupant.remove(&join.occupant);
         if let Some(room) = self.by_room.get_mut(&join.occupant.room) {
             room.remove(&(join.presence.nick.clone(), id));

@@ -131,7 +131,8 @@ pub(super) struct JoinProgress {
     pub(super) lost_at: Option<Instant>,
     /// Since when an instance could have taken it over.
     pub(super) orphaned_since: Option<Instant>,
-    /// When this node first wanted to move it, but had no newer revision.
+    /// When this node first wanted to move it, but had no newer revision. For a leave in transit: when
+    /// it first wanted to send that.
     pub(super) deferred_since: Option<Instant>,
     /// The cluster had no quorum or no uplink at `lost_at`, or its node ended the stream.
     pub(super) is_lost_in_outage: bool,
@@ -253,7 +254,7 @@ impl Rooms {
     pub(crate) fn trim(&mut self, now: Instant) {
         while let Some(join) = self.record.excess(self.limit).cloned() {
             self.end(&join, now);
-            self.output.unrecorded += 1;
+            self.output.unrecorded += u64::from(!join.id.is_leave_in_transit());
         }
         self.wakeups += u64::from(self.notices.departures.schedule(now));
         while let Some(id) = self.waiting.newest_over(MAX_WAITING_BYTES) {
@@ -300,7 +301,9 @@ impl Rooms {
             MergeResult::Unchanged => {}
             MergeResult::Stored(earlier) => self.stored(id, earlier, now),
             MergeResult::Ended(join) => {
-                self.notices.ended(&join, was_confirmed, now);
+                if !id.is_leave_in_transit() {
+                    self.notices.ended(&join, was_confirmed, now);
+                }
                 self.note_verdict(&join, now);
                 self.gates.reject_rerouted(&join, now);
                 // It was replayed here before this node knew of its end.
@@ -434,7 +437,10 @@ impl Rooms {
 
     /// Makes the user leave the room at the instance that had `join`, if that is on this node.
     pub(super) fn inject_leave(&mut self, join: &Join, now: Instant) {
-        if !self.is_local(join) || join.phase == JoinPhase::Refused && !join.is_failed_replay() {
+        let may_be_inside = join.phase != JoinPhase::Refused
+            || join.is_failed_replay()
+            || join.id.is_leave_in_transit();
+        if !self.is_local(join) || !may_be_inside {
             return;
         }
         let leave = join.presence.leave();

@@ -157,6 +157,7 @@ impl Rooms {
         match (request, known) {
             (UserRequest::Leave, _) => {
                 self.leave(&occupant, now);
+                self.end_transit(&occupant, now);
                 self.notices.left(&occupant, Some(location.stream));
                 if let Some(leaves) = &mut self.early_leaves
                     && leaves.len() < MAX_EARLY_LEAVES

@@ -79,9 +79,11 @@ impl Rejoin {
                 .filter_map(|it| UserRequest::leaving_occupant(bytes, it));
             let leaving: Vec<_> = leaving.collect();
             if !leaving.is_empty() {
-                let now = Instant::now();
+                let (revision, now) = (self.cluster.topology.revision(), Instant::now());
                 self.with_rooms(router, |joins| {
-                    leaving.iter().for_each(|it| joins.rooms.leave(it, now))
+                    for occupant in &leaving {
+                        joins.rooms.start_transit(occupant, revision, now);
+                    }
                 });
             }
         }
@@ -205,6 +207,7 @@ impl Rejoin {
                         revision: self.cluster.topology.revision(),
                     };
                     let mut rooms = rooms();
+                    rooms.end_transit(&user, now);
                     rooms.notices.left(&user, None);
                     if why.is_temporary() {
                         rooms.bounced_leaves.add(Arc::clone(&user), leave);

@@ -137,6 +137,20 @@ fn contract_j4_replication_settles_after_more_ends_than_a_node_remembers() {
 }
 
 #[test]
+fn contract_j4_leaves_in_transit_do_not_evict_the_ends_of_joins() {
+    let (mut rooms, now) = (Rooms::new(NodeId(0)), Instant::now());
+    let ids = (0..60_000).map(|time| JoinId {
+        time,
+        node: NodeId(0),
+    });
+    for id in ids.clone().flat_map(|id| [id, id.of_leave_in_transit()]) {
+        rooms.merge(JoinChange::End(id, InstanceStreamId(1, 0)), now);
+    }
+    assert!(rooms.record.has_all_after(0));
+    assert_eq!(rooms.since(0).count(), ids.count());
+}
+
+#[test]
 fn contract_j1_the_ends_in_an_old_file_do_not_evict_recent_ones() {
     let (mut rooms, now) = (Rooms::new(NodeId(0)), Instant::now());
     let id = |time| JoinId {
