@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::carriers::Carriers;
 use super::report::{Anomaly, Report};
 use super::service::{FROZEN_START, waited_for_longer_hold, waited_for_start};
 use super::timeline::{FAILOVER, Span, TRANSIT, Timeline};
@@ -57,40 +56,6 @@ impl Occupant {
                 || timeline.uplinks.iter().any(|(uplink, open)| {
                     open.contains(*at) && timeline.never_returns(uplink.node, *at)
                 })
-        })
-    }
-
-    /// Whether `holder` crashed while the leave that it got at `left` still waited for a gateway whose
-    /// node had failed.
-    fn has_lost_queued_leave(
-        &self,
-        timeline: &Timeline<'_>,
-        holder: usize,
-        left: Duration,
-    ) -> bool {
-        let carriers = Carriers::new(timeline);
-        let stays = self.stays.iter().filter(|(_, stay)| stay.contains(left));
-        let copies = Vec::from_iter(stays.map(|(run, _)| timeline.runs[run].host));
-        let nodes = Vec::from_iter(
-            copies
-                .iter()
-                .flat_map(|copy| carriers.nodes(*copy, Span(left, left))),
-        );
-        // A link keeps it until a silent node's lease ends (C5), and a move needs a quorum (R6).
-        let is_stuck = |time| {
-            nodes.iter().any(|node| {
-                let has = |fault| timeline.has(Host::Node(*node), fault, time);
-                has(Fault::PoweredOff)
-                    || has(Fault::Frozen)
-                    || has(Fault::Stopped) && !timeline.quorum_reaches(&[], time)
-            })
-        };
-        timeline.outages.iter().any(|outage| {
-            let mut waiting = Span(left, outage.span.0).steps();
-            outage.is_crash()
-                && outage.host == Host::Node(holder)
-                && Span(left, left + FAILOVER).contains(outage.span.0)
-                && waiting.all(|time| is_stuck(time) || carriers.failed(&copies, Span(time, time)))
         })
     }
 
@@ -176,14 +141,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));
                 let is_lost = matches!(belief, Belief::Left(uplink) if uplink.is_none_or(|uplink| timeline.was_dead(uplink, period.0)));
-                let was_queued = matches!(belief, Belief::Left(Some(uplink)) if occupant.has_lost_queued_leave(timeline, uplink.node, period.0));
                 report.judge(
                     anomaly("in the room without knowing"),
                     &[
-                        (
-                            was_queued,
-                            "D1, J3: the leave waited on a node that crashed",
-                        ),
                         (is_lost, "J3: the leave was lost in a gap of the uplink"),
                         (
                             is_isolated,

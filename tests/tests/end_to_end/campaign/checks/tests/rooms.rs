@@ -59,7 +59,7 @@ fn a_crash_of_all_nodes_excuses_a_change_only_while_no_disk_could_save_it() {
 }
 
 #[test]
-fn a_crash_excuses_a_lost_leave_only_while_that_waits_on_the_crashed_node() {
+fn a_crash_does_not_excuse_a_leave_that_waits_on_the_crashed_node() {
     let user = Session { user: 5, login: 0 };
     let with = |resumes, node, crashes| {
         let added = [
@@ -73,8 +73,12 @@ fn a_crash_excuses_a_lost_leave_only_while_that_waits_on_the_crashed_node() {
         ];
         report(|_, _| false, &added)
     };
-    assert!(with(60, 0, 45).contains("the leave waited on a node that crashed"));
-    for report in [with(42, 0, 45), with(60, 2, 45), with(60, 0, 55)] {
+    for report in [
+        with(60, 0, 45),
+        with(42, 0, 45),
+        with(60, 2, 45),
+        with(60, 0, 55),
+    ] {
         assert_finds(&report, "in the room without knowing");
     }
 }
@@ -124,39 +128,6 @@ fn a_holders_crash_excuses_a_change_only_if_it_has_been_cut_off_since() {
     assert!(!with(39, 44).contains("violation: out of the room"));
     assert_finds(&with(41, 44), "out of the room");
     assert_finds(&with(39, 53), "out of the room");
-}
-
-#[test]
-fn a_leave_waits_on_the_link_to_a_silent_node_and_for_a_quorum() {
-    let user = Session { user: 5, login: 0 };
-    let with = |fault, failed: &[usize], resumes| {
-        let mut added = vec![
-            (3, Event::Attached { copy: 0, node: 1 }),
-            (40, Event::Believes(user, Belief::Left(Some(UPLINK)))),
-            (resumes, Event::Attached { copy: 0, node: 0 }),
-            (45, Event::Fault(Host::Node(0), Fault::Killed)),
-            (46, Event::Healed(Host::Node(0), Fault::Killed)),
-        ];
-        for host in failed.iter().copied().map(Host::Node) {
-            added.extend([
-                (38, Event::Fault(host, fault)),
-                (48, Event::Healed(host, fault)),
-            ]);
-        }
-        report(|_, _| false, &added)
-    };
-    for report in [
-        with(Fault::PoweredOff, &[1], 42),
-        with(Fault::Stopped, &[1, 2], 50),
-    ] {
-        assert!(report.contains("the leave waited on a node that crashed"));
-    }
-    for report in [
-        with(Fault::PoweredOff, &[1], 39),
-        with(Fault::Stopped, &[1], 42),
-    ] {
-        assert_finds(&report, "in the room without knowing");
-    }
 }
 
 #[test]
