@@ -261,8 +261,8 @@ const _: () = {
 pub(crate) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for those that began before it.
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(4);
-/// How much longer the holder of an uplink waits if all nodes are stopping. It is taken from
-/// [`WAITING_DRAIN`].
+/// How much longer the holder of an uplink waits, for the other nodes and for its open probe, if all
+/// nodes are stopping. It is taken from [`WAITING_DRAIN`].
 pub(crate) const LAST_HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node keeps its components while its uplinks move. It outlasts an offer that no node
 /// takes.
