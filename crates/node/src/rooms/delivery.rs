@@ -123,7 +123,7 @@ impl Rejoin {
                 requests = requests_in(&delivery, instance, false);
             }
             for (occupant, request) in &requests {
-                rooms.resume_wait(occupant, &location);
+                rooms.resume_wait((occupant, request), &location);
                 catch_up(router, rooms, (occupant, request), location.stream, now);
             }
             self.send_to_instances(router, joins);

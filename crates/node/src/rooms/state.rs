@@ -407,7 +407,7 @@ impl Rooms {
             _ => self.gates.open(&join, Some(join.location.stream)),
         }
         if join.phase == JoinPhase::Joined
-            && !self.replays.is_empty()
+            && !self.replays.logins.is_empty()
             && let Some(other) = self
                 .replays
                 .logins

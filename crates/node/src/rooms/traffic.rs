@@ -104,6 +104,29 @@ impl Rooms {
             .collect()
     }
 
+    /// Makes `request` wait if its stream has resumed at `location` during a replay. This node
+    /// continues that replay only once its table is settled.
+    pub(crate) fn resume_wait(
+        &mut self,
+        (occupant, request): (&Occupant, &UserRequest),
+        location: &JoinLocation,
+    ) {
+        let logins = matches!(request, UserRequest::Private)
+            .then(|| self.record.of_user(occupant).take(MAX_LOGIN_JOINS));
+        for join in logins
+            .into_iter()
+            .flatten()
+            .chain(self.record.find(occupant))
+        {
+            if (join.phase, join.location.stream) == (JoinPhase::Replayed, location.stream)
+                && join.location.connection != location.connection
+            {
+                self.gates.close(join.id);
+                self.replays.logins.start(join);
+            }
+        }
+    }
+
     /// The replayed join for which `request` must wait before it goes to `stream`.
     pub(crate) fn gate_for(
         &self,

@@ -216,6 +216,7 @@ impl Replays {
     }
 
     pub(crate) fn end(&mut self, join: &Join) {
+        self.logins.end(join);
         let Some(replay) = self.joins.remove(&join.id) else {
             return;
         };
@@ -229,7 +230,6 @@ impl Replays {
         if let Some(queue) = self.suspects.get_mut(&stream) {
             queue.remove(join.id);
         }
-        self.logins.end(join);
         if self.created_by(join).is_some() {
             self.created.remove(&join.occupant.room);
         }
@@ -237,7 +237,10 @@ impl Replays {
             addressed.reporters.clear();
         }
         if self.joins.is_empty() {
-            *self = Self::default();
+            *self = Self {
+                logins: std::mem::take(&mut self.logins),
+                ..Self::default()
+            };
         }
     }
 

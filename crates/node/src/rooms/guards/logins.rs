@@ -27,8 +27,12 @@ struct NetworkLogin {
 }
 
 impl Logins {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// `join` is being replayed.
-    pub(super) fn start(&mut self, join: &Join) {
+    pub(crate) fn start(&mut self, join: &Join) {
         let (logins, network) = (
             self.0.entry(join.stream_and_user()).or_default(),
             join.occupant.network(),
@@ -57,6 +61,9 @@ impl Logins {
 
     /// The replay of `join` is over.
     pub(super) fn end(&mut self, join: &Join) {
+        if self.is_empty() {
+            return;
+        }
         let key = join.stream_and_user();
         let Some(logins) = self.0.get_mut(&key) else {
             return;
@@ -68,6 +75,9 @@ impl Logins {
         }
         if logins.iter().all(|login| login.replays.is_empty()) {
             self.0.remove(&key);
+        }
+        if self.is_empty() {
+            self.0.shrink_to_fit();
         }
     }
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::guards::attempts::{MAX_SEEN, RESPONSE_WAIT, TICK};
 use super::guards::room_check::RoomCheck;
-use super::join::{Join, JoinLocation, JoinPhase};
+use super::join::{Join, JoinPhase};
 use super::presence::{Occupant, RoomError};
 use super::state::Rooms;
 use crate::instances::InstanceStreamId;
@@ -144,17 +144,6 @@ impl Rooms {
             true => now + pause,
             false => now + TICK,
         })
-    }
-
-    /// Makes the stanzas of `occupant` wait if its stream has resumed at `location` during a
-    /// replay.
-    pub(crate) fn resume_wait(&mut self, occupant: &Occupant, location: &JoinLocation) {
-        if let Some(join) = self.record.find(occupant)
-            && (join.phase, join.location.stream) == (JoinPhase::Replayed, location.stream)
-            && join.location.connection != location.connection
-        {
-            self.gates.close(join.id);
-        }
     }
 
     /// The instance with `stream` has responded to a ping of [`Self::check_replay`].

@@ -36,6 +36,7 @@ pub(super) struct Takeover {
     pub(super) rooms: Rooms,
     pub(super) now: Instant,
     pub(super) stream: Option<u64>,
+    pub(super) resumptions: u64,
     /// The instance is on this node.
     pub(super) is_local: bool,
     pub(super) is_active: bool,
@@ -99,6 +100,7 @@ impl Takeover {
             rooms: Rooms::new(NodeId(0)),
             now: Instant::now(),
             stream: Some(1),
+            resumptions: 0,
             is_local: true,
             is_active: true,
             runs_command: false,
@@ -131,12 +133,16 @@ impl Takeover {
 
     /// The instance ends, and another starts on a node that has only the replicated record.
     pub(super) fn move_to_another_node(&mut self) {
+        self.copy_to_another_node();
+        self.replace();
+    }
+
+    pub(super) fn copy_to_another_node(&mut self) {
         let mut other = Rooms::new(NodeId(self.rooms.own.0 + 1));
         for (_, change) in self.rooms.since(0) {
             other.merge(decode(encode(change)).unwrap(), self.now);
         }
         self.rooms = other;
-        self.replace();
     }
 
     pub(super) fn replace(&mut self) {
@@ -150,7 +156,7 @@ impl Takeover {
         JoinLocation {
             moves: 0,
             stream: InstanceStreamId(id, 0),
-            connection: (NodeId(0), RegistrationId(id)),
+            connection: (NodeId(self.resumptions), RegistrationId(id)),
             revision: id,
             hold: HOLD,
             crashes: CrashCount::default(),
@@ -163,6 +169,7 @@ impl Takeover {
         if matches!(request.1, UserRequest::Leave) {
             self.rooms.leave(&request.0, self.now);
         }
+        self.rooms.resume_wait((&request.0, &request.1), &location);
         if let Some(join) = self
             .rooms
             .gate_for(&request.0, &request.1, location.stream)

@@ -263,3 +263,20 @@ fn contract_j1_a_replay_stands_in_only_for_the_join_that_it_repeats() {
     takeover.room_sends(&error("amy", "/r", "not-authorized"));
     assert!(!is_replayed(&takeover, corrected, 0));
 }
+
+#[test]
+fn contract_j2_a_private_message_waits_at_a_resumed_stream_before_the_replay_continues() {
+    let mut room = Takeover::of(&["amy"], "").started();
+    room.copy_to_another_node();
+    room.resumptions = 1;
+    room.inbox.clear();
+    let private =
+        "<message type='chat' from='amy@a.test/r' to='bob%irc@muc.test'><body>hi</body></message>";
+    room.user_sends(private);
+    room.wait(1);
+    assert!(room.inbox.iter().all(|xml| xml != private));
+    room.room_sends(&present("amy", ""));
+    room.step();
+    assert!(room.inbox.iter().any(|xml| xml == private));
+    assert!(room.rooms.replays.logins.is_empty());
+}
