@@ -82,18 +82,21 @@ pub(crate) async fn refuses_connections(
 
 /// Whether this node has lost its lease, while enough other voters for a quorum may be running.
 pub(crate) async fn may_be_cut_off(registry: &Registry) -> bool {
-    if registry.has_valid_lease() || !registry.is_isolated() {
-        return false;
-    }
+    !registry.has_valid_lease()
+        && registry.is_isolated()
+        && may_others_have_quorum(registry, NODE_PROBE_TIMEOUT / 2).await
+        && !registry.has_valid_lease()
+}
+
+/// False if so many voters refuse a connection within `limit` that the rest need this node.
+pub(crate) async fn may_others_have_quorum(registry: &Registry, limit: Duration) -> bool {
     let mut voters = registry.members();
     voters.retain(|member| member.is_voter);
     // One that has left can have started again without this node's knowledge.
-    let may_run = async |id| {
-        id != registry.node_id() && !refuses_connections(registry, id, NODE_PROBE_TIMEOUT / 2).await
-    };
+    let may_run =
+        async |id| id != registry.node_id() && !refuses_connections(registry, id, limit).await;
     let probes = join_all(voters.iter().map(|voter| may_run(voter.id))).await;
     probes.into_iter().filter(|may_run| *may_run).count() > voters.len() / 2
-        && !registry.has_valid_lease()
 }
 
 /// Whether one of `nodes` has an instance of its domain with at least the `wanted` standing.

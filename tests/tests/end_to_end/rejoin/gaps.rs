@@ -346,3 +346,38 @@ fn contract_j1_a_leave_that_only_a_restarted_node_knows_reaches_the_instance() -
         })
     })
 }
+
+#[test]
+fn contract_j4_a_holder_ends_its_uncopied_joins_only_if_it_may_be_replaced() -> Result<()> {
+    simulated(|| {
+        for is_partition in [true, false] {
+            let host = Host::start_with("", SecondConnection::KickOld)?;
+            start(&host, "sender", 600_000)?.run(|cluster| {
+                let alone = holder(cluster, 1)?;
+                let mut service = connect(cluster, alone)?;
+                join(&host, &mut service, "copied", "room/copied")?;
+                wait_for_record(cluster, 1)?;
+                for other in [(alone + 1) % 3, (alone + 2) % 3] {
+                    let [from, to] =
+                        [alone, other].map(|node| Machine::named(cluster[node].name()));
+                    match is_partition {
+                        true => simulation::network().cut(from.id(), to.id()),
+                        false => cluster[other].kill(),
+                    }
+                }
+                join(&host, &mut service, "late", "hall/late")?;
+                if is_partition {
+                    let notice = host
+                        .receive_within(Duration::from_secs(20))
+                        .context("no notice")?;
+                    ensure!(is_removal(&notice, "late"), "{notice:?}");
+                }
+                let more = host.receive_within(Duration::from_secs(25));
+                ensure!(more.is_none(), "{more:?}");
+                simulation::network().heal_all();
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}
