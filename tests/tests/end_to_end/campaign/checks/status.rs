@@ -184,8 +184,8 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
     has_thawed || steps.skip_while(|time| is_reached(*time)).any(is_reached)
 }
 
-/// Whether a gateway has just connected or ended a batch, while the uplink has a fault that is too new
-/// to show.
+/// Whether a gateway has just connected, ended a batch or recovered from a fault, while the uplink has
+/// a fault that is too new to show.
 fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
     let recent = Span::before(at, DETECTION);
     let is_newly_silent = timeline.uplinks.iter().any(|(uplink, open)| {
@@ -202,7 +202,14 @@ fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
         })
     });
     let connections = timeline.runs.values().map(|run| run.connected);
-    let mut returns = connections.chain(timeline.busy.iter().map(|busy| busy.1));
+    let recoveries = timeline
+        .outages
+        .iter()
+        .filter(|outage| matches!(outage.host, Host::Copy(_)))
+        .map(|outage| outage.span.1);
+    let mut returns = connections
+        .chain(recoveries)
+        .chain(timeline.busy.iter().map(|busy| busy.1));
     is_newly_silent && returns.any(|time| recent.contains(time))
 }
 

@@ -153,6 +153,22 @@ fn a_new_fault_of_the_uplink_excuses_status_only_if_a_batch_has_just_ended() {
 }
 
 #[test]
+fn a_thaw_excuses_status_only_if_the_server_has_just_fallen_silent() {
+    let with = |thaws, fails| {
+        let added = [
+            (40, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (fails, Event::Fault(Host::Server, Fault::Frozen)),
+        ];
+        report(is_missing_in_outage, &added)
+    };
+    assert!(with(62, 58).contains("only just fallen silent"));
+    for report in [with(50, 58), with(66, 58), with(62, 50)] {
+        assert_finds(&report, "status is ok");
+    }
+}
+
+#[test]
 fn a_server_that_thaws_in_a_partition_excuses_status_only_if_it_was_just_heard() {
     let with = |thaws, is_heard| {
         let mut added = vec![
