@@ -16,8 +16,10 @@ fn the_restart_of_a_node_excuses_only_the_replies_written_to_its_closed_connecti
         ];
         report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
     };
-    assert!(with_restart(Some(1), 40).contains("as its stream ended"));
-    for (node, second) in [(Some(1), 52), (Some(2), 40), (None, 40)] {
+    for second in [40, 45] {
+        assert!(with_restart(Some(1), second).contains("as its stream ended"));
+    }
+    for (node, second) in [(Some(1), 46), (Some(1), 52), (Some(2), 40), (None, 40)] {
         assert_finds(&with_restart(node, second), "lost");
     }
 }
