@@ -69,6 +69,37 @@ fn contract_b4_waiting_stanzas_stay_in_order_when_the_uplink_moves() -> Result<(
 }
 
 #[test]
+fn contract_b4_stanzas_on_a_broken_link_stay_in_order_when_the_uplink_moves() -> Result<()> {
+    simulated_seeds(3, || {
+        for absence in [SECOND / 2, 5 * SECOND] {
+            let host = Host::start_with("", SecondConnection::KickOld)?;
+            start(3, &host)?.run(|cluster| {
+                let old = holder(cluster)?;
+                let [mut dead, mut new] = [1, 2].map(|offset| (old + offset) % 3);
+                if dead == cluster.leader()? {
+                    (dead, new) = (new, dead);
+                }
+                let _lost = Component::connect(cluster[dead].config().spare, GATEWAY)?;
+                thread::sleep(SECOND);
+                cluster[dead].kill();
+                thread::sleep(SECOND / 10);
+                host.send_message(USER, GATEWAY, "first")?;
+                cluster[old].signal(Signal::TERM)?;
+                host.wait_for(GATEWAY, 2)?;
+                host.send_message(USER, GATEWAY, "second")?;
+                thread::sleep(absence);
+                let mut gateway = Component::connect(cluster[new].config().spare, GATEWAY)?;
+                gateway.receive_message("first")?;
+                gateway.receive_message("second")?;
+                ensure!(cluster[old].wait_exit()?.success());
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_b4_a_frozen_predecessor_delays_newer_stanzas_only_briefly() -> Result<()> {
     simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;

@@ -193,7 +193,11 @@ impl UplinkRouter for Switch {
 
     fn has_any_queue(&self, domain: &Domain) -> bool {
         let queues = self.dispatcher.pending.state(domain);
-        queues.has_backlog || !queues.slow.is_empty()
+        let topology = &self.dispatcher.cluster.topology;
+        let is_on_a_broken_link = topology.busy_links().iter().any(|link| {
+            !link.is_open() && !link.is_down() && link.has_in_flight(&topology.names_of(domain))
+        });
+        queues.has_backlog || !queues.slow.is_empty() || is_on_a_broken_link
     }
 
     fn is_blocked(&self, domain: &Domain) -> bool {

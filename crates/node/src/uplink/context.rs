@@ -77,6 +77,7 @@ pub(crate) trait UplinkRouter: Router {
     fn has_backlog(&self, domain: &Domain) -> bool;
 
     /// Whether stanzas are queued for `domain` or for one of its instances.
+    /// That includes a broken link, which returns its stanzas at the end of its grace period.
     fn has_any_queue(&self, domain: &Domain) -> bool;
 
     /// Whether stanzas for `domain` wait for an instance that is full.

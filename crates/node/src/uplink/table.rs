@@ -61,8 +61,8 @@ pub(crate) struct UplinkGroup {
     /// The connection that this node last sent on.
     pub(crate) in_use: Mutex<Option<ConnectionRef>>,
     pub(crate) outage: Arc<Mutex<Outage>>,
-    /// The row of a former holder's backlog, and until when this node lets that go first.
-    pub(crate) head_start: Mutex<Option<(ConnectionRef, Instant)>>,
+    /// The active instances' connections and the `backlog` row, and when the wait for that ends.
+    pub(crate) head_start: Mutex<Option<(Vec<ConnectionRef>, Instant)>>,
 }
 
 /// What the groups are built from.

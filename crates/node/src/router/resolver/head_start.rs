@@ -11,7 +11,7 @@ use crate::uplink::UplinkGroup;
 /// Until when stanzas for the domain of `group` must wait, if they must.
 ///
 /// The time runs only while the former holder can deliver. While one instance is away, the others
-/// are not delayed.
+/// are not delayed. It starts again with a new connection, because the last may have been on a dead node.
 pub(super) fn end(
     cluster: &ClusterView,
     group: &UplinkGroup,
@@ -27,13 +27,21 @@ pub(super) fn end(
             .then_some((row.incarnation, row.id))
     })?;
     let instances = targets.into_iter().flat_map(Targets::components);
-    let mut active = instances.filter(|instance| instance.is_active).peekable();
-    let can_deliver = active.peek().is_some()
-        && active.all(|instance| instance.held.is_none() && instance.sink.is_some());
+    let active = Vec::from_iter(instances.filter(|instance| instance.is_active));
+    let can_deliver = !active.is_empty()
+        && active
+            .iter()
+            .all(|instance| instance.held.is_none() && instance.sink.is_some());
+    let rows = Vec::from_iter(
+        active
+            .iter()
+            .map(|instance| instance.connection)
+            .chain([backlog]),
+    );
     let mut head_start = group.head_start.lock();
-    head_start.take_if(|(row, _)| *row != backlog || !can_deliver);
+    head_start.take_if(|(known, _)| *known != rows || !can_deliver);
     let latest = now + BACKLOG_HEAD_START;
     can_deliver
-        .then(|| head_start.get_or_insert((backlog, latest)).1)
+        .then(|| head_start.get_or_insert((rows, latest)).1)
         .filter(|until| now < *until)
 }
