@@ -295,6 +295,35 @@ fn contract_b6_c4_a_busy_instance_gets_no_bounce_when_its_node_stops() -> Result
 }
 
 #[test]
+fn contract_b6_a_slow_plain_instance_handles_its_backlog_or_that_bounces_when_its_node_stops()
+-> Result<()> {
+    simulate!();
+    for (count, catches_up) in [(80, true), (250, false)] {
+        start(3, &recommended())?.run(|cluster| {
+            let mut gateway = Gateway::connect(cluster, 0, false)?;
+            let mut users = cluster[2].connect("users.test")?;
+            gateway.confirm(&mut users)?;
+            send_burst(&mut users, count)?;
+            thread::sleep(Duration::from_millis(100));
+            cluster[0].signal(Signal::TERM)?;
+            let mut outcomes = BTreeSet::new();
+            while let Ok(Some(message)) = gateway.next_within(Duration::from_secs(1)) {
+                outcomes.extend(message.attribute("id").parse::<usize>());
+                thread::sleep(Duration::from_millis(100));
+            }
+            while let Some(bounce) = users.receive_within(Duration::from_secs(5))? {
+                ensure!(!catches_up && bounce.stanza_error().is_some(), "{bounce:?}");
+                outcomes.insert(bounce.attribute("id").parse()?);
+            }
+            ensure!(outcomes.len() == count, "{} of {count}", outcomes.len());
+            ensure!(cluster[0].wait_exit()?.success());
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
 fn contract_b6_a_users_iq_cannot_arm_the_timeout() -> Result<()> {
     simulate!();
     start(2, &keys(""))?.run(|cluster| {

@@ -115,7 +115,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             return;
         }
         if let Some(pings) = &open.pings {
-            Box::pin(pings.check_once_more()).await;
+            Box::pin(pings.check_once_more(acks.is_some())).await;
         }
         if let Some(acks) = acks {
             Box::pin(request_pause(acks, &open.outbox)).await;

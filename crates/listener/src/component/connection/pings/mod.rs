@@ -70,6 +70,8 @@ struct State {
     blocked_for: Duration,
     /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
     passed_last_check: bool,
+    /// It has failed that check, and cannot resume.
+    loses_backlog: bool,
     is_hung: bool,
     /// The connector's command has closed its connection, and was not behind with its replies then.
     has_left_in_time: bool,
@@ -120,6 +122,7 @@ impl Pings {
                 withholds: false,
                 blocked_for: Duration::ZERO,
                 passed_last_check: false,
+                loses_backlog: false,
                 is_hung: false,
                 has_left_in_time: false,
                 is_idle: false,
@@ -190,12 +193,12 @@ impl Pings {
     }
 
     /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may,
-    /// unless it has stalled. True if the writer takes no more stanzas, because a ping may have ended
-    /// the component.
+    /// unless it has stalled or [`State::loses_backlog`]. True if the writer takes no more stanzas,
+    /// because a ping may have ended the component.
     pub(super) fn close(&self, has_left: bool) -> bool {
         self.change(|state| {
             let policy = &state.policy;
-            let is_behind = has_left && policy.is_behind(Instant::now());
+            let is_behind = (has_left || state.loses_backlog) && policy.is_behind(Instant::now());
             let is_stalled = state.is_hung || !state.passed_last_check && policy.is_stalled();
             let must_bounce = !state.is_off && (is_behind || is_stalled);
             if has_left {

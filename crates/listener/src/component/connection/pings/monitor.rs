@@ -134,8 +134,11 @@ impl Pings {
 
     /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot
     /// bounce what this one has written.
-    pub(in crate::component::connection) async fn check_once_more(&self) {
-        let began = Instant::now();
+    ///
+    /// An instance that cannot resume must also catch up. Once its socket is closed, its next write
+    /// fails, and it does not read on.
+    pub(in crate::component::connection) async fn check_once_more(&self, is_resumable: bool) {
+        let (began, sent) = (Instant::now(), self.lock().position.stanzas);
         self.change(|state| state.policy.is_urgent = state.policy.has_replied());
         let is_waiting = || {
             let state = self.state.lock();
@@ -144,7 +147,13 @@ impl Pings {
                 .scheduler
                 .replied_at
                 .is_some_and(|at| at < began);
-            awaits_reply && !state.is_off && state.blocked_for < LAST_REPLY_BLOCKED
+            let policy = &state.policy;
+            let has_backlog = policy.scheduler.confirmed.stanzas < sent.min(state.position.stanzas)
+                || policy.is_behind(Instant::now());
+            let must_catch_up = !is_resumable && policy.has_replied() && has_backlog;
+            (awaits_reply || must_catch_up)
+                && !state.is_off
+                && state.blocked_for < LAST_REPLY_BLOCKED
         };
         let replied = async {
             while is_waiting() {
@@ -152,7 +161,9 @@ impl Pings {
             }
         };
         let has_passed = timeout(LAST_REPLY_TIMEOUT, replied).await.is_ok();
-        self.state.lock().passed_last_check = has_passed;
+        let mut state = self.state.lock();
+        state.passed_last_check = has_passed;
+        state.loses_backlog = !has_passed && !is_resumable;
     }
 }
 
@@ -202,7 +213,7 @@ mod tests {
             pings.note_responsive(0, Duration::ZERO);
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;
-            pings.check_once_more().await;
+            pings.check_once_more(true).await;
             assert_eq!(pings.lock().passed_last_check, passes, "{blocked_for:?}");
         }
     }
