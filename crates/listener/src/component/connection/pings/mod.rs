@@ -68,16 +68,20 @@ struct State {
     withholds: bool,
     /// For how long replies may have been waiting where the node does not read them.
     blocked_for: Duration,
-    /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
-    passed_last_check: bool,
-    /// It has failed that check, and cannot resume.
-    loses_backlog: bool,
+    last_check: Option<LastCheck>,
     is_hung: bool,
     /// The connector's command has closed its connection, and was not behind with its replies then.
     has_left_in_time: bool,
     /// There is nothing to measure, so [`Pings::until_hung`] takes no samples.
     is_idle: bool,
     writer: Option<Waker>,
+}
+
+/// The result of [`Pings::check_once_more`], which a stopping node runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LastCheck {
+    Passed,
+    Failed { can_resume: bool },
 }
 
 impl Pings {
@@ -121,8 +125,7 @@ impl Pings {
                 is_off: false,
                 withholds: false,
                 blocked_for: Duration::ZERO,
-                passed_last_check: false,
-                loses_backlog: false,
+                last_check: None,
                 is_hung: false,
                 has_left_in_time: false,
                 is_idle: false,
@@ -193,13 +196,15 @@ impl Pings {
     }
 
     /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may,
-    /// unless it has stalled or [`State::loses_backlog`]. True if the writer takes no more stanzas,
-    /// because a ping may have ended the component.
+    /// unless it has stalled, or has failed its last check and cannot resume. True if the writer takes
+    /// no more stanzas, because a ping may have ended the component.
     pub(super) fn close(&self, has_left: bool) -> bool {
         self.change(|state| {
             let policy = &state.policy;
-            let is_behind = (has_left || state.loses_backlog) && policy.is_behind(Instant::now());
-            let is_stalled = state.is_hung || !state.passed_last_check && policy.is_stalled();
+            let loses_backlog = state.last_check == Some(LastCheck::Failed { can_resume: false });
+            let has_passed = state.last_check == Some(LastCheck::Passed);
+            let is_behind = (has_left || loses_backlog) && policy.is_behind(Instant::now());
+            let is_stalled = state.is_hung || !has_passed && policy.is_stalled();
             let must_bounce = !state.is_off && (is_behind || is_stalled);
             if has_left {
                 self.unconfirmed.confirm(policy.handled_at_exit());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Pings;
+use super::{LastCheck, Pings};
 use crate::component::registrar::{ConnectionId, Registrar};
 use crate::meter::PingStanding;
 use crate::outbox::Outbox;
@@ -160,10 +160,13 @@ impl Pings {
                 sleep(TICK.0).await;
             }
         };
-        let has_passed = timeout(LAST_REPLY_TIMEOUT, replied).await.is_ok();
-        let mut state = self.state.lock();
-        state.passed_last_check = has_passed;
-        state.loses_backlog = !has_passed && !is_resumable;
+        let result = match timeout(LAST_REPLY_TIMEOUT, replied).await {
+            Ok(()) => LastCheck::Passed,
+            Err(_) => LastCheck::Failed {
+                can_resume: is_resumable,
+            },
+        };
+        self.state.lock().last_check = Some(result);
     }
 }
 
@@ -214,7 +217,8 @@ mod tests {
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;
             pings.check_once_more(true).await;
-            assert_eq!(pings.lock().passed_last_check, passes, "{blocked_for:?}");
+            let has_passed = pings.lock().last_check == Some(LastCheck::Passed);
+            assert_eq!(has_passed, passes, "{blocked_for:?}");
         }
     }
 
