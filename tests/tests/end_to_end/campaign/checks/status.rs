@@ -205,7 +205,10 @@ fn has_outage_changed_cause(timeline: &Timeline<'_>, at: Duration) -> bool {
     let recoveries = timeline
         .outages
         .iter()
-        .filter(|outage| matches!(outage.host, Host::Copy(_)))
+        .filter(|outage| {
+            let mut runs = timeline.runs.values();
+            runs.any(|run| run.host == outage.host && run.span.contains(outage.span.1))
+        })
         .map(|outage| outage.span.1);
     let mut returns = connections
         .chain(recoveries)

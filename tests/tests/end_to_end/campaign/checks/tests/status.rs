@@ -154,16 +154,22 @@ fn a_new_fault_of_the_uplink_excuses_status_only_if_a_batch_has_just_ended() {
 
 #[test]
 fn a_thaw_excuses_status_only_if_the_server_has_just_fallen_silent() {
-    let with = |thaws, fails| {
+    let with = |copy, thaws, fails| {
         let added = [
-            (40, Event::Fault(Host::Copy(0), Fault::Frozen)),
-            (thaws, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (40, Event::Fault(Host::Copy(copy), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Copy(copy), Fault::Frozen)),
             (fails, Event::Fault(Host::Server, Fault::Frozen)),
         ];
         report(is_missing_in_outage, &added)
     };
-    assert!(with(62, 58).contains("only just fallen silent"));
-    for report in [with(50, 58), with(66, 58), with(62, 50)] {
+    assert!(with(0, 62, 58).contains("only just fallen silent"));
+    // No gateway runs on the second copy's machine.
+    for report in [
+        with(0, 50, 58),
+        with(0, 66, 58),
+        with(0, 62, 50),
+        with(1, 62, 58),
+    ] {
         assert_finds(&report, "status is ok");
     }
 }
