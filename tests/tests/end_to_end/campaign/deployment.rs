@@ -206,13 +206,22 @@ impl Deployment {
         }
     }
 
-    /// Signals the connector's command if the machine has one, and otherwise its service.
-    fn signal_program(&self, host: Host, signal: Signal) {
+    /// The connector's command if the machine has one, and otherwise its service.
+    fn program(&self, host: Host) -> Option<Process> {
         let command = self.commands.lock().get(&host).cloned();
-        match command {
-            Some(command) => command.signal(signal),
-            None => self.signal(host, signal),
+        command.or_else(|| self.services.get(&host).cloned())
+    }
+
+    fn signal_program(&self, host: Host, signal: Signal) {
+        if let Some(program) = self.program(host) {
+            program.signal(signal);
         }
+    }
+
+    pub(super) fn frozen_gateways(&self) -> impl Iterator<Item = Process> {
+        let gateways =
+            (0..self.plan.setup.copies).filter_map(|copy| self.program(Host::Copy(copy)));
+        gateways.filter(Process::is_frozen)
     }
 
     pub(super) fn crash_gateway(&self, host: Host) {

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::report::{Anomaly, Report};
-use super::service::{FROZEN_START, waited_for_longer_hold, waited_for_start};
+use super::service::{
+    FROZEN_START, FROZEN_WITH_BURST, waited_for_longer_hold, waited_for_start, waited_for_unread,
+};
 use super::timeline::{FAILOVER, Span, TRANSIT, Timeline};
 use crate::campaign::plan::{SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Message, RunId, Session};
@@ -125,6 +127,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     is_resolved && waited_for_start(timeline, timeline.longest_calm(wrong)),
                     FROZEN_START,
                 );
+                let unread = (
+                    is_resolved && waited_for_unread(timeline, timeline.longest_calm(wrong)),
+                    FROZEN_WITH_BURST,
+                );
                 let untold = (
                     occupant.has_lost_notice(timeline, wrong),
                     "J3: a node crashed before it could send the notice",
@@ -136,7 +142,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 );
                 report.judge(
                     anomaly("out of the room without knowing"),
-                    &[unsaved, busy, held, starting, untold, stranded],
+                    &[unsaved, busy, held, unread, starting, untold, stranded],
                 );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::carriers::Carriers;
 use super::delivery::PING_TIMEOUT;
-use super::journeys::{Conversations, Journey, outcomes};
 use super::report::{Anomaly, Report};
 use super::rooms::is_unsaved;
 use super::timeline::{Outage, STEP, Span, TRANSIT, Timeline};
@@ -17,10 +16,12 @@ use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 /// A gateway's silence counts from its next ping (contract B6).
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
-/// The time in which a thawed node opens its links again, if need be through a relay.
-const RELINK_TIME: Duration = Duration::from_secs(2);
+/// More stanzas than this at once are a burst.
+const BURST: u32 = 8;
 /// For so long, the replies of a gateway do not prove that it has handled a burst.
 const BURST_MEMORY: Duration = Duration::from_secs(6);
+pub(super) const FROZEN_WITH_BURST: &str =
+    "B6: a gateway that froze with a burst looked like one that handles it";
 pub(super) const FROZEN_START: &str =
     "C7: a command that froze before it connected looked like one that starts slowly";
 
@@ -46,9 +47,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 ),
                 (
                     waited_for_burst(timeline, chance)
-                        || waited_for_backlog(timeline, chance)
+                        || waited_for_unread(timeline, chance)
                         || waited_for_batch(timeline, chance),
-                    "B6: a gateway that froze with a burst looked like one that handles it",
+                    FROZEN_WITH_BURST,
                 ),
                 (waited_for_start(timeline, chance), FROZEN_START),
                 (
@@ -137,35 +138,42 @@ fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
     })
 }
 
-/// The same for the burst that a node delivers when it thaws. The gateway gets a second for each message.
-fn waited_for_backlog(timeline: &Timeline<'_>, span: Span) -> bool {
-    let conversations = Conversations::new(timeline.entries);
-    let journeys = conversations.journeys();
-    let freezes = |is_node: bool| {
-        let outages = timeline.outages.iter();
-        outages.filter(move |outage| {
-            outage.fault == Fault::Frozen
-                && outage.host != Host::Server
-                && outage.host.is_node() == is_node
-        })
-    };
-    freezes(true).any(|node| {
-        let thawed = node.span.1;
-        let delivered = Span(thawed, thawed + RELINK_TIME);
-        let is_backlog = |journey: &&&Journey| {
-            matches!(journey.sent.origin, Place::Server(Some(uplink)) if Host::Node(uplink.node) == node.host)
-                && node.span.contains(journey.sent.at)
-                && outcomes(journey).all(|at| at > thawed + PING_TIMEOUT)
-        };
-        let backlog = journeys.values().filter(is_backlog).count() as u32;
-        span.overlaps(delivered)
-            && freezes(false).any(|copy| {
-                // The node's own freeze does not count towards the timeout.
-                let silence = Span(copy.span.0, copy.span.0 + PING_TIMEOUT);
-                silence.overlaps(delivered) || silence.overlaps(node.span) && copy.span.contains(thawed)
-            })
-            && span.length() <= SERVICE_LIMIT + SECOND * backlog
+/// The same for any burst that has reached the socket of a frozen gateway, such as a thawed node's backlog
+/// or replayed joins. It gets a second for each stanza, instead of half of the timeout.
+pub(super) fn waited_for_unread(timeline: &Timeline<'_>, span: Span) -> bool {
+    timeline.any(span, |freeze| {
+        let extra = (SECOND * unread_burst(timeline, freeze)).saturating_sub(PING_TIMEOUT / 2);
+        let frozen = Span(freeze.span.0.max(span.0), freeze.span.1.min(span.1));
+        !extra.is_zero()
+            && timeline.time_not_busy(span) <= SERVICE_LIMIT + extra.min(frozen.length())
     })
+}
+
+/// The stanzas that came in the first moment of `freeze`, or at once before its timeout had passed.
+fn unread_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
+    let inputs = timeline
+        .entries
+        .iter()
+        .filter_map(|(at, event)| match event {
+            Event::Unread(run, stanzas) if freeze.span.contains(*at) => {
+                let host = timeline.runs.get(run)?.host;
+                ((host, Fault::Frozen) == (freeze.host, freeze.fault)).then_some((*at, *stanzas))
+            }
+            _ => None,
+        });
+    let (inputs, carriers) = (Vec::from_iter(inputs), Carriers::new(timeline));
+    // The timeout runs only while a node listens.
+    let mut heard = Span(freeze.span.0, freeze.span.1.min(timeline.end))
+        .steps()
+        .filter(|time| !carriers.failed(&[freeze.host], Span(*time, *time)));
+    let steps = (IDLE_PING_INTERVAL + PING_TIMEOUT).div_duration_f64(STEP);
+    let timeout = heard.nth(steps as usize).unwrap_or(timeline.end);
+    let counted = inputs.iter().filter(|(at, _)| {
+        let together = inputs.iter().filter(|other| other.0.abs_diff(*at) <= STEP);
+        *at <= freeze.span.0 + SECOND + STEP
+            || *at <= timeout && together.map(|(_, stanzas)| stanzas).sum::<u32>() > BURST
+    });
+    counted.map(|(_, stanzas)| stanzas).sum()
 }
 
 /// The same for a gateway that froze in a batch, wherever those messages had waited.

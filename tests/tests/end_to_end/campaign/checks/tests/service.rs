@@ -52,25 +52,36 @@ fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
 }
 
 #[test]
-fn a_thawed_nodes_backlog_excuses_a_second_for_each_of_its_messages() {
-    let with = |gateway_freezes, end| {
-        let freezes = [
-            (30, Event::Fault(Host::Node(0), Fault::Frozen)),
-            (gateway_freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
-            (40, Event::Healed(Host::Node(0), Fault::Frozen)),
-            (45, Event::Healed(Host::Copy(0), Fault::Frozen)),
-        ];
+fn unread_stanzas_excuse_a_wait_only_if_they_came_at_once_and_before_the_timeout() {
+    let with = |inputs: &[(u32, u32)], more: &[(u32, Event)]| {
+        let mut added = vec![(20, Event::Fault(Host::Copy(0), Fault::Frozen))];
+        added.extend(
+            inputs
+                .iter()
+                .map(|&(at, count)| (at, Event::Unread(RUN, count))),
+        );
+        added.extend_from_slice(more);
         report(
-            |second, event| (30..end).contains(&second) && matches!(event, Event::Arrived(..)),
-            &freezes,
+            |second, event| (20..60).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
         )
     };
-    assert!(!with(35, 69).contains("violation: not served"));
-    assert_finds(&with(35, 73), "not served");
-    assert!(with(21, 69).contains("froze with a burst"));
-    assert!(!with(19, 69).contains("froze with a burst"));
-    assert!(with(42, 69).contains("froze with a burst"));
-    assert!(!with(43, 69).contains("froze with a burst"));
+    for inputs in [[(20, 8), (21, 8)], [(25, 9), (32, 9)]] {
+        assert!(with(&inputs, &[]).contains("froze with a burst"));
+    }
+    for inputs in [[(20, 7), (21, 7)], [(25, 8), (26, 8)], [(25, 9), (33, 90)]] {
+        assert_finds(&with(&inputs, &[]), "not served");
+    }
+    let with_frozen = |node| {
+        let freeze = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (22, Event::Fault(Host::Node(node), Fault::Frozen)),
+            (40, Event::Healed(Host::Node(node), Fault::Frozen)),
+        ];
+        with(&[(40, 90)], &freeze)
+    };
+    assert!(with_frozen(1).contains("froze with a burst"));
+    assert_finds(&with_frozen(2), "not served");
 }
 
 #[test]
@@ -106,28 +117,6 @@ fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
     assert_finds(&with_start(3, 27, 109), "not served");
     assert_finds(&with_start(26, 60, 109), "not served");
     assert_finds(&with_start(26, 27, 26), "not served");
-}
-
-#[test]
-fn a_backlog_also_excuses_a_wait_that_begins_while_a_thawed_node_delivers_it() {
-    let with_wait_from = |second| {
-        let other = Session { user: 1, login: 0 };
-        let added = [
-            (20, Event::Fault(Host::Node(0), Fault::Frozen)),
-            (29, Event::Fault(Host::Copy(0), Fault::Frozen)),
-            (30, Event::Healed(Host::Node(0), Fault::Frozen)),
-            (35, Event::Healed(Host::Copy(0), Fault::Frozen)),
-            (second, Event::Believes(other, Belief::Joining)),
-            (second + 15, Event::Believes(other, Belief::Joining)),
-            (second + 35, Event::Believes(other, Belief::Inside)),
-        ];
-        report(
-            |second, event| (20..45).contains(&second) && matches!(event, Event::Arrived(..)),
-            &added,
-        )
-    };
-    assert!(!with_wait_from(32).contains("violation: not served"));
-    assert_finds(&with_wait_from(33), "not served");
 }
 
 #[test]
