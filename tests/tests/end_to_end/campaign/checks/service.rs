@@ -16,6 +16,8 @@ use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 /// A gateway's silence counts from its next ping (contract B6).
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
+/// Users write at least this often, in their chat and in their room.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
 /// More stanzas than this at once are a burst.
 const BURST: u32 = 8;
 /// For so long, the replies of a gateway do not prove that it has handled a burst.
@@ -65,7 +67,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     "C1, C7: the standby waited for a `hold` above the default",
                 ),
                 (
-                    met_second_failure(timeline, chance),
+                    met_second_failure(timeline, session, chance),
                     "B4, C7: a second machine failed during the recovery, which began again",
                 ),
             ],
@@ -76,7 +78,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
 
 /// Whether a machine in use failed during the recovery from an earlier failure, and the limit holds
 /// before and after that. The timeouts that detect the two run one after the other.
-fn met_second_failure(timeline: &Timeline<'_>, span: Span) -> bool {
+fn met_second_failure(timeline: &Timeline<'_>, session: Session, span: Span) -> bool {
     let carriers = Carriers::new(timeline);
     let is_in_use = |host: Host, at: Duration| {
         let (moment, mut runs) = (Span::before(at, TRANSIT), timeline.runs.values());
@@ -94,7 +96,13 @@ fn met_second_failure(timeline: &Timeline<'_>, span: Span) -> bool {
     let crashes = timeline
         .poisonings()
         .map(|run| Span(run.span.1, run.span.1));
-    let failures = Vec::from_iter(failures.chain(crashes).filter(|it| it.overlaps(span)));
+    // The wait begins only with the user's next attempt after the first failure.
+    let served = timeline.entries.iter().rfind(|(at, event)| {
+        *at <= span.0 && matches!(event, Event::Arrived(reply, _) if reply.is_reply && reply.session == session)
+    });
+    let earliest = span.0.saturating_sub(ATTEMPT_INTERVAL);
+    let unserved = Span(served.map_or(earliest, |(at, _)| earliest.max(*at)), span.1);
+    let failures = Vec::from_iter(failures.chain(crashes).filter(|it| it.overlaps(unserved)));
     failures.iter().any(|Span(at, _)| {
         failures.iter().any(|earlier| earlier.0 + STEP < *at)
             && span.contains(*at)

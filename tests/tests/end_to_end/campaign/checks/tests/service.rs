@@ -136,3 +136,20 @@ fn a_gateway_that_freezes_in_a_batch_gets_a_second_for_each_of_its_messages() {
     assert_finds(&with(64, 5), "not served");
     assert_finds(&with(66, 10), "not served");
 }
+
+#[test]
+fn a_crash_is_a_first_failure_only_if_it_came_just_before_the_wait() {
+    let with = |crash, last_served| {
+        let mut added = poisoning(crash).to_vec();
+        added.push((75, Event::Fault(Host::Node(UPLINK.node), Fault::Frozen)));
+        let is_missing = |second, event: &Event| match event {
+            Event::Sent(..) => (last_served + 1..61).contains(&second),
+            Event::Arrived(..) => second > last_served,
+            _ => false,
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(58, 57).contains("a second machine failed"));
+    assert_finds(&with(58, 59), "not served");
+    assert_finds(&with(55, 54), "not served");
+}
