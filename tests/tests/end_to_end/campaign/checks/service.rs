@@ -45,7 +45,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 ),
                 (
                     timeline.has_undetectable_hang(chance),
-                    "B6: a gateway that ignores pings never counts as hung",
+                    "B6: a gateway that has never replied to a ping does not count as hung",
                 ),
                 (
                     waited_for_burst(timeline, chance)

@@ -398,12 +398,19 @@ impl<'a> Timeline<'a> {
         STEP * steps * u32::from(self.plan.setup.has_connectors && self.plan.setup.is_standby())
     }
 
-    /// Whether a gateway that never replies to pings hung during `span`.
+    /// Whether a gateway hung during `span` that had never replied to a ping, and no other could show
+    /// that it should (contract B6). A standby's command does not run.
     pub(super) fn has_undetectable_hang(&self, span: Span) -> bool {
-        self.plan.gateway.behaviour == Behaviour::DeafToPings
-            && self.any(span, |outage| {
-                matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
-            })
+        let (setup, gateway) = (self.plan.setup, self.plan.gateway);
+        self.any(span, |outage| {
+            let was_loading = self.runs.values().any(|run| {
+                let loading = Span(run.connected, run.connected + gateway.load_time);
+                run.host == outage.host && loading.contains(outage.span.0)
+            });
+            matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
+                && (gateway.behaviour == Behaviour::DeafToPings
+                    || was_loading && setup.has_connectors && setup.is_standby())
+        })
     }
 
     /// Whether the server wrote to a connection that was silent at `time`, and had to be given up.

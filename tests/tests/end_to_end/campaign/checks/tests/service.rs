@@ -116,7 +116,7 @@ fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
     assert!(!with_start(26, 27, 109).contains("violation: not served"));
     assert_finds(&with_start(3, 27, 109), "not served");
     assert_finds(&with_start(26, 60, 109), "not served");
-    assert_finds(&with_start(26, 27, 26), "not served");
+    assert_finds(&with_start(26, 28, 26), "not served");
 }
 
 #[test]
@@ -152,4 +152,17 @@ fn a_crash_is_a_first_failure_only_if_it_came_just_before_the_wait() {
     assert!(with(58, 57).contains("a second machine failed"));
     assert_finds(&with(58, 59), "not served");
     assert_finds(&with(55, 54), "not served");
+}
+
+#[test]
+fn a_command_that_freezes_is_undetectable_only_before_its_first_read() {
+    let with_freeze = |second| {
+        let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
+        report(
+            is_missing,
+            &[(second, Event::Fault(Host::Copy(0), Fault::Frozen))],
+        )
+    };
+    assert!(with_freeze(3).contains("has never replied to a ping"));
+    assert_finds(&with_freeze(6), "not served");
 }
