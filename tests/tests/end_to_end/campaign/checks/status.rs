@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::carriers::Carriers;
 use super::report::{Anomaly, Report};
-use super::timeline::{NEVER, STEP, Span, Timeline};
+use super::timeline::{NEVER, Outage, STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
 use crate::campaign::record::{Event, Fault, Host, Message};
 
@@ -73,11 +74,6 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             .busy
             .iter()
             .any(|busy| long.contains(busy.0) && busy.1 > *at);
-        let is_newly_frozen = timeline.outages.iter().any(|outage| {
-            matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
-                && Span::before(*at, DETECTION).contains(outage.span.0)
-                && outage.span.contains(*at)
-        });
         match &**state {
             "ok" if is_out => report.judge(
                 Anomaly::new("status is ok in an outage", *at, event),
@@ -87,7 +83,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: a gateway that ignores pings looks idle",
                     ),
                     (
-                        is_in_new_batch || is_newly_frozen || was_lost_unnoticed(timeline, *at),
+                        is_in_new_batch
+                            || is_newly_frozen(timeline, *at)
+                            || was_lost_unnoticed(timeline, *at),
                         "A9: the gateway has been silent for less than 20 seconds",
                     ),
                     (
@@ -128,6 +126,32 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     report.verified("status reports", verified, 1);
 }
 
+/// Whether a gateway has only just frozen, or did so while its node was frozen, which has just thawed.
+fn is_newly_frozen(timeline: &Timeline<'_>, at: Duration) -> bool {
+    let freezes = || {
+        timeline
+            .outages
+            .iter()
+            .filter(|outage| outage.fault == Fault::Frozen)
+    };
+    let recent = Span::before(at, DETECTION);
+    freezes().any(|copy| {
+        let is_hiding = |outage: &Outage| {
+            outage
+                .span
+                .overlaps(Span(copy.span.0, copy.span.0 + DETECTION))
+                && recent.contains(outage.span.1)
+                && Carriers::new(timeline)
+                    .nodes(copy.host, recent)
+                    .into_iter()
+                    .any(|node| outage.host == Host::Node(node))
+        };
+        matches!(copy.host, Host::Copy(_))
+            && copy.span.contains(at)
+            && (recent.contains(copy.span.0) || freezes().any(is_hiding))
+    })
+}
+
 /// Whether a copy was cut off within the last 20 seconds, while no traffic could show that.
 fn was_lost_unnoticed(timeline: &Timeline<'_>, at: Duration) -> bool {
     timeline.runs.values().any(|run| {
@@ -139,7 +163,10 @@ fn was_lost_unnoticed(timeline: &Timeline<'_>, at: Duration) -> bool {
                 && Span::before(at, OUTAGE).contains(cut)
                 && outage.effect().contains(at)
                 && !timeline.quorum_reaches(&[Host::Server], cut)
-                && timeline.quorum_reaches(&[Host::Server], at)
+                && Span(cut.max(at.saturating_sub(DETECTION)), at)
+                    .steps()
+                    .chain([at])
+                    .any(|time| timeline.quorum_reaches(&[Host::Server], time))
         })
     })
 }

@@ -254,3 +254,45 @@ fn a_copy_that_is_cut_off_during_an_outage_of_the_server_gets_20_seconds() {
     assert_finds(&with_cut(43), "status is ok");
     assert_finds(&with_cut(51), "status is ok");
 }
+
+#[test]
+fn a_frozen_gateway_excuses_status_for_a_moment_after_its_own_node_has_thawed() {
+    let with = |node, freezes, thaws| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (41, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (freezes, Event::Fault(Host::Node(node), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Node(node), Fault::Frozen)),
+        ];
+        report(is_missing_in_outage, &added)
+    };
+    assert!(with(1, 40, 62).contains("silent for less than 20 seconds"));
+    for report in [with(2, 40, 62), with(1, 50, 62), with(1, 40, 55)] {
+        assert_finds(&report, "status is ok");
+    }
+}
+
+#[test]
+fn an_unnoticed_loss_excuses_status_only_until_a_silent_server_must_show() {
+    let with = |silent| {
+        let added = [
+            (
+                4,
+                Event::Connected {
+                    run: RUN,
+                    node: Some(0),
+                },
+            ),
+            (40, Event::Fault(Host::Server, Fault::Frozen)),
+            (
+                46,
+                Event::Fault(Host::Copy(0), Fault::CutFrom(Host::Node(0))),
+            ),
+            (48, Event::Healed(Host::Server, Fault::Frozen)),
+            (silent, Event::Fault(Host::Server, Fault::Frozen)),
+        ];
+        report(is_missing_in_outage, &added)
+    };
+    assert!(with(60).contains("silent for less than 20 seconds"));
+    assert_finds(&with(55), "status is ok");
+}
