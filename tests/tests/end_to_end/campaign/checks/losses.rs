@@ -112,13 +112,23 @@ pub(super) fn lost_message(
     let was_closing = timeline.outages.iter().any(|outage| {
         let lost = outage.span.0;
         let closing = Span(span.0.max(lost + CLOSING.0), lost + CLOSING.1);
-        outage.fault == Fault::PoweredOff
-            && copies.contains(&outage.host)
-            && Span(lost, lost + DISCONNECTION).contains(span.0)
-            && carriers
-                .nodes(outage.host, Span::before(lost, TRANSIT))
+        let lost_its_node = |copy: &Host| {
+            let mut nodes = carriers
+                .nodes(*copy, Span::before(lost, TRANSIT))
                 .into_iter()
-                .any(|node| timeline.crashed(closing, |host| host == Host::Node(node)))
+                .map(Host::Node);
+            nodes.any(|node| {
+                let is_silent = (outage.host, outage.fault) == (*copy, Fault::PoweredOff)
+                    || outage.separates(*copy, node) && outage.span.contains(closing.0);
+                // A node with a full disk still sends its bounces, if the others have a quorum.
+                let exits_alone = timeline.has(node, Fault::FullDisk, closing.0)
+                    && closing
+                        .steps()
+                        .all(|time| !timeline.quorum_reaches(&[], time));
+                is_silent && (exits_alone || timeline.crashed(closing, |host| host == node))
+            })
+        };
+        Span(lost, lost + DISCONNECTION).contains(span.0) && copies.iter().any(lost_its_node)
     });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);

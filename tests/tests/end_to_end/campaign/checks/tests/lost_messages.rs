@@ -346,3 +346,23 @@ fn a_gate_is_closed_while_the_lease_of_a_copy_without_power_runs_out() {
     assert_finds(&with(Fault::PoweredOff, 2), "lost");
     assert_finds(&with(Fault::Stopped, 1), "lost");
 }
+
+#[test]
+fn a_full_disk_loses_the_messages_for_an_unreachable_gateway_only_without_a_quorum() {
+    let added = [
+        (2, Event::Attached { copy: 0, node: 1 }),
+        (30, Event::Fault(Host::Node(2), Fault::Killed)),
+        (48, Event::Fault(Host::Node(1), Fault::FullDisk)),
+        (
+            49,
+            Event::Fault(Host::Node(1), Fault::CutFrom(Host::Copy(0))),
+        ),
+    ];
+    let is_lost = |_, event: &Event| *event == Event::Arrived(message(50), GATEWAY);
+    assert!(report(is_lost, &added).contains("while it closed the connection"));
+    for missing in 1..added.len() {
+        let mut fewer = added.to_vec();
+        fewer.remove(missing);
+        assert_finds(&report(is_lost, &fewer), "lost");
+    }
+}
