@@ -341,13 +341,15 @@ impl UplinkDriver {
                 if let (StatusChange::Silent, Some(task)) = (&change, &resources.task) {
                     task.overlap.is_suspended.send_replace(true);
                 }
-                // A node whose lease returns during the close has not bounced its stanzas.
-                if let StatusChange::Failed {
-                    failure: UplinkFailure::Expired,
-                    ..
-                } = change
-                {
-                    self.flush_backlog(router);
+                if let StatusChange::Failed { failure, .. } = &change {
+                    match failure {
+                        // A node whose lease returns during the close has not bounced its stanzas.
+                        UplinkFailure::Expired => self.flush_backlog(router),
+                        UplinkFailure::Dial(_) if uplink.prospects.note_failure() => {
+                            cx.cluster.invalidate();
+                        }
+                        _ => {}
+                    }
                 }
                 self.tracker.apply(uplink, change);
             }

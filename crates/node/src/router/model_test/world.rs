@@ -139,6 +139,7 @@ impl World {
             required: false,
             is_configured: true,
             name: Name::of_domain(DomainKey::prepared(UPLINK)),
+            prospects: Default::default(),
         })]);
         let dispatcher = worker::start(
             resolver,

@@ -12,7 +12,6 @@ use super::domains::Domains;
 use crate::peer::{ConnectionRef, PeerLink};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, RouteTarget, Targets, Wait};
-use crate::timers::FALLBACK_DELAY;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
@@ -118,12 +117,11 @@ pub(super) fn through_uplinks(
         };
     }
     let configured = group.all.iter().filter(|uplink| uplink.is_configured);
+    let awaited = configured.filter_map(|uplink| uplink.prospects.awaited_until(left_at(uplink)));
     if open.iter().any(|(uplink, _)| uplink.is_configured) {
         open.retain(|(uplink, _)| uplink.is_configured);
-    } else if let Some(closed_at) = configured.map(left_at).max()
-        && now < closed_at + FALLBACK_DELAY
-    {
-        return Route::Queue(Wait::Absent(closed_at + FALLBACK_DELAY));
+    } else if let Some(until) = awaited.max().filter(|until| now < *until) {
+        return Route::Queue(Wait::Absent(until));
     }
     open.retain(|(_, row)| !ended.contains(&connection(row)));
     let in_use = *group.in_use.lock();
