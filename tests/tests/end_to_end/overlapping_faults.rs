@@ -500,3 +500,25 @@ fn contract_s12_the_last_holder_waits_for_the_bounces_of_a_node_that_stops_slowl
         })
     })
 }
+
+#[test]
+fn contract_d1_a_stopping_node_that_cannot_reach_the_holder_leaves_its_bounces_to_another()
+-> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
+            let (old, new) = queue_on_two_nodes(cluster, &host)?;
+            cluster[old].signal(Signal::TERM)?;
+            thread::sleep(SECOND / 2);
+            Machine::named(cluster[new].name()).power_off();
+            ensure!(cluster[old].wait_exit()?.success());
+            cluster[old].start()?;
+            let bounce = host.receive_within(30 * SECOND).context("no bounce")?;
+            ensure!(
+                bounce.attribute("id") == "first" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            Ok(())
+        })
+    })
+}

@@ -219,16 +219,14 @@ impl Switch {
     }
 
     /// Gives up the replies that still wait, because the node is about to exit. The rooms keep the
-    /// removals among them. Returns the bounces for components, which another node can deliver.
+    /// removals among them. Returns the bounces, which another node can deliver.
     pub(crate) fn abandon_replies(&self) -> Vec<Bytes> {
         let mut bounces = Vec::new();
         for batch in self.dispatcher.pending.recall_replies(|_| true) {
             let bytes = &batch.delivery.bytes;
-            if batch.envelope.from.is_none() {
-                let stanzas = stanzas_in(bytes).into_iter();
-                let errors = stanzas.filter(|stanza| stanza.type_in(bytes) == "error");
-                bounces.extend(errors.map(|error| bytes.slice_ref(error.span.of(bytes))));
-            }
+            let stanzas = stanzas_in(bytes).into_iter();
+            let errors = stanzas.filter(|stanza| stanza.type_in(bytes) == "error");
+            bounces.extend(errors.map(|error| bytes.slice_ref(error.span.of(bytes))));
             self.dispatcher.bounce(&batch.delivery, Undeliverable::Away);
         }
         bounces
