@@ -13,6 +13,7 @@ use super::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
 use super::{CloseReason, Delivery, Origin, Outbox, Sender, stanzas_in};
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
+use crate::xmpp::Stanza;
 
 impl Origin {
     /// The gap between the numbers of consecutive runs. It exceeds the stanza count of any run.
@@ -148,11 +149,14 @@ impl Delivery {
         if self.bytes.len() <= max_bytes {
             return None;
         }
+        self.take_where(|_, stanza| stanza.span.len() > max_bytes)
+    }
+
+    /// Removes and returns the stanzas that `select` accepts, if any.
+    pub(crate) fn take_where(&mut self, select: impl Fn(&[u8], &Stanza) -> bool) -> Option<Self> {
         let stanzas = stanzas_in(&self.bytes);
-        let long = stanzas
-            .iter()
-            .filter(|stanza| stanza.span.len() > max_bytes);
-        let portions = long.map(|stanza| DeliveryPart {
+        let selected = stanzas.iter().filter(|stanza| select(&self.bytes, stanza));
+        let portions = selected.map(|stanza| DeliveryPart {
             offset: stanza.span.start as usize,
             size: Progress {
                 stanzas: 1,

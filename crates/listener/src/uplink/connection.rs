@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::{HostHandshake, is_switchyard};
 use super::host_router::{HostRouter, UplinkHandler};
-use super::last_bounces::write_last_bounces;
+use super::last_bounces::{keep_bounces, write_last_bounces};
 use super::probes::Probes;
 use super::server_type::ServerType;
 use super::silence::{self, Silence};
@@ -355,11 +355,13 @@ impl HostStream {
             bounce_unacknowledged(stanzas, &**router)
         };
         if is_silent {
-            let unacknowledged = finished.outstanding.finish();
+            let mut unacknowledged = finished.outstanding.finish();
+            // Such a server would handle the bounced stanzas after newer ones.
+            let must_reset = is_shared && !unacknowledged.is_empty();
+            keep_bounces(&reader.handler.session, &mut unacknowledged);
             reader.handler.session.replaced();
             match finished.socket {
-                // Such a server would handle the bounced stanzas after newer ones.
-                Some(socket) if is_shared && !unacknowledged.is_empty() => {
+                Some(socket) if must_reset => {
                     let _already_closed =
                         with_tcp(&socket, |tcp| tcp.set(SocketOption::ResetOnClose));
                     drop(reader);

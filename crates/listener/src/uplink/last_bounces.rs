@@ -14,6 +14,7 @@ use super::host_router::{HostRouter, UplinkHandler};
 use crate::outbox::Delivery;
 use crate::timers::FLUSH_TIMEOUT;
 use crate::wire::{Reader, WriteHalf, read_during};
+use crate::xmpp::{Stanza, StanzaKind};
 
 /// How long the stanzas that are on their way get to arrive.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(150);
@@ -74,6 +75,26 @@ pub(super) async fn write_last_bounces(
         }
     }
     unconfirmed
+}
+
+/// Routes the node's own bounces again that a silent server has left `unacknowledged`. Leaves out
+/// those of presence, because a client would take a late one for the refusal of a newer join.
+pub(super) fn keep_bounces(session: &impl HostRouter, unacknowledged: &mut Vec<Delivery>) {
+    if !session.is_last_route() {
+        return;
+    }
+    let is_bounce = |bytes: &[u8], stanza: &Stanza| {
+        stanza.kind != StanzaKind::Presence && stanza.type_in(bytes) == "error"
+    };
+    unacknowledged.retain_mut(|delivery| {
+        if delivery.is_reply()
+            && let Some(bounces) = delivery.take_where(is_bounce)
+        {
+            session.reply(bounces);
+            return delivery.count > 0;
+        }
+        true
+    });
 }
 
 /// False if the socket can no longer be used.
