@@ -98,7 +98,7 @@ impl Resolver {
             if let Some(wait) = self.order_barrier(to, &targets, queue) {
                 return Route::Queue(wait);
             }
-            if self.is_promotion_open(&listing, &targets) {
+            if self.is_promotion_open(&listing, &targets, queue) {
                 let until = request.absent_since.unwrap_or(now) + targets.hold + DEPARTURE_TIMEOUT;
                 return match now < until {
                     true => Route::Queue(Wait::Absent(until)),
@@ -147,9 +147,9 @@ impl Resolver {
     }
 
     /// Whether the table has yet to learn that the active instance has lost its resumable
-    /// connection to this node. That instance may return (contract C3), and a standby whose command
+    /// connection. That instance may return (contract C3), and a standby whose command
     /// never starts would then keep the stanzas for ever.
-    fn is_promotion_open(&self, listing: &Listing, targets: &Targets) -> bool {
+    fn is_promotion_open(&self, listing: &Listing, targets: &Targets, queue: &QueueState) -> bool {
         let topology = &self.domains.cluster.topology;
         if targets.selector.policy != Policy::Standby || !topology.has_lease() {
             return false;
@@ -158,7 +158,8 @@ impl Resolver {
             .filter(|listed| !listed.registration.placement.is_draining)
             .min_by_key(|listed| listed.registration.rank.order);
         oldest.is_some_and(|listed| {
-            listed.registration.node == topology.own_node()
+            let row = &listed.registration;
+            (row.node == topology.own_node() || queue.ended.contains(&(row.incarnation, row.id)))
                 && listed.seat.token.is_some()
                 && !targets
                     .components()
