@@ -170,6 +170,12 @@ impl Worker {
                 self.bounce(delivery, unavailable)
             }
             Route::Queue(Wait::Confirmation) => Err((delivery, WorkerAction::Confirm)),
+            // Even the last node returns these to their sender, which outlasts it (contract C4).
+            Route::Queue(Wait::Absent(until))
+                if envelope.from.is_some() && can_be_recalled(&delivery) =>
+            {
+                Err((delivery, WorkerAction::Wait(Blocker::Until(until))))
+            }
             Route::Queue(Wait::Absent(until)) => {
                 self.wait(delivery, Blocker::Until(until), unavailable)
             }
@@ -401,6 +407,12 @@ impl Worker {
     fn is_closing(&self) -> bool {
         self.dispatcher.is_closing.load(Ordering::Relaxed)
     }
+}
+
+/// Whether `delivery` comes from a resumable connection that is still open.
+fn can_be_recalled(delivery: &Delivery) -> bool {
+    let outbox = delivery.origin.as_ref().map(|it| &it.sender.outbox);
+    outbox.is_some_and(|it| it.resumable_stream().is_some() && it.close_reason().is_none())
 }
 
 /// A link stops waiting for a silent peer after its grace period, and raises no event when that
