@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use memchr::memmem;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -77,24 +78,28 @@ pub(super) async fn write_last_bounces(
     unconfirmed
 }
 
-/// Routes the node's own bounces again that a silent server has left `unacknowledged`. Leaves out
-/// those of presence, because a client would take a late one for the refusal of a newer join.
+/// Routes the bounces again that a silent server has left `unacknowledged`.
 pub(super) fn keep_bounces(session: &impl HostRouter, unacknowledged: &mut Vec<Delivery>) {
     if !session.is_last_route() {
         return;
     }
-    let is_bounce = |bytes: &[u8], stanza: &Stanza| {
-        stanza.kind != StanzaKind::Presence && stanza.type_in(bytes) == "error"
-    };
     unacknowledged.retain_mut(|delivery| {
         if delivery.is_reply()
-            && let Some(bounces) = delivery.take_where(is_bounce)
+            && let Some(bounces) = delivery.take_where(may_repeat)
         {
             session.reply(bounces);
             return delivery.count > 0;
         }
         true
     });
+}
+
+/// Whether `stanza` only reports that another has not arrived. Stanzas that were taken over from a link
+/// look like replies too, and a client would take a late presence error for the refusal of a newer join.
+fn may_repeat(bytes: &[u8], stanza: &Stanza) -> bool {
+    stanza.kind != StanzaKind::Presence
+        && stanza.type_in(bytes) == "error"
+        && memmem::find(stanza.span.of(bytes), b"<remote-server-timeout ").is_some()
 }
 
 /// False if the socket can no longer be used.
@@ -104,4 +109,27 @@ async fn write(socket: &mut WriteHalf, bytes: &[u8]) -> bool {
         socket.flush().await
     });
     matches!(written.await, Ok(Ok(())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_u13_only_the_bounces_of_undelivered_messages_and_requests_are_repeated() {
+        for (name, kind, condition, expected) in [
+            ("message", "error", "remote-server-timeout", true),
+            ("iq", "error", "remote-server-timeout", true),
+            ("presence", "error", "remote-server-timeout", false),
+            ("message", "chat", "remote-server-timeout", false),
+            ("iq", "error", "item-not-found", false),
+        ] {
+            let xml = format!(
+                "<{name} from='a.test' to='b.test' type='{kind}'><error type='wait'>\
+                 <{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></{name}>"
+            );
+            let repeated = Delivery::reply(xml.clone().into(), 1).take_where(may_repeat);
+            assert_eq!(repeated.is_some(), expected, "{xml}");
+        }
+    }
 }
