@@ -27,8 +27,11 @@ pub(super) struct SelfCheck {
 impl SelfCheck {
     pub(super) async fn run(self) -> Infallible {
         let mut state = Withdrawal::new(self.registry.view(|view| view.timings.lease));
+        let mut pause = sleep(SAMPLE_INTERVAL);
         loop {
-            sleep(SAMPLE_INTERVAL).await;
+            pause.await;
+            // It runs during the query, so that a silent peer does not delay this node's return.
+            pause = sleep(SAMPLE_INTERVAL);
             let before = state.fault().cloned();
             // Joining needs a write, so this node could not return even if no other can serve.
             let waits_for_disk = state.is_withdrawn()
