@@ -345,7 +345,7 @@ impl UplinkDriver {
                     match failure {
                         // A node whose lease returns during the close has not bounced its stanzas.
                         UplinkFailure::Expired => self.flush_backlog(router),
-                        UplinkFailure::Dial(_) if uplink.prospects.note_failure() => {
+                        UplinkFailure::Dial(_) if uplink.fallback_wait.note_failure() => {
                             cx.cluster.invalidate();
                         }
                         _ => {}

@@ -53,17 +53,17 @@ pub(crate) struct Uplink {
     pub(crate) is_configured: bool,
     /// The name of the connection in the component table.
     pub(crate) name: Name,
-    pub(crate) prospects: Prospects,
+    pub(crate) fallback_wait: FallbackWait,
 }
 
 /// Whether stanzas wait for a configured uplink while only another node's is open (contract U14).
 #[derive(Debug)]
-pub(crate) struct Prospects {
+pub(crate) struct FallbackWait {
     known_since: Instant,
     has_failed: AtomicBool,
 }
 
-impl Default for Prospects {
+impl Default for FallbackWait {
     fn default() -> Self {
         Self {
             known_since: Instant::now(),
@@ -72,7 +72,7 @@ impl Default for Prospects {
     }
 }
 
-impl Prospects {
+impl FallbackWait {
     /// This node could not connect. True the first time.
     pub(super) fn note_failure(&self) -> bool {
         !self.has_failed.swap(true, Ordering::Relaxed)
@@ -145,7 +145,7 @@ impl Uplink {
             required: settings.required,
             is_configured: true,
             name,
-            prospects: Prospects::default(),
+            fallback_wait: FallbackWait::default(),
         }
     }
 
@@ -165,7 +165,7 @@ impl Uplink {
             required: false,
             is_configured: false,
             name: name.clone(),
-            prospects: Prospects::default(),
+            fallback_wait: FallbackWait::default(),
         }
     }
 
@@ -470,15 +470,12 @@ mod tests {
 
     #[test]
     fn contract_u14_a_failure_ends_the_wait_only_for_an_uplink_that_was_never_open() {
-        let prospects = Prospects::default();
-        let (start, closed) = (prospects.known_since, prospects.known_since + UPLINK_HOLD);
-        assert_eq!(prospects.awaited_until(start), Some(start + FALLBACK_DELAY));
-        assert!(prospects.note_failure() && !prospects.note_failure());
-        assert_eq!(prospects.awaited_until(start), None);
-        assert_eq!(
-            prospects.awaited_until(closed),
-            Some(closed + FALLBACK_DELAY)
-        );
+        let wait = FallbackWait::default();
+        let (start, closed) = (wait.known_since, wait.known_since + UPLINK_HOLD);
+        assert_eq!(wait.awaited_until(start), Some(start + FALLBACK_DELAY));
+        assert!(wait.note_failure() && !wait.note_failure());
+        assert_eq!(wait.awaited_until(start), None);
+        assert_eq!(wait.awaited_until(closed), Some(closed + FALLBACK_DELAY));
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl World {
             required: false,
             is_configured: true,
             name: Name::of_domain(DomainKey::prepared(UPLINK)),
-            prospects: Default::default(),
+            fallback_wait: Default::default(),
         })]);
         let dispatcher = worker::start(
             resolver,

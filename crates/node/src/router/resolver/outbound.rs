@@ -117,7 +117,8 @@ pub(super) fn through_uplinks(
         };
     }
     let configured = group.all.iter().filter(|uplink| uplink.is_configured);
-    let awaited = configured.filter_map(|uplink| uplink.prospects.awaited_until(left_at(uplink)));
+    let awaited =
+        configured.filter_map(|uplink| uplink.fallback_wait.awaited_until(left_at(uplink)));
     if open.iter().any(|(uplink, _)| uplink.is_configured) {
         open.retain(|(uplink, _)| uplink.is_configured);
     } else if let Some(until) = awaited.max().filter(|until| now < *until) {

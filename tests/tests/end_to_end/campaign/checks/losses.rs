@@ -187,7 +187,7 @@ pub(super) fn lost_message(
         ),
         (
             timeline.has_undetectable_hang(span),
-            "D1, B6: a hung gateway that ignores pings acknowledged it",
+            "D1, B6: a hung gateway that never replied to a ping acknowledged it",
         ),
         (
             was_unconfirmed,

@@ -80,7 +80,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 &[
                     (
                         timeline.has_undetectable_hang(long),
-                        "A9: a gateway that ignores pings looks idle",
+                        "A9: a gateway that never replied to a ping looks idle",
                     ),
                     (
                         is_in_new_batch
