@@ -289,6 +289,10 @@ impl Outbox {
         self.fence.set();
     }
 
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.fence.covers(u64::MAX)
+    }
+
     /// Fences only the deliveries with these origin numbers, in ascending order. It works once.
     #[doc(hidden)]
     pub fn fence_ranges(&self, ranges: impl Iterator<Item = Range<u64>>) {

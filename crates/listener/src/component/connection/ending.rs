@@ -55,6 +55,14 @@ impl ClosingStream<'_> {
         }
     }
 
+    /// Whether the instance cannot resume, and its command has yet to connect.
+    fn ends_starting_command<S: RouteSession>(&self, ended: Option<&StoppedReader<S>>) -> bool {
+        let outbox = &self.open.outbox;
+        outbox.meter().is_command_starting() == Some(true)
+            && !outbox.is_fenced()
+            && matches!(self.suspension(ended), None | Some(Suspension::Reset))
+    }
+
     /// Why the instance is expected back, if it is.
     fn suspension<S: RouteSession>(&self, ended: Option<&StoppedReader<S>>) -> Option<Suspension> {
         let outbox = &self.open.outbox;
@@ -91,10 +99,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         ended: Option<StoppedReader<Q::Session>>,
     ) {
         if let Some(pings) = &ending.open.pings {
+            let ends_start = ending.ends_starting_command(ended.as_ref());
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             let has_left = has_write_failed || has_input_ended || ending.cause == CloseCause::Left;
-            if pings.close(has_left) {
+            if pings.close(has_left, ends_start && !has_left) {
                 ending.writer.abandon();
             }
         }

@@ -13,6 +13,7 @@ mod pings;
 mod refusals;
 #[cfg(target_os = "linux")]
 mod sick_nodes;
+mod starting;
 #[cfg(target_os = "linux")]
 mod survivors;
 #[cfg(target_os = "linux")]

@@ -198,14 +198,17 @@ impl Pings {
     /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may,
     /// unless it has stalled, or has failed its last check and cannot resume. True if the writer takes
     /// no more stanzas, because a ping may have ended the component.
-    pub(super) fn close(&self, has_left: bool) -> bool {
+    ///
+    /// If the node `ends_start` of a command, its connector cannot bounce what it has acknowledged.
+    pub(super) fn close(&self, has_left: bool, ends_start: bool) -> bool {
         self.change(|state| {
             let policy = &state.policy;
             let loses_backlog = state.last_check == Some(LastCheck::Failed { can_resume: false });
             let has_passed = state.last_check == Some(LastCheck::Passed);
             let is_behind = (has_left || loses_backlog) && policy.is_behind(Instant::now());
             let is_stalled = state.is_hung || !has_passed && policy.is_stalled();
-            let must_bounce = !state.is_off && (is_behind || is_stalled);
+            let is_unread = ends_start && policy.is_untested();
+            let must_bounce = !state.is_off && (is_behind || is_stalled || is_unread);
             if has_left {
                 self.unconfirmed.confirm(policy.handled_at_exit());
             }
