@@ -64,6 +64,9 @@ impl LinkService {
             .receivers
             .open(hello, &accepted, &self.local)
             .map_err(|_: ReceiveError| HelloError::Superseded)?;
+        if let Some(link) = self.links.read().get(&accepted.sender) {
+            link.note_inbound();
+        }
         let stream = (receiver, accepted.stream);
         let incarnation = accepted.receiver;
         let removed = until_sender_removed(self.config.gate.clone(), accepted.sender);

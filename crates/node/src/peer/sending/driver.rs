@@ -17,7 +17,7 @@ use switchyard_listener::WhenWoken;
 use switchyard_listener::internal::system;
 use switchyard_registry::{Connector, Dialer, Incarnation};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
@@ -130,8 +130,9 @@ impl LinkDriver {
                     backoff.next()
                 }
             };
-            self.within_grace(sleep(delay.unwrap_or(timings.backoff_max)))
-                .await;
+            let delay = delay.unwrap_or(timings.backoff_max);
+            let pause = timeout(delay, self.link.retry_now.notified());
+            let _has_elapsed = self.within_grace(pause).await;
         }
     }
 

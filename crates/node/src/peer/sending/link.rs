@@ -48,6 +48,8 @@ pub(crate) struct PeerLink {
     blocked: Mutex<HashMap<Name, Arc<Notify>>>,
     /// Notified when [`Self::flushed`] should check again.
     changed: Notify,
+    /// Ends the backoff before the next reconnect.
+    pub(super) retry_now: Notify,
     returns: Arc<dyn ReturnSink>,
     counters: Arc<LinkCounters>,
     events: Arc<LinkEvents>,
@@ -114,6 +116,7 @@ impl PeerLink {
             state: Mutex::new(state),
             blocked: Mutex::default(),
             changed: Notify::new(),
+            retry_now: Notify::new(),
             returns,
             counters,
             events,
@@ -188,6 +191,13 @@ impl PeerLink {
     /// Whether the link has ended, or has been disconnected for longer than the grace period.
     pub(crate) fn is_down(&self) -> bool {
         matches!(self.state.lock().phase, LinkPhase::Down | LinkPhase::Gone)
+    }
+
+    /// The peer has opened its own link, so its stanzas will need this one for their replies.
+    pub(crate) fn note_inbound(&self) {
+        if self.is_down() {
+            self.retry_now.notify_one();
+        }
     }
 
     /// When its connection ended, if it [is down](Self::is_down).

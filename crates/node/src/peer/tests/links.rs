@@ -538,3 +538,23 @@ fn contract_d4_a_sender_that_is_short_of_memory_asks_for_acknowledgements_at_onc
         assert_eq!(state.window.take_frame(1024).unwrap().ack_now, ack_now);
     }
 }
+
+#[tokio::test]
+async fn a_link_that_is_down_reconnects_when_the_peer_opens_its_own() {
+    let one = Node::start(1, |config| {
+        let timings = &mut config.timings;
+        timings.backoff_min = Duration::from_secs(3600);
+        timings.backoff_max = timings.backoff_min;
+        timings.grace = Duration::from_millis(1);
+    })
+    .await;
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let link = one.join(NodeId(2), 20, socket.local_addr().unwrap());
+    drop(socket.accept().await);
+    while !link.is_down() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let two = Node::start_on(2, socket, |_| {});
+    two.join(one.id, 10, one.address);
+    until_open(&link, true).await;
+}
