@@ -146,7 +146,12 @@ impl RecordKeeper {
                     if let Some((member, Some(offer))) = asked().find(|(member, _)| member.id == id)
                         && self.copy_from(member, Some(head), merge).await.is_some()
                     {
-                        return Origin::Member(offer);
+                        // A member with a fault or a stale file does not follow the uplinks.
+                        let owes_checks = responses.iter().flatten().any(|it| it.owes_checks);
+                        return Origin::Member(OfferResponse {
+                            owes_checks,
+                            ..offer
+                        });
                     }
                 }
                 // Notices need routes.
