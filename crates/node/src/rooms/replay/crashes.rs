@@ -39,7 +39,9 @@ impl Rooms {
         // The cluster may have failed the instance. The first end counts anyway, as one does no harm.
         let is_excused = join.location.moves > 0
             && before.ended_after_ms.is_none()
-            && (self.is_lost_in_outage(join) || !(view.has_node_survived)(&join.location));
+            && (self.is_lost_in_outage(join)
+                || !(view.has_node_survived)(&join.location)
+                || leaves_awaited_instance(join, view));
         if is_excused || run == Run::Unsent {
             return Some(before.after_excused_loss(run));
         }
@@ -303,4 +305,13 @@ fn is_rebalanced(join: &Join, view: &DomainView<'_>) -> bool {
     previous.is_some_and(|instance| instance.is_connected && instance.is_active)
         // The traffic of a crashed instance can arrive here before the table shows its end.
         && (view.policy == Policy::Local || view.target_instance(&join.occupant) != previous)
+}
+
+/// Whether `join` follows a share that has moved, while its instance is between two nodes. An instance
+/// that has crashed keeps its shares for as long as it is listed.
+fn leaves_awaited_instance(join: &Join, view: &DomainView<'_>) -> bool {
+    let previous = view.current_instance(&join.location);
+    previous.is_some_and(|instance| !instance.is_connected && instance.is_active)
+        && matches!(view.policy, Policy::Sender | Policy::Recipient)
+        && view.target_instance(&join.occupant) != previous
 }
