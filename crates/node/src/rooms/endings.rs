@@ -58,7 +58,7 @@ impl Rooms {
 
     /// Ends the joins that this node has recorded after `copied_until`, and returns their removals.
     /// Their instances may reconnect to nodes that could neither replay them nor tell their users.
-    /// A resumable instance keeps its rooms when it moves, so its joins stay unless it has ended.
+    /// The joins of an instance that has already resumed elsewhere stay, as it could get no leave.
     pub(super) fn end_uncopied(
         &mut self,
         domain: &Domain,
@@ -73,7 +73,8 @@ impl Rooms {
             .filter_map(|id| self.record.get(*id))
             .filter(|join| {
                 let plain = InstanceStreamId(self.own.0, join.location.connection.1.0);
-                (join.location.stream == plain || Some(join.location.stream) == ended)
+                let stream = join.location.stream;
+                (stream == plain || Some(stream) == ended || self.is_local(join))
                     && join.location.moves == 0
                     && join.phase != JoinPhase::Refused
             });

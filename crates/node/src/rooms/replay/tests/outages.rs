@@ -228,8 +228,14 @@ fn contract_j1_a_join_that_is_replayed_again_after_its_leave_gets_another() {
 }
 
 #[test]
-fn contract_j4_an_uncopied_join_of_a_resumable_instance_ends_only_if_that_has_ended() {
+fn contract_j4_an_uncopied_join_of_a_resumable_instance_ends_unless_that_has_moved() {
     let (mut room, domain) = (room_of(1), Domain::prepare("muc.test").unwrap());
+    assert_eq!(room.rooms.end_uncopied(&domain, 0, room.now).len(), 1);
+    room.step();
+    assert!(room.inbox.iter().any(|it| it.contains("'unavailable'")));
+    let mut room = room_of(1);
+    room.is_local = false;
+    room.step();
     assert!(room.rooms.end_uncopied(&domain, 0, room.now).is_empty());
     let stream = room.location().stream;
     room.rooms.count_end(&domain, stream, None, room.now);
