@@ -94,13 +94,13 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
     });
     let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
         && (timeline.uplinks.iter().any(|(uplink, open)| {
-            // A frozen or cut-off server does not notice that a sick or stopped holder has closed its connection.
+            // A frozen or cut-off server does not notice that the holder has closed its connection.
             let holder = Host::Node(uplink.node);
+            let a_hold_ago = Span(open.0, end.saturating_sub(UPLINK_HOLD));
             let has_closed = timeline.outages.iter().any(|outage| {
-                let a_hold_ago = Span(open.0, end.saturating_sub(UPLINK_HOLD));
                 outage.host == holder
                     && outage.closes_at().is_some_and(|at| a_hold_ago.contains(at))
-            });
+            }) || could_be_replaced(timeline, holder, a_hold_ago.1);
             let is_unnoticed = open.contains(gap.1)
                 && (timeline.has(Host::Server, Fault::Frozen, gap.1)
                     || timeline.are_separated(holder, Host::Server, gap.1))
@@ -118,6 +118,15 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         ),
         (had_no_uplink, "U8: the uplink's hold ended"),
     ]
+}
+
+/// Whether other nodes had reached the server until just before `time`, and `holder` had not (contract U14).
+fn could_be_replaced(timeline: &Timeline<'_>, holder: Host, time: Duration) -> bool {
+    let comparing = Span::before(time.saturating_sub(2 * SECOND), 5 * SECOND);
+    comparing.steps().all(|time| {
+        timeline.are_separated(holder, Host::Server, time)
+            && timeline.quorum_reaches(&[Host::Server], time)
+    })
 }
 
 /// Whether the uplink's holder has just failed, and the server still has only its connection.

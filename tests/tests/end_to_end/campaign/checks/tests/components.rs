@@ -186,3 +186,20 @@ fn a_newer_join_takes_the_blame_for_one_crash_only_after_an_uncounted_one() {
     assert_finds(&with(&[40, 50, 60, 70], 41), "one input");
     assert_finds(&with(&[30, 40, 50, 60, 70, 80], 41), "one input");
 }
+
+#[test]
+fn a_cut_off_holder_may_close_its_uplink_only_while_others_reach_the_server() {
+    let with = |is_cut, server_freezes| {
+        let cut = Event::Fault(Host::Node(UPLINK.node), Fault::CutFrom(Host::Server));
+        let added = [
+            (is_cut, cut),
+            (server_freezes, Event::Fault(Host::Server, Fault::Frozen)),
+            (72, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(30, 42).contains("by U8"));
+    for report in [with(40, 42), with(30, 33), with(30, 50)] {
+        assert_finds(&report, "a working gateway");
+    }
+}
