@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Component};
 
 use super::{BOT, Copy};
-use crate::connector::fixture::{recommended, start};
+use crate::connector::fixture::{recommended, start, wait_for};
 
 /// The copy is on the first node, and has acknowledged the user's message.
 fn with_waiting_message(cluster: &Cluster) -> Result<(Copy, Component)> {
@@ -32,7 +32,13 @@ fn contract_d1_they_bounce_once_if_the_node_ends_the_instance() -> Result<()> {
     for action in ["disconnect", "drain"] {
         start(3, &recommended())?.run(|cluster| {
             let (_copy, mut user) = with_waiting_message(cluster)?;
-            cluster[1].query(&["components", action, BOT, "--node", "node1"])?;
+            let rows = wait_for(&cluster[1], BOT, "role", &["active"])?;
+            let id = rows[0]["instance"].as_str().context("no instance")?;
+            let selection = match action {
+                "drain" => ["--instance", id],
+                _ => ["--node", "node1"],
+            };
+            cluster[1].query(&["components", action, BOT, selection[0], selection[1]])?;
             let bounce = user.receive()?;
             ensure!(
                 bounce.body() == "early" && bounce.stanza_error().is_some(),
