@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::internal::system::{HashMap, HashSet};
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
@@ -188,10 +188,12 @@ impl Notices {
         self.take(id)
     }
 
-    /// The removals that are kept, the next one first.
+    /// The removals that are kept, the next one first. Each occupant has one, so that restarts
+    /// do not multiply them.
     pub(super) fn removals(&self) -> impl Iterator<Item = &Bytes> {
         let kept = self.due.iter().filter_map(|(_, id)| self.kept.get(id));
-        kept.map(|(_, _, removal)| removal)
+        let mut seen = HashSet::default();
+        kept.filter_map(move |(_, occupant, removal)| seen.insert(occupant).then_some(removal))
     }
 
     fn take(&mut self, id: JoinId) -> Option<(Arc<Occupant>, Bytes)> {

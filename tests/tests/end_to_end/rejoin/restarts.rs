@@ -167,9 +167,9 @@ fn contract_j3_a_removal_that_waits_for_the_server_survives_restarts() -> Result
 }
 
 #[test]
-fn contract_j3_another_node_sends_the_removals_that_a_stopping_node_cannot_save() -> Result<()> {
+fn contract_j3_another_node_sends_the_removals_of_a_node_that_stays_stopped() -> Result<()> {
     simulated(|| {
-        for (node, disk) in [(0, Disk::Full), (1, Disk::Stalled)] {
+        for (node, disk) in [(0, Disk::Full), (1, Disk::Stalled), (2, Disk::Working)] {
             let host = Host::start("")?;
             start(&host, "standby", 2000)?.run(|cluster| {
                 let mut service = connect(cluster, node)?;

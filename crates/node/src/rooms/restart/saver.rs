@@ -11,7 +11,6 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use bytes::Bytes;
-use futures::FutureExt;
 use prost::Message;
 use switchyard_listener::internal::system;
 use switchyard_registry::Registry;
@@ -175,19 +174,13 @@ impl RecordSaver {
             })
             .await
         };
-        let is_saved = timeout(SAVE_TIMEOUT, closed).map(|closed| {
-            let is_saved = matches!(closed, Ok(Ok(())));
-            self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
-            is_saved
-        });
-        let is_saved = is_saved.shared();
-        // If the disk is only slow, a user who has not joined again is told twice.
-        let fallback = async {
-            if timeout(SAVE_TIMEOUT / 2, is_saved.clone()).await != Ok(true) {
-                self.replication.hand_over(&removals).await;
-            }
-        };
-        let _ = tokio::join!(is_saved.clone(), timeout(SAVE_TIMEOUT, fallback));
+        // This node may never start again, and the other may be stopping too. So both keep the
+        // removals, and a user who has not joined again can be told twice.
+        let (closed, _) = tokio::join!(
+            timeout(SAVE_TIMEOUT, closed),
+            timeout(SAVE_TIMEOUT, self.replication.hand_over(&removals))
+        );
+        self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
     }
 
     fn removals(&self) -> Vec<Bytes> {
