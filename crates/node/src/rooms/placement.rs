@@ -267,6 +267,10 @@ impl Rooms {
                 if member.rejoin.is_none() || self.may_have_lost_replay(join, member) {
                     self.replay_to(join, member, view, now);
                 }
+                if view.policy == Policy::Recipient && view.members.len() > 1 {
+                    let has_moved = |it: &Occupant| view.target_instance(it) != Some(member);
+                    self.gates.reroute_private(join, has_moved);
+                }
                 None
             }
             Some(_) if self.awaits_uplink(join, view, now) || join.awaits_verdict(view) => None,

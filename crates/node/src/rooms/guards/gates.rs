@@ -17,6 +17,7 @@ use super::gate_order::GateOrder;
 use super::stranded::Stranded;
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};
+use crate::rooms::presence::{Occupant, UserRequest};
 use crate::rooms::usage::JoinUsage;
 use crate::stanzas::stanzas_in;
 use crate::undeliverable::{Rejections, Undeliverable};
@@ -168,6 +169,18 @@ impl Gates {
     pub(crate) fn release_private(&mut self, join: &Join) {
         let messages = self.take(join, |stanza| stanza.is_private);
         self.release(join, Some(join.location.stream), messages);
+    }
+
+    /// Routes those again whose recipient `has_moved` to another instance. Newer ones go there at once.
+    pub(crate) fn reroute_private(&mut self, join: &Join, has_moved: impl Fn(&Occupant) -> bool) {
+        let messages = self.take(join, |stanza| {
+            let bytes = &stanza.delivery.bytes;
+            let request = || UserRequest::parse(bytes, stanzas_in(bytes).first()?);
+            stanza.is_private && request().is_some_and(|(addresses, _)| has_moved(&addresses))
+        });
+        if !messages.is_empty() {
+            self.release(join, None, messages);
+        }
     }
 
     fn take(
