@@ -1,11 +1,11 @@
 //! The instances of the cluster, as this node sees them.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use switchyard_listener::Domain;
 use switchyard_registry::internal::{TableFeed, TableUpdate};
-use switchyard_registry::{Name, Registration, RegistrationId};
+use switchyard_registry::{Name, Registration, RegistrationId, Registry};
 
 use super::local_components::LocalComponents;
 use crate::topology::Topology;
@@ -100,5 +100,10 @@ impl ClusterView {
     pub(crate) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
         let domains = name.domains(&*self.hosts).into_iter();
         domains.filter_map(|it| Domain::prepare(it.as_str()).ok())
+    }
+
+    /// Whether this node is stopping after most others have left, so that its lease runs out.
+    pub(crate) fn is_last_to_stop(&self, registry: &Registry) -> bool {
+        self.is_stopping.load(Ordering::Relaxed) && !registry.has_joined_majority()
     }
 }

@@ -152,6 +152,10 @@ impl LocalDelivery for Switch {
         self.registry().has_valid_lease() && *self.incarnation.borrow() == Some(incarnation)
     }
 
+    fn is_last_to_stop(&self) -> bool {
+        self.dispatcher.cluster.is_last_to_stop(self.registry())
+    }
+
     fn until_uncongested(&self, to: &Destination) -> BoxFuture<'static, ()> {
         let outbox = self.locals().outbox(to);
         Box::pin(async move {

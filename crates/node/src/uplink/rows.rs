@@ -114,10 +114,8 @@ impl UplinkView for UplinkRows {
     }
 
     fn serves_without_lease(&self) -> bool {
-        self.cx
-            .cluster
-            .locals
-            .serves_without_lease(self.uplink.domain.as_str())
+        let (cluster, domain) = (&self.cx.cluster, self.uplink.domain.as_str());
+        cluster.locals.serves_without_lease(domain) || cluster.is_last_to_stop(&self.cx.registry)
     }
 
     fn supports_handover(&self) -> bool {

@@ -25,6 +25,11 @@ pub(crate) trait LocalDelivery: Send + Sync + 'static {
     /// may have bounced what they sent to it. Called before every write, so it must be cheap.
     fn is_alive(&self, incarnation: Incarnation) -> bool;
 
+    /// Whether this node is stopping after most others have left, so that its lease runs out.
+    fn is_last_to_stop(&self) -> bool {
+        false
+    }
+
     /// Completes when the outbox of `to` has room again, or no component holds `to`. Called once
     /// after [`DeliveryOutcome::Congested`].
     fn until_uncongested(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>>;

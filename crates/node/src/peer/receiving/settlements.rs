@@ -257,7 +257,10 @@ impl ReceiptSink for Settlements {
     fn may_write(&self) -> bool {
         // Once this node's lease has expired, its peers may have declared it dead and bounced its
         // unconfirmed batches. The lease is the only timely evidence that a suspended process has.
-        !self.is_invalid.load(Ordering::Acquire) && self.local.is_alive(self.incarnation)
+        // A sender that has stopped before this node has left its batches to it.
+        !self.is_invalid.load(Ordering::Acquire)
+            && (self.local.is_alive(self.incarnation)
+                || self.local.is_last_to_stop() && self.state.lock().sender_gone)
     }
 
     fn written(&self, seq: u64) {

@@ -30,7 +30,8 @@ pub(crate) trait UplinkView {
     fn is_open_at_other_address(&self) -> bool;
     /// Whether `owner` has neither left nor lost its lease.
     fn is_joined(&self, owner: RecordOwner) -> bool;
-    /// Whether this node has an instance of the domain to deliver to without a lease (contract R6).
+    /// Whether this node has an instance of the domain to deliver to without a lease (contract R6),
+    /// or is the last to stop and has yet to bounce what its instances have not taken.
     fn serves_without_lease(&self) -> bool;
     /// Whether all members act on offers and notice when their uplink is taken over.
     fn supports_handover(&self) -> bool;
