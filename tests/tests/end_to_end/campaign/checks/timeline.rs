@@ -431,7 +431,13 @@ impl<'a> Timeline<'a> {
                 && (is_down(outage) || outage.separates(node, Host::Server))
         });
         // A frozen server does not notice a restart either.
-        let was_silent = was_silent || self.crashed(Span(open.0, time), |host| host == node);
+        let has_restarted = self.outages.iter().any(|outage| {
+            (outage.host, outage.fault) == (node, Fault::Stopped)
+                && open.contains(outage.span.0)
+                && outage.span.1 <= time
+        });
+        let was_silent =
+            was_silent || has_restarted || self.crashed(Span(open.0, time), |host| host == node);
         // A healthy node must keep its connection while no node reaches the server (contract U7).
         // A partition hides from the server that the node has closed it since.
         let cuts = self.outages.iter().filter(|outage| {

@@ -366,3 +366,21 @@ fn a_full_disk_loses_the_messages_for_an_unreachable_gateway_only_without_a_quor
         assert_finds(&report(is_lost, &fewer), "lost");
     }
 }
+
+#[test]
+fn an_uplink_is_dead_after_a_restart_of_its_holder_but_not_during_the_stop() {
+    let with = |node, restarts| {
+        let added = [
+            (44, Event::Fault(Host::Node(node), Fault::Stopped)),
+            (restarts, Event::Healed(Host::Node(node), Fault::Stopped)),
+            (51, Event::UplinkClosed(UPLINK)),
+        ];
+        report(
+            |_, event| *event == Event::Arrived(message(50), GATEWAY),
+            &added,
+        )
+    };
+    assert!(with(UPLINK.node, 48).contains("wrote it to a dead uplink"));
+    assert_finds(&with(UPLINK.node, 52), "lost");
+    assert_finds(&with(1, 48), "lost");
+}
