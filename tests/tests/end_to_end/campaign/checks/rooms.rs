@@ -327,12 +327,16 @@ fn check_discards(
                         *belief == Belief::Inside && period.contains(sent[message])
                     })
                     .expect("only occupants write to a room");
-                // A frozen server passes the notice on when it thaws.
-                let freeze = timeline.outages.iter().find(|outage| {
-                    (outage.host, outage.fault) == (Host::Server, Fault::Frozen)
-                        && outage.span.contains(*at)
+                // The notice waits while the server is frozen, or no node reaches it.
+                let silences = timeline.outages.iter().filter(|outage| {
+                    let is_cut = |node| timeline.are_separated(Host::Node(node), Host::Server, *at);
+                    outage.span.contains(*at)
+                        && ((outage.host, outage.fault) == (Host::Server, Fault::Frozen)
+                            || outage.fault == Fault::CutFrom(Host::Server)
+                                && (0..timeline.plan.setup.nodes).all(is_cut))
                 });
-                let told_by = freeze.map_or(*at + 2 * SECOND, |outage| outage.span.1 + 2 * SECOND);
+                let heard_at = silences.map(|outage| outage.span.1).max();
+                let told_by = heard_at.unwrap_or(*at) + 2 * SECOND;
                 report.judge(
                     Anomaly::new("discarded by the room", *at, message).of(message.session),
                     &[

@@ -181,3 +181,21 @@ fn a_join_may_stay_on_an_isolated_node_only_if_its_instance_left_before_the_upli
         assert_finds(&report, "out of the room");
     }
 }
+
+#[test]
+fn a_partition_delays_the_notice_for_a_discarded_message_only_while_no_node_reaches_the_server() {
+    let with = |nodes, told| {
+        let mut added = vec![
+            (51, Event::Discarded(message(49), RUN)),
+            (told, Event::Believes(USER, Belief::Removed)),
+        ];
+        for node in (0..nodes).map(Host::Node) {
+            added.push((50, Event::Fault(node, Fault::CutFrom(Host::Server))));
+            added.push((60, Event::Healed(node, Fault::CutFrom(Host::Server))));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with(3, 61).contains("violation: discarded"));
+    assert_finds(&with(3, 63), "discarded by the room");
+    assert_finds(&with(2, 61), "discarded by the room");
+}
