@@ -93,6 +93,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: the server has only just returned",
                     ),
                     (
+                        has_holder_missed_silence(timeline, *at),
+                        "A9, U7: the server fell silent during a freeze of the holder, which has just ended",
+                    ),
+                    (
                         has_outage_changed_cause(timeline, *at),
                         "A9: the gateway is back, and its uplink has only just fallen silent",
                     ),
@@ -209,6 +213,22 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
             && is_heard(outage.span.1)
     });
     has_thawed || steps.skip_while(|time| is_reached(*time)).any(is_reached)
+}
+
+/// Whether the last holder has just thawed, and lost the server meanwhile, less than 20 seconds ago.
+fn has_holder_missed_silence(timeline: &Timeline<'_>, at: Duration) -> bool {
+    let last = timeline.uplinks.iter().rfind(|(_, open)| open.0 <= at);
+    let holder = last.map(|(uplink, _)| Host::Node(uplink.node));
+    timeline.outages.iter().any(|freeze| {
+        let is_silent = |time| {
+            !timeline.is_healthy(Host::Server, time)
+                || timeline.are_separated(freeze.host, Host::Server, time)
+        };
+        (Some(freeze.host), freeze.fault) == (holder, Fault::Frozen)
+            && Span::before(at, DETECTION).contains(freeze.span.1)
+            && is_silent(freeze.span.1)
+            && !is_silent(freeze.span.0.max(at.saturating_sub(OUTAGE)))
+    })
 }
 
 /// Whether a gateway has just connected, ended a batch or recovered from a fault, while the uplink has

@@ -296,3 +296,19 @@ fn an_unnoticed_loss_excuses_status_only_until_a_silent_server_must_show() {
     assert!(with(60).contains("silent for less than 20 seconds"));
     assert_finds(&with(55), "status is ok");
 }
+
+#[test]
+fn a_thawed_holder_gets_a_moment_to_notice_a_newly_silent_server() {
+    let with = |node, silent, thaws| {
+        let added = [
+            (40, Event::Fault(Host::Node(node), Fault::Frozen)),
+            (silent, Event::Fault(Host::Server, Fault::Frozen)),
+            (thaws, Event::Healed(Host::Node(node), Fault::Frozen)),
+        ];
+        report(is_missing_in_outage, &added)
+    };
+    assert!(with(0, 50, 60).contains("during a freeze of the holder"));
+    for report in [with(1, 50, 60), with(0, 43, 60), with(0, 50, 55)] {
+        assert_finds(&report, "status is ok");
+    }
+}
