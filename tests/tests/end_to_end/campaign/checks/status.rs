@@ -60,6 +60,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 .runs
                 .values()
                 .any(|run| Span(run.connected, run.span.1).contains(asked))
+            && (timeline.uplinks.iter()).any(|(_, open)| open.contains(asked))
             && !timeline.runs.values().any(|run| {
                 run.connected < NEVER && Span(moment.0, *at + DRAIN).contains(run.span.1)
             })

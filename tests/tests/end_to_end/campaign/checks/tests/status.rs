@@ -54,6 +54,16 @@ fn status_may_be_down_only_just_before_a_command_ends() {
 }
 
 #[test]
+fn status_may_be_down_only_until_the_uplink_has_opened() {
+    let with_uplink_from = |second| {
+        let added = [(second, Event::UplinkOpened(UPLINK)), (50, status("down"))];
+        report(|_, event| *event == Event::UplinkOpened(UPLINK), &added)
+    };
+    assert!(!with_uplink_from(50).contains("status is down"));
+    assert_finds(&with_uplink_from(49), "status is down");
+}
+
+#[test]
 fn a_copy_that_fails_to_log_in_does_not_excuse_status() {
     let run = RunId(2);
     let added = [
