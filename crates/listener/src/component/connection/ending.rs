@@ -15,6 +15,7 @@ use super::{ComponentConnection, RegisteredStream};
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Suspension;
 use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
+use crate::connector::CommandExit;
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::PeerEventKind;
@@ -103,7 +104,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             let has_left = has_write_failed || has_input_ended || ending.cause == CloseCause::Left;
-            if pings.close(has_left, ends_start && !has_left) {
+            let exit = (ending.open.outbox.explanation()).and_then(|it| CommandExit::parse(&it));
+            if pings.close(has_left, ends_start && !has_left, exit.is_some()) {
                 ending.writer.abandon();
             }
         }

@@ -1,5 +1,6 @@
 //! A command that does not survive a ping (contract B6).
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -196,6 +197,45 @@ fn contract_b6_each_message_for_a_hung_command_with_a_full_socket_bounces_once()
             }
             bounced.sort_unstable();
             ensure!(bounced == Vec::from_iter(0..MESSAGES), "{bounced:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_b6_a_command_that_fails_over_a_recent_ping_loses_no_message() -> Result<()> {
+    simulate!();
+    // With a delay, the connector has further pings and messages to bounce.
+    for exit_delay in [Duration::ZERO, Duration::from_millis(300)] {
+        start_declared()?.run(|cluster| {
+            let (mut copy, mut user) = (Copy::start(cluster, &[0])?, cluster[0].connect("a.test")?);
+            let mut bot = copy.activated()?;
+            let ping = bot.receive()?;
+            bot.send(&response(&ping, "result", ""))?;
+            let messages = |ids: Range<usize>| {
+                String::from_iter(
+                    ids.map(|id| format!("<message from='a.test' to='{BOT}' id='{id}'/>")),
+                )
+            };
+            user.send(&format!(
+                "<presence from='a.test' to='{BOT}' id='presence'/>"
+            ))?;
+            user.send(&messages(0..40))?;
+            while bot.receive()?.attribute("id") != "39" {}
+            os::thread::sleep(Duration::from_millis(100));
+            drop(bot);
+            os::thread::sleep(exit_delay);
+            let sent = if exit_delay.is_zero() { 40 } else { 80 };
+            user.send(&messages(40..sent))?;
+            os::thread::sleep(exit_delay);
+            copy.signal_command(Signal::ALARM)?;
+            let mut bounced = Vec::new();
+            while let Some(bounce) = user.receive_within(Duration::from_secs(5))? {
+                bounced.push(bounce.attribute("id").parse::<usize>()?);
+            }
+            bounced.sort_unstable();
+            ensure!(bounced == Vec::from_iter(0..sent), "{bounced:?}");
             Ok(())
         })?;
     }

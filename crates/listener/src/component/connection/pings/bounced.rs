@@ -8,7 +8,7 @@ use memchr::memmem;
 
 use crate::meter::COMMAND_NOT_RUNNING;
 use crate::outbox::{Delivery, Progress, stanzas_in};
-use crate::xmpp::{Stanza, may_bounce};
+use crate::xmpp::{Stanza, StanzaKind, may_bounce};
 
 /// A further stanza can bounce twice.
 const MAX_REMEMBERED: usize = 16 * 1024;
@@ -33,9 +33,14 @@ impl ConnectorBounces {
         }
     }
 
-    /// `deliveries` without the stanzas that have bounced. They must have no receipts.
-    pub(super) fn remove_from(&mut self, deliveries: Vec<Delivery>) -> Vec<Delivery> {
-        if self.counts.is_empty() {
+    /// `deliveries` without the stanzas that have bounced, and without presence if it `spares_presence`.
+    /// They must have no receipts.
+    pub(super) fn remove_from(
+        &mut self,
+        deliveries: Vec<Delivery>,
+        spares_presence: bool,
+    ) -> Vec<Delivery> {
+        if self.counts.is_empty() && !spares_presence {
             return deliveries;
         }
         let mut rest = Vec::new();
@@ -48,6 +53,7 @@ impl ConnectorBounces {
                 let key = key(&buffer, &stanza, stanza.sender_in(&buffer));
                 match self.counts.get_mut(&key) {
                     Some(count @ 1..) if may_bounce(&buffer, &stanza) => *count -= 1,
+                    _ if spares_presence && stanza.kind == StanzaKind::Presence => {}
                     _ => rest.push(single),
                 }
             }
@@ -80,7 +86,7 @@ mod tests {
             "<presence from='a@x'/>",
             "<presence from='a@x'/>",
         ];
-        let rest = bounces.remove_from(vec![Delivery::reply(stanzas.concat().into(), 6)]);
+        let rest = bounces.remove_from(vec![Delivery::reply(stanzas.concat().into(), 6)], false);
         let rest = Vec::from_iter(rest.iter().map(|it| str::from_utf8(&it.bytes).unwrap()));
         assert_eq!(rest, [0, 1, 2, 5].map(|index| stanzas[index]));
     }

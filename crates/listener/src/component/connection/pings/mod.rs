@@ -72,6 +72,11 @@ struct State {
     is_hung: bool,
     /// The connector's command has closed its connection, and was not behind with its replies then.
     has_left_in_time: bool,
+    /// The stanzas that it had handled then, if it has left a ping open.
+    handled_at_exit: Option<u64>,
+    /// The rest bounce only because the command has exited. A bounce would end a join that its next
+    /// run can take.
+    spares_presence: bool,
     /// There is nothing to measure, so [`Pings::until_hung`] takes no samples.
     is_idle: bool,
     writer: Option<Waker>,
@@ -128,6 +133,8 @@ impl Pings {
                 last_check: None,
                 is_hung: false,
                 has_left_in_time: false,
+                handled_at_exit: None,
+                spares_presence: false,
                 is_idle: false,
                 writer: None,
             }),
@@ -189,8 +196,10 @@ impl Pings {
         self.change(|state| {
             state.policy.receive(number, Instant::now());
             if !state.is_off {
+                // The connector bounces pings before it says how its command has ended.
+                let confirmed = state.policy.scheduler.confirmed.stanzas;
                 self.unconfirmed
-                    .confirm(state.policy.scheduler.confirmed.stanzas);
+                    .confirm(confirmed.min(state.handled_at_exit.unwrap_or(u64::MAX)));
             }
         });
     }
@@ -200,7 +209,8 @@ impl Pings {
     /// no more stanzas, because a ping may have ended the component.
     ///
     /// If the node `ends_start` of a command, its connector cannot bounce what it has acknowledged.
-    pub(super) fn close(&self, has_left: bool, ends_start: bool) -> bool {
+    /// A command is no script, so if it `has_exited`, any open ping makes it count as behind.
+    pub(super) fn close(&self, has_left: bool, ends_start: bool, has_exited: bool) -> bool {
         self.change(|state| {
             let policy = &state.policy;
             let loses_backlog = state.last_check == Some(LastCheck::Failed { can_resume: false });
@@ -209,9 +219,16 @@ impl Pings {
             let is_stalled = state.is_hung || !has_passed && policy.is_stalled();
             let is_unread = ends_start && policy.is_untested();
             let must_bounce = !state.is_off && (is_behind || is_stalled || is_unread);
-            if has_left {
-                self.unconfirmed.confirm(policy.handled_at_exit());
-            }
+            let handled = state
+                .handled_at_exit
+                .or_else(|| policy.handled_before_open_ping());
+            let handled = handled.filter(|_| has_exited && !must_bounce && !state.is_off);
+            state.spares_presence = handled.is_some();
+            self.unconfirmed.confirm(match handled {
+                Some(handled) => handled,
+                None if has_left => policy.handled_at_exit(),
+                None => policy.scheduler.confirmed.stanzas,
+            });
             if state.run.has_replied() {
                 self.intolerance.lock().forget(&self.name);
             } else if has_left && !must_bounce {
@@ -219,7 +236,8 @@ impl Pings {
             }
             state.is_off = true;
             state.withholds &= has_left;
-            self.unconfirmed.set_enabled(must_bounce);
+            self.unconfirmed
+                .set_enabled(must_bounce || handled.is_some());
             state.withholds
         })
     }
@@ -232,10 +250,12 @@ impl Pings {
                 let first_ping = self.intolerance.lock().first_ping(&self.name, now);
                 state.run.note_connected(first_ping, now);
                 (state.withholds, state.has_left_in_time) = (false, false);
+                state.handled_at_exit = None;
                 self.suspend_if_suspected(state);
             }
             false => {
                 state.has_left_in_time = !state.policy.is_behind(Instant::now());
+                state.handled_at_exit = state.policy.handled_before_open_ping();
                 self.end_run(state);
             }
         });
@@ -266,7 +286,8 @@ impl Pings {
 
     /// After [`Self::close`]: the acknowledged stanzas that the instance seems not to have handled.
     pub(super) fn take_unhandled(&self) -> Vec<Delivery> {
-        self.bounced.lock().remove_from(self.unconfirmed.take())
+        let spares_presence = self.state.lock().spares_presence;
+        (self.bounced.lock()).remove_from(self.unconfirmed.take(), spares_presence)
     }
 
     /// Locks the state, and tells the policy what the instance has written.

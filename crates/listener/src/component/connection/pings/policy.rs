@@ -442,6 +442,11 @@ impl PingPolicy {
         self.scheduler.confirmed.stanzas + if has_responded { next } else { 0 }
     }
 
+    /// The same, if it replies to pings and has one open.
+    pub(super) fn handled_before_open_ping(&self) -> Option<u64> {
+        self.scheduler.awaited().map(|_| self.handled_at_exit())
+    }
+
     /// A slow instance must first handle the stanzas in front of the oldest ping.
     fn time_to_ping(&self) -> Duration {
         (self.workload).time_for(self.scheduler.backlog().unwrap_or_default())
