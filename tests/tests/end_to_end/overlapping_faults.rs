@@ -100,6 +100,28 @@ fn contract_b4_stanzas_on_a_broken_link_stay_in_order_when_the_uplink_moves() ->
 }
 
 #[test]
+fn contract_b4_waiting_stanzas_bounce_when_the_former_holders_lease_ends() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
+            let stalled = holder(cluster)?;
+            let healthy = cluster[(stalled + 1) % 3].config().spare;
+            Component::connect(healthy, GATEWAY)?.close()?;
+            host.send_message(USER, GATEWAY, "first")?;
+            Machine::named(cluster[stalled].name()).set_disk(Disk::Stalled);
+            let bounce = host.receive_within(40 * SECOND).context("no bounce")?;
+            ensure!(bounce.attribute("id") == "first" && host.accepted() == 2);
+            host.send_message(USER, GATEWAY, "second")?;
+            let mut gateway = Component::connect(healthy, GATEWAY)?;
+            gateway.receive_message("second")?;
+            let late = gateway.receive_within(10 * SECOND)?;
+            ensure!(late.is_none(), "{late:?}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn contract_b4_a_frozen_predecessor_delays_newer_stanzas_only_briefly() -> Result<()> {
     simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;
@@ -273,22 +295,25 @@ fn contract_r8_the_traffic_to_a_stalled_node_does_not_grow_with_the_log() -> Res
     })
 }
 
-/// Leaves a message for an absent gateway on a node whose disk never recovers, and breaks that
-/// node's links after its lease has ended. Returns a healthy node.
+/// Leaves a message from the server and one from a component for an absent gateway on a node whose disk
+/// never recovers. Breaks that node's links until its lease has ended. Returns a healthy node.
 fn queue_on_a_stalled_node(cluster: &Cluster, host: &Host) -> Result<usize> {
     let stalled = holder(cluster)?;
     let healthy = [1, 2].map(|offset| (stalled + offset) % 3);
     let machine = |node: usize| Machine::named(cluster[node].name());
     let gateway = Component::connect(cluster[healthy[0]].config().spare, GATEWAY)?;
+    let mut bot = cluster[stalled].connect("bot.test")?;
     machine(stalled).set_disk(Disk::Stalled);
     gateway.close()?;
     host.send_message(USER, GATEWAY, "waiting")?;
-    thread::sleep(30 * SECOND);
+    bot.send_message(GATEWAY, "from the bot")?;
+    thread::sleep(16 * SECOND);
     ensure!(host.accepted() == 2, "the uplink has not moved");
     for node in healthy {
         simulation::network().cut(machine(stalled).id(), machine(node).id());
     }
-    thread::sleep(10 * SECOND);
+    let early = host.receive_within(24 * SECOND);
+    ensure!(early.is_none(), "{early:?}");
     simulation::network().heal_all();
     Ok(healthy[0])
 }
@@ -300,10 +325,7 @@ fn contract_r8_a_node_that_cannot_rejoin_still_delivers_what_it_has_read() -> Re
         start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
             let healthy = &cluster[queue_on_a_stalled_node(cluster, &host)?];
             let mut gateway = Component::connect(healthy.config().spare, GATEWAY)?;
-            gateway.receive_message("waiting")?;
-            let bounce = host.receive_within(70 * SECOND);
-            ensure!(bounce.is_none(), "{bounce:?}");
-            Ok(())
+            gateway.receive_message("from the bot").map(drop)
         })
     })
 }

@@ -142,6 +142,16 @@ impl UplinkRouter for Switch {
         }
     }
 
+    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) {
+        self.bounce_unreachable(origin, domain);
+        let pending = &self.dispatcher.pending;
+        if !pending.is_blocked(domain) {
+            for batch in pending.recall_from(&domain.clone().into(), origin) {
+                Dispatcher::bounce(&self.dispatcher, &batch.delivery, Undeliverable::Away);
+            }
+        }
+    }
+
     fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery> {
         self.dispatcher
             .rejoin

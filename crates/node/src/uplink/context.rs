@@ -48,6 +48,10 @@ pub(crate) trait UplinkRouter: Router {
     /// that is awaited or out of reach.
     fn bounce_unreachable(&self, origin: &Arc<Outbox>, domain: &Domain);
 
+    /// Like [`Self::bounce_unreachable`], and also those in the queue of `domain`, unless they only wait
+    /// for a full instance.
+    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain);
+
     /// Ends the room joins of `domain` that no other node has, and returns their users' notices.
     fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery>;
 

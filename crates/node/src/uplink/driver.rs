@@ -313,7 +313,7 @@ impl UplinkDriver {
                         report.into(),
                     );
                 }
-                self.flush_backlog(router);
+                self.flush_backlog(router, resources);
             }
             UplinkCommand::Notify(StatusChange::Opened) => {
                 if let Some(task) = &resources.task {
@@ -344,7 +344,7 @@ impl UplinkDriver {
                 if let StatusChange::Failed { failure, .. } = &change {
                     match failure {
                         // A node whose lease returns during the close has not bounced its stanzas.
-                        UplinkFailure::Expired => self.flush_backlog(router),
+                        UplinkFailure::Expired => self.flush_backlog(router, resources),
                         UplinkFailure::Dial(_) if uplink.fallback_wait.note_failure() => {
                             cx.cluster.invalidate();
                         }
@@ -356,11 +356,12 @@ impl UplinkDriver {
         }
     }
 
-    fn flush_backlog(&self, router: &Arc<impl UplinkRouter>) {
+    fn flush_backlog(&self, router: &Arc<impl UplinkRouter>, resources: &DriverResources) {
         let (cx, uplink) = (self.rows.cx.clone(), Arc::clone(&self.rows.uplink));
         spawn(backlog::flush(
             UplinkRows { cx, uplink },
             Arc::clone(router),
+            resources.task.as_ref().map(|task| Arc::clone(&task.origin)),
         ));
     }
 
