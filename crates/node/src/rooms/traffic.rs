@@ -161,6 +161,7 @@ impl Rooms {
     ) {
         self.gates
             .hold(join, delivery, *join.occupant != *occupant, now);
+        self.note_waiting_user(join, now);
         // The checks of the join also expire its stanzas.
         if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
             self.check_soon(join, now);

@@ -171,7 +171,8 @@ impl Replays {
             withheld: None,
         };
         if replay.is_unsent && join.location.crashes.is_suspect() {
-            self.suspects.entry(member.stream).or_default().add(earlier);
+            let queue = self.suspects.entry(member.stream).or_default();
+            queue.add(earlier, join.location.crashes.trial);
         }
         if replay.is_checked {
             let check = self

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::crash_count::{JITTER, PROBATION, SHORT_RUN};
-use crate::rooms::join::{Exposure, Join, JoinId, JoinPhase};
+use crate::rooms::join::{Exposure, Join, JoinId, JoinPhase, Trial};
 
 /// The longest time between two suspects.
 const MAX_SPACING: Duration = PROBATION.saturating_add(JITTER);
@@ -55,11 +55,17 @@ pub(crate) struct Verdict {
 /// In a long queue their probations overlap, and a crash ends several and repeats the wait of all.
 /// So the most likely causes follow the first: the join at which the last instance stopped, and the
 /// newest. That join and the very newest have the full spacing on both sides.
+///
+/// An idle user does not notice the wait, so the joins of users who have written come next. After
+/// delayed crashes, which tell little about their cause, these even pass the likely causes.
 #[derive(Default)]
 pub(crate) struct SuspectQueue {
     waiting: BTreeSet<JoinId>,
+    /// Those of `waiting` that have stanzas at their gates.
+    urgent: BTreeSet<JoinId>,
+    has_immediate: bool,
     total: u32,
-    /// Leaves out `stopped_at`, unless that was the first.
+    /// Leaves out the urgent ones before the oldest, and `stopped_at` unless that was the first.
     sent: u32,
     /// The last one that was sent, until the instance responds to it.
     unanswered: Option<JoinId>,
@@ -74,8 +80,9 @@ pub(crate) struct SuspectQueue {
 
 impl SuspectQueue {
     /// `earlier` is the suspect as its last instance had it.
-    pub(super) fn add(&mut self, earlier: &Join) {
+    pub(super) fn add(&mut self, earlier: &Join, trial: Trial) {
         let id = earlier.id;
+        self.has_immediate |= trial == Trial::Immediate;
         self.total += u32::from(self.waiting.insert(id));
         self.newest = self.newest.max(Some(id));
         if earlier.phase != JoinPhase::Joined && earlier.exposure == Exposure::Sent {
@@ -85,26 +92,43 @@ impl SuspectQueue {
 
     pub(super) fn remove(&mut self, id: JoinId) {
         self.waiting.remove(&id);
+        self.urgent.remove(&id);
         self.unanswered.take_if(|last| *last == id);
+    }
+
+    /// A stanza waits for the join `id`. True if that is the first for a suspect in this queue.
+    pub(crate) fn note_urgent(&mut self, id: JoinId) -> bool {
+        self.waiting.contains(&id) && self.urgent.insert(id)
     }
 
     fn is_long(&self) -> bool {
         MAX_SPACING * self.total > TOTAL_PAUSE
     }
 
+    /// The urgent one that goes next, if any may. The newest keeps its place and its spacing.
+    fn passing(&self) -> Option<JoinId> {
+        let may_pass = self.sent > LIKELY_CAUSES || !self.has_immediate && self.sent != 1;
+        let oldest = self.urgent.first().copied();
+        oldest.filter(|id| may_pass && self.is_long() && self.newest != Some(*id))
+    }
+
     pub(crate) fn first(&self) -> Option<JoinId> {
-        match (1..=LIKELY_CAUSES).contains(&self.sent) && self.is_long() {
+        let usual = match (1..=LIKELY_CAUSES).contains(&self.sent) && self.is_long() {
             true => (self.stopped_at.filter(|id| self.waiting.contains(id)))
                 .or_else(|| self.waiting.last().copied()),
             false => self.waiting.first().copied(),
-        }
+        };
+        self.passing().or(usual)
     }
 
     pub(crate) fn sent(&mut self, id: JoinId, now: Instant) {
-        self.waiting.remove(&id);
+        let extra = match self.sent {
+            0 => self.passing(),
+            _ => self.stopped_at,
+        };
+        self.remove(id);
         (self.unanswered, self.since) = (Some(id), Some(now));
-        let is_extra = self.sent > 0 && self.stopped_at == Some(id);
-        (self.is_read, self.sent) = (false, self.sent + u32::from(!is_extra));
+        (self.is_read, self.sent) = (false, self.sent + u32::from(extra != Some(id)));
     }
 
     pub(crate) fn unread(&self) -> Option<JoinId> {
@@ -139,7 +163,7 @@ impl SuspectQueue {
             None if has_verdict && !is_doubtful => {
                 TOTAL_PAUSE_AFTER_VERDICT.min(JITTER * self.total)
             }
-            _ if self.sent <= 2 => return Some(since + MAX_SPACING),
+            _ if (1..=2).contains(&self.sent) => return Some(since + MAX_SPACING),
             None => TOTAL_PAUSE,
             Some(_) => TOTAL_WAIT,
         };

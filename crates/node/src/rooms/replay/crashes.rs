@@ -264,6 +264,14 @@ impl Rooms {
         }
     }
 
+    /// A stanza has begun to wait at the gate of `join`.
+    pub(in crate::rooms) fn note_waiting_user(&mut self, join: &Join, now: Instant) {
+        let queue = self.replays.suspects.get_mut(&join.location.stream);
+        if queue.is_some_and(|queue| queue.note_urgent(join.id)) {
+            self.wake_next_suspect(join, now);
+        }
+    }
+
     fn wake_next_suspect(&mut self, join: &Join, now: Instant) {
         let queue = self.replays.suspects.get(&join.location.stream);
         if let Some(next) = queue.and_then(|queue| self.record.get(queue.first()?).cloned()) {

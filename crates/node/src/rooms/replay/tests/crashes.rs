@@ -5,7 +5,7 @@ use switchyard_listener::internal::COMMAND_NOT_RUNNING;
 use switchyard_listener::{Domain, Tree};
 use switchyard_registry::Policy;
 
-use super::fixture::{HOLD, STEP, Takeover, error, join, present};
+use super::fixture::{HOLD, STEP, Takeover, error, join, message, present};
 use crate::instances::Failure;
 use crate::rooms::{DomainView, JoinChange, RoomInstance};
 
@@ -390,6 +390,44 @@ fn contract_j7_the_newest_of_many_suspects_takes_no_other_with_it() {
     assert_eq!(run(&mut takeover, Crash::After(2), false), 2);
     assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
     assert_eq!(takeover.rooms.len(), others.len());
+}
+
+/// Accepts all joins for so many `steps`, and returns their users.
+fn accept_joins(takeover: &mut Takeover, steps: u32) -> Vec<String> {
+    let mut users = Vec::new();
+    for _ in 0..steps {
+        for stanza in std::mem::take(&mut takeover.inbox) {
+            let tree = Tree::read(stanza.as_bytes()).unwrap();
+            let (user, _) = tree.attribute("from").unwrap().split_once('@').unwrap();
+            if tree.attribute("type").is_none() {
+                takeover.room_sends(&present(user, ""));
+                users.push(user.to_owned());
+            }
+        }
+        takeover.step();
+    }
+    users
+}
+
+#[test]
+fn contract_j7_a_suspect_whose_user_writes_passes_those_of_idle_users() {
+    let names = Vec::from_iter((0..40).map(|number| format!("user{number}")));
+    let mut users = Vec::from_iter(names.iter().map(String::as_str));
+    users.insert(30, "amy");
+    for (runs, position, neighbours) in [
+        (&[0][..], 8, ["user32", "amy", "user1"]),
+        (&[30, 30], 0, ["amy", "user0", "user39"]),
+    ] {
+        let mut takeover = Takeover::of(&users, "").started();
+        for steps in runs {
+            accept_joins(&mut takeover, *steps);
+            takeover.replace();
+        }
+        takeover.user_sends(&message("hello"));
+        let replayed = accept_joins(&mut takeover, 200);
+        assert_eq!(replayed.len(), users.len());
+        assert_eq!(replayed[position..][..3], neighbours);
+    }
 }
 
 #[test]
