@@ -160,6 +160,27 @@ fn contract_d1_a_stopping_node_bounces_what_it_has_sent_to_a_dead_one() -> Resul
     })
 }
 
+/// A failure before the acknowledgement would bounce a stanza that has arrived.
+#[test]
+fn contract_c5_a_stanza_for_a_local_uplink_is_acknowledged_soon_after_its_arrival() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let address = cluster[holder(cluster)?].config().spare;
+            let mut gateway = Resumable::connect(address, GATEWAY)?;
+            for _ in 0..5 {
+                thread::sleep(SECOND * 13 / 10);
+                gateway.send(&[format!("<message from='{GATEWAY}' to='{USER}'/>")])?;
+                let since = Instant::now();
+                gateway.wait_for_acknowledgement()?;
+                ensure!(since.elapsed() < SECOND / 10, "{:?}", since.elapsed());
+                host.receive_within(SECOND).context("nothing arrived")?;
+            }
+            Ok(())
+        })
+    })
+}
+
 #[test]
 fn contract_c4_bounces_outlast_a_node_that_exits_before_their_recipient_is_back() -> Result<()> {
     simulated_seeds(3, || {

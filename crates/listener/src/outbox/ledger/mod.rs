@@ -417,10 +417,11 @@ impl Ledger {
         self.retained.as_ref().map_or(0, |it| it.largest())
     }
 
-    /// True if another node waits for the acknowledgement of written bytes.
-    pub(crate) fn awaits_receipts(&self) -> bool {
+    /// True if another node or a resumable client waits for the acknowledgement of written bytes. Until
+    /// then, a failure makes it bounce stanzas that have arrived (contract C5).
+    pub(crate) fn is_awaited(&self) -> bool {
         let is_partial = self.offset > 0 && self.acknowledged.bytes < self.written.bytes;
-        self.retained.as_ref().is_some_and(|it| it.has_receipts())
+        self.retained.as_ref().is_some_and(|it| it.is_awaited())
             || is_partial && self.queue.front().is_some_and(|it| it.receipt.is_some())
     }
 

@@ -36,6 +36,8 @@ pub(super) struct Retained {
     copies: VecDeque<u8>,
     /// How many entries have a receipt.
     receipts: usize,
+    /// The byte position after the newest delivery from a resumable client.
+    resumable_end: u64,
     size: usize,
     share: Share,
 }
@@ -66,6 +68,7 @@ impl Retained {
             entries: VecDeque::new(),
             copies: VecDeque::new(),
             receipts: 0,
+            resumable_end: 0,
             size: 0,
             share: Share::new(account),
         }
@@ -81,8 +84,14 @@ impl Retained {
         self.entries.iter().map(Entry::size).max().unwrap_or(0)
     }
 
-    pub(super) const fn has_receipts(&self) -> bool {
+    const fn has_receipts(&self) -> bool {
         self.receipts > 0
+    }
+
+    /// Whether another node or a resumable client waits for an acknowledgement.
+    pub(super) fn is_awaited(&self) -> bool {
+        let oldest = self.entries.front();
+        self.has_receipts() || oldest.is_some_and(|it| it.end.bytes <= self.resumable_end)
     }
 
     pub(super) fn push(&mut self, mut delivery: Delivery, end: StreamPosition, may_copy: bool) {
@@ -92,6 +101,10 @@ impl Retained {
             self.copies.extend(&std::mem::take(&mut delivery.bytes));
         }
         self.receipts += usize::from(delivery.receipt.is_some());
+        let sender = delivery.origin.as_ref().map(|origin| &origin.sender);
+        if sender.is_some_and(|sender| sender.outbox.resumable_stream().is_some()) {
+            self.resumable_end = end.bytes;
+        }
         let entry = Entry {
             delivery,
             copied,

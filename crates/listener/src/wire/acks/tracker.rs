@@ -19,7 +19,7 @@ use crate::system::{SocketRef, TcpInfo};
 use crate::timers::{TCP_SAMPLE_INTERVAL, TCP_SILENCE};
 use crate::wire::transport::{WriteHalf, socket_bytes_written, with_tcp};
 
-/// The interval while another node waits for receipts. It grows if the peer makes no progress.
+/// The interval while a sender [waits](Ledger::is_awaited). It grows if the peer makes no progress.
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
 const SAMPLE_BYTES: usize = 256 * 1024;
 
@@ -209,7 +209,7 @@ impl AckTracker {
         if let Some(active) = &mut self.active
             && !active.is_fast
             && self.counted.is_none()
-            && ledger.awaits_receipts()
+            && ledger.is_awaited()
         {
             let now = Instant::now();
             (active.is_fast, active.last_progress) = (true, now);
@@ -335,7 +335,7 @@ impl AckTracker {
                     .set_tcp_stall(active.sampler.stalled_for(now));
             }
             let mut pause = TCP_SAMPLE_INTERVAL;
-            if self.counted.is_none() && ledger.awaits_receipts() {
+            if self.counted.is_none() && ledger.is_awaited() {
                 pause = ((now - active.last_progress) / 4).clamp(RECEIPT_INTERVAL, pause);
             }
             active.is_fast = pause == RECEIPT_INTERVAL;
