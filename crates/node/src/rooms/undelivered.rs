@@ -17,7 +17,8 @@ use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
 /// Replaces [`RESUMPTION_WINDOW`] for a stream that was away, and whose share waits for it (contract C3).
-const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
+/// The table of an impaired node may not show that it was away.
+pub(super) const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
 /// For one domain. The oldest give way.
 const MAX_MOVED: usize = 16 * 1024;
 
@@ -155,7 +156,8 @@ impl Rooms {
         let is_plain = old.map_or_else(|| join.location.is_plain(), RoomInstance::is_plain);
         let window = match old {
             _ if is_plain => return,
-            Some(old) if old.is_connected || !state.has_shares => window,
+            Some(old) if old.is_connected && state.impaired_until.is_none() => window,
+            Some(_) if !state.has_shares => window,
             _ if state.has_shares => LATE_RESUMPTION_WINDOW,
             _ => return,
         };

@@ -5,9 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use switchyard_tests::Host;
 use switchyard_tests::os::thread::sleep;
+use switchyard_tests::simulation::{Disk, Machine};
 
 use super::{MUC, ROOMS, connect, notice, start, wait_for_record};
 use crate::resumable::Resumable;
+use crate::simulated::simulated;
 
 #[test]
 fn contract_j2_a_room_message_bounces_at_the_copy_that_its_join_has_just_left() -> Result<()> {
@@ -91,5 +93,54 @@ fn contract_j2_a_copy_that_resumes_late_is_told_of_the_joins_that_have_moved_awa
                 return Ok(());
             }
         }
+    })
+}
+
+#[test]
+fn contract_j2_a_late_copy_is_also_told_if_stalled_disks_have_hidden_its_absence() -> Result<()> {
+    simulated(|| {
+        // The nodes notice the stall after the move, or before it.
+        for delay in [1, 15] {
+            let host = Host::start("")?;
+            start(&host, "sender", 500)?.run(|cluster| {
+                let mut away = Resumable::connect(cluster[0].config().spare, ROOMS)?;
+                let (mut other, mut users) = (connect(cluster, 1)?, cluster[1].connect("a.test")?);
+                for user in 0..20 {
+                    users.send(&format!(
+                        "<presence from='{user}@a.test/r' to='room@{ROOMS}/{user}'><x xmlns='{MUC}'/></presence>"
+                    ))?;
+                }
+                let request = away.receive()?;
+                away.send(&[notice(&request, "", "")])?;
+                users.receive()?;
+                wait_for_record(cluster, 20)?;
+                let idle = cluster[1].connect("idle.test")?;
+                let set_disks = |disk| {
+                    (0..3).for_each(|node| Machine::named(cluster[node].name()).set_disk(disk));
+                };
+                set_disks(Disk::Stalled);
+                // Its end is a write, which shows the stall.
+                drop(idle);
+                away.receive_within(Duration::from_secs(delay))?;
+                let resume = away.drop_connection();
+                let [from, to] = ["from", "to"].map(|name| request.attribute(name));
+                sleep(Duration::from_secs(2));
+                users.send(&format!("<message from='{from}' to='room@{ROOMS}' type='groupchat'/>"))?;
+                while other.receive()?.attribute("from") != from {}
+                users.send(&format!("<presence from='{from}' to='{to}' type='unavailable'/>"))?;
+                sleep(Duration::from_secs(15));
+                set_disks(Disk::Working);
+                sleep(Duration::from_secs(15));
+                let mut away = resume(cluster[1].config().spare)?;
+                loop {
+                    let stanza = away.receive()?;
+                    if stanza.attribute("from") == from {
+                        ensure!(stanza.attribute("type") == "unavailable");
+                        return Ok(());
+                    }
+                }
+            })?;
+        }
+        Ok(())
     })
 }
