@@ -102,6 +102,46 @@ impl Rooms {
         }
     }
 
+    /// Applies the changes of another node, which `decode` reads against the record. A join that was
+    /// replayed here after its leave gets another, unless they include a later join.
+    pub(super) fn merge_remote<T>(
+        &mut self,
+        changes: impl IntoIterator<Item = T>,
+        decode: impl Fn(&Self, T) -> Option<JoinChange>,
+        now: Instant,
+    ) {
+        let mut replayed = Vec::new();
+        for change in changes {
+            if let Some(change) = decode(self, change) {
+                replayed.extend(self.replayed_after_leave(&change));
+                self.merge(change, now);
+            }
+        }
+        for join in replayed {
+            if self.record.find(&join.occupant).is_none() {
+                self.send_to_current(&join, join.presence.leave());
+            }
+        }
+    }
+
+    /// The join that another node's `change` ends, if that node may have given its stream the leave
+    /// before the stream resumed here and got a replay. A full record also ends joins without a leave.
+    fn replayed_after_leave(&self, change: &JoinChange) -> Option<Join> {
+        let JoinChange::End(id, stream) = change else {
+            return None;
+        };
+        let join = self.record.get(*id).filter(|join| {
+            let location = &join.location;
+            (location.stream, location.connection.0) == (*stream, self.own)
+                && location.moves > 0
+                && !location.is_plain()
+                && matches!(join.phase, JoinPhase::Replayed | JoinPhase::Joined)
+                && self.is_local(join)
+        })?;
+        let gets_leave = self.progress.get(id).is_some_and(|it| it.may_follow_leave);
+        (!gets_leave && !self.is_full()).then(|| join.clone())
+    }
+
     /// Sends the unsent `leave` if its instance is here, and drops it if that has gone for good.
     pub(super) fn check_unsent_leave(&mut self, leave: &Join, view: &DomainView<'_>, now: Instant) {
         let is_due = match view.current_instance(&leave.location) {

@@ -129,13 +129,14 @@ impl Replication {
     pub(super) fn merge_all(&self, changes: Vec<proto::Change>) {
         let orders: Vec<_> = changes.iter().filter_map(decode_order).collect();
         self.rejoin.with_rooms(&*self.router, |joins| {
-            let now = Instant::now();
-            for change in changes {
-                let known = joins.rooms.record.get(id_of(&change));
-                if let Some(change) = decode_update(change, known) {
-                    joins.rooms.merge(change, now);
-                }
-            }
+            joins.rooms.merge_remote(
+                changes,
+                |rooms, change| {
+                    let known = rooms.record.get(id_of(&change));
+                    decode_update(change, known)
+                },
+                Instant::now(),
+            );
             for (id, order) in orders {
                 joins.rooms.merge_order(id, order);
             }

@@ -228,6 +228,32 @@ fn contract_j1_a_join_that_is_replayed_again_after_its_leave_gets_another() {
 }
 
 #[test]
+fn contract_j1_a_node_that_has_missed_a_move_and_a_leave_undoes_its_replay() {
+    for joins_again in [false, true] {
+        let (old, mut new) = (Takeover::of(&["amy"], ""), Takeover::of(&[], ""));
+        (new.rooms, new.resumptions) = (Rooms::new(NodeId(1)), 1);
+        copy(&old, &mut new);
+        let mut old = old.started();
+        old.room_sends(&present("amy", ""));
+        old.user_sends(&format!(
+            "<presence type='unavailable' from='amy@a.test/r' to='{ROOM}/amy'/>"
+        ));
+        if joins_again {
+            old.user_sends(&join("amy", ""));
+            old.room_sends(&present("amy", ""));
+        }
+        let mut new = new.started();
+        new.room_sends(&present("amy", ""));
+        assert!(std::mem::take(&mut new.inbox)[0].contains(MUC));
+        let changes = old.rooms.since(0).map(|(_, change)| change);
+        (new.rooms).merge_remote(changes, |_, change| Some(change), new.now);
+        new.step();
+        let gets_leave = new.inbox.iter().any(|it| it.contains("'unavailable'"));
+        assert_eq!(gets_leave, !joins_again, "{:?}", new.inbox);
+    }
+}
+
+#[test]
 fn contract_j4_an_uncopied_join_of_a_resumable_instance_ends_unless_that_has_moved() {
     let (mut room, domain) = (room_of(1), Domain::prepare("muc.test").unwrap());
     assert_eq!(room.rooms.end_uncopied(&domain, 0, room.now).len(), 1);
