@@ -1,12 +1,13 @@
 //! Export new items here if only the `node` crate needs them. They may change in any release, and
 //! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.
 
+pub use crate::command_exit::CommandExit;
 pub use crate::component::{
     CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
 };
 pub use crate::connector::{
-    COMPONENT_DROPPED, CheckResults, CommandExit, CommandStage, CommandStatus, ConnectorState,
-    ConnectorStatus, ConnectorStep, SteppedConnector, boot_time,
+    COMPONENT_DROPPED, CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus,
+    ConnectorStep, SteppedConnector, boot_time,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};

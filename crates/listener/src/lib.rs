@@ -27,6 +27,7 @@
 //! | `connector` | [`Connector`], which keeps a component connected while its instance moves |
 
 mod client;
+mod command_exit;
 mod component;
 mod connector;
 mod deprecated;

@@ -15,10 +15,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep}
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::exit::{describe_exit, was_stopped};
 use super::fitness::Fitness;
 use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
+use crate::command_exit::{describe_exit, was_stopped};
 use crate::connector::dial::{ConfiguredNode, DialContext};
 use crate::connector::failure::StreamFailure;
 use crate::connector::login::Login;

@@ -3,7 +3,6 @@
 //! `fitness` records whether the command could take over.
 
 mod driver;
-mod exit;
 mod fitness;
 mod machine;
 #[cfg(test)]
@@ -14,6 +13,5 @@ mod stepped;
 mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver};
-pub use exit::CommandExit;
 pub(super) use role::RoleClient;
 pub use stepped::{ConnectorStep, SteppedConnector};

@@ -12,7 +12,7 @@ const STOP_SIGNALS: [i32; 5] = [1, 2, 3, SIGKILL, 15];
 /// Shells and the JVM exit with the sum of this and the signal.
 const SIGNAL_OFFSET: i32 = 128;
 
-pub(super) fn describe_exit(status: ExitStatus) -> String {
+pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match status.code() {
         Some(code) => format!("{EXITED}{code}"),
         // The standard library adds the name: "signal: 9 (SIGKILL)".
@@ -21,7 +21,7 @@ pub(super) fn describe_exit(status: ExitStatus) -> String {
 }
 
 /// Whether one of the [`STOP_SIGNALS`] has ended the command.
-pub(super) fn was_stopped(status: ExitStatus) -> bool {
+pub(crate) fn was_stopped(status: ExitStatus) -> bool {
     let signal = (status.signal()).or_else(|| Some(status.code()? - SIGNAL_OFFSET));
     signal.is_some_and(|signal| STOP_SIGNALS.contains(&signal))
 }
