@@ -178,6 +178,9 @@ pub(crate) const SUSPICION_TIMEOUT: Duration = Duration::from_millis(600);
 pub const NODE_SILENCE: Duration = sum(&[NODE_SUSPECTED, SUSPICION_TIMEOUT]);
 /// Leaving a node bounces the stanzas in flight, so a shorter loss of quorum is ignored.
 pub(crate) const MIN_ISOLATION: Duration = Duration::from_millis(400);
+/// A node that has just accepted a connection had a quorum, and may only have yet to renew its lease. It
+/// also needs this time to find a hung component behind with its replies, and so to bounce its stanzas.
+pub(crate) const MIN_STAY: Duration = sum(&[PING_INTERVAL, PING_GRACE]);
 /// How long an `<isolated/>` counts unless the node repeats it.
 pub(crate) const ISOLATION_EXPIRY: Duration = Duration::from_millis(1200);
 

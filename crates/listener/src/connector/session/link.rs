@@ -15,7 +15,7 @@ use super::lease::{CommandLease, NodeClock};
 use crate::component::unfit_element;
 use crate::connector::failure::StreamFailure;
 use crate::guard::Printable;
-use crate::timers::{ISOLATION_EXPIRY, MIN_ISOLATION, NODE_SUSPECTED, SUSPICION_TIMEOUT};
+use crate::timers::{ISOLATION_EXPIRY, MIN_ISOLATION, MIN_STAY, NODE_SUSPECTED, SUSPICION_TIMEOUT};
 use crate::xmpp::Tree;
 use crate::xmpp::xml::escape;
 
@@ -67,6 +67,7 @@ pub(super) struct NodeLink {
     reported: Option<String>,
     stage: LinkStage,
     liveness: NodeLiveness,
+    opened_at: Instant,
     /// When the first and the latest `<isolated/>` of the current series arrived.
     isolated: Option<(Instant, Instant)>,
     /// The node's last `h`.
@@ -102,6 +103,7 @@ impl NodeLink {
             reported: None,
             stage: LinkStage::Open,
             liveness: NodeLiveness::Active(now),
+            opened_at: now,
             isolated: None,
             acknowledged: 0,
             is_request_needed: count > 0,
@@ -127,7 +129,9 @@ impl NodeLink {
     }
 
     pub(super) fn is_isolated(&self) -> bool {
-        let is_lasting = |(first, latest)| latest >= first + MIN_ISOLATION;
+        let is_lasting = |(first, latest)| {
+            latest >= first + MIN_ISOLATION && latest >= self.opened_at + MIN_STAY
+        };
         self.isolated.is_some_and(is_lasting) && self.stage == LinkStage::Open
     }
 

@@ -256,6 +256,17 @@ fn time_that_the_connector_did_not_see_is_not_silence() {
 }
 
 #[test]
+fn contract_b6_a_new_node_gets_time_to_renew_its_lease_and_to_judge_a_ping() {
+    let mut it = Fixture::new();
+    let needs = [0, 500, 500, 500, 500].map(|millis| {
+        it.pass(millis);
+        it.node_writes(&format!("<isolated xmlns='{RS}'/>"));
+        it.session.need()
+    });
+    assert_eq!(needs, [None, None, None, None, Some(DialReason::Isolated)]);
+}
+
+#[test]
 fn a_large_stanza_reaches_the_node_before_its_end_and_in_one_piece() {
     let mut it = Fixture::new();
     let (mut written, mut read) = ("<message><body>".to_owned(), String::new());
