@@ -41,6 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".switchyard.peer.v1.DetourResponse.octets")
         .bytes(".switchyard.peer.v1.rooms.Join.presence")
         .bytes(".switchyard.peer.v1.rooms.SavedRecord.removals")
+        .bytes(".switchyard.peer.v1.rooms.SavedRecord.bounces")
         .compile_fds(link)?;
     let symptoms = protox::compile([SYMPTOMS], [PROTO_ROOT])?;
     tonic_prost_build::configure()

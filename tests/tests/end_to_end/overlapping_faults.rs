@@ -565,3 +565,32 @@ fn contract_d1_a_stopping_node_that_cannot_reach_the_holder_leaves_its_bounces_t
         })
     })
 }
+
+#[test]
+fn contract_c4_bounces_that_no_other_node_takes_are_sent_once_after_the_next_start() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
+            let (old, _) = queue_on_two_nodes(cluster, &host)?;
+            for offset in [1, 2] {
+                cluster[(old + offset) % 3].kill();
+            }
+            ensure!(cluster[old].terminate()?.success());
+            // A run without a quorum must keep them.
+            cluster[old].spawn()?;
+            thread::sleep(10 * SECOND);
+            ensure!(cluster[old].terminate()?.success());
+            cluster.start_all()?;
+            let bounce = host.receive_within(30 * SECOND).context("no bounce")?;
+            ensure!(
+                bounce.attribute("id") == "first" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            cluster[old].kill();
+            cluster.start_all()?;
+            let repeated = host.receive_within(15 * SECOND);
+            ensure!(repeated.is_none(), "{repeated:?}");
+            Ok(())
+        })
+    })
+}

@@ -449,10 +449,10 @@ impl RunningNode {
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         // Without a quorum, the table does not learn that the node has stopped gracefully.
         (self.switch.meters().events()).record_node(EventKind::NodeLeft, "it was stopped");
+        self.joins.refuse_bounces();
         let bounces = self.switch.abandon_replies();
         let _ = tokio::join!(
-            timeout(SAVE_TIMEOUT, self.joins.hand_over_bounces(&bounces)),
-            self.record.save(),
+            self.record.save(bounces),
             timeout(SAVE_TIMEOUT, self.event_file.save())
         );
         if self.registry.has_joined_majority() {

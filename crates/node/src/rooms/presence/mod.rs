@@ -318,7 +318,9 @@ impl UserRequest {
     fn available(xml: &[u8], nick: Arc<str>) -> Option<Self> {
         let tree = Tree::read(xml)?;
         let kept = match xml.len() {
-            ..=MAX_STANZA => without_join_element(xml)?,
+            ..=MAX_STANZA => {
+                without_children(xml, |name, namespace| (name, namespace) == ("x", MUC))?
+            }
             _ => format!("<presence {}/>", addresses(&tree, ["from", "to"])).into_bytes(),
         };
         let presence = Presence {
@@ -565,15 +567,22 @@ fn is_session_gone(message: &[u8]) -> bool {
     Tree::read(message).is_some_and(|it| has_condition(&it, "service-unavailable"))
 }
 
-fn without_join_element(presence: &[u8]) -> Option<Vec<u8>> {
-    let mut reader = NsReader::from_str(std::str::from_utf8(presence).ok()?);
-    let (mut kept, mut depth, mut is_skipping) = (Vec::with_capacity(presence.len()), 0_u32, false);
+/// `is_dropped` takes the name of a child, and its namespace.
+pub(super) fn without_children(
+    stanza: &[u8],
+    is_dropped: impl Fn(&str, &str) -> bool,
+) -> Option<Vec<u8>> {
+    let mut reader = NsReader::from_str(std::str::from_utf8(stanza).ok()?);
+    let (mut kept, mut depth, mut is_skipping) = (Vec::with_capacity(stanza.len()), 0_u32, false);
     loop {
         let start = usize::try_from(reader.buffer_position()).ok()?;
         let (namespace, event) = reader.read_resolved_event().ok()?;
         if let (1, Event::Start(tag) | Event::Empty(tag)) = (depth, &event) {
-            is_skipping = tag.local_name().as_ref() == "x"
-                && matches!(namespace, ResolveResult::Bound(it) if it.0 == MUC);
+            let namespace = match namespace {
+                ResolveResult::Bound(namespace) => namespace.0,
+                _ => "",
+            };
+            is_skipping = is_dropped(tag.local_name().as_ref(), namespace);
         }
         match event {
             Event::Start(_) => depth += 1,
@@ -583,7 +592,7 @@ fn without_join_element(presence: &[u8]) -> Option<Vec<u8>> {
         }
         if !is_skipping {
             let end = usize::try_from(reader.buffer_position()).ok()?;
-            kept.extend_from_slice(presence.get(start..end)?);
+            kept.extend_from_slice(stanza.get(start..end)?);
         }
         is_skipping &= depth > 1;
     }

@@ -5,7 +5,7 @@ mod handover;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use switchyard_listener::internal::system::HashMap;
@@ -41,6 +41,7 @@ pub(crate) struct Replication {
     registry: Registry,
     /// The position up to which each live node has the changes.
     copied: watch::Sender<HashMap<NodeId, u64>>,
+    is_exiting: Arc<AtomicBool>,
 }
 
 impl Replication {
@@ -54,6 +55,7 @@ impl Replication {
             router,
             registry,
             copied: watch::Sender::default(),
+            is_exiting: Arc::default(),
         }
     }
 
@@ -240,6 +242,9 @@ impl Joins for Replication {
         } = request.into_inner();
         let gate = self.registry.peer_gate();
         gate.check_member(&caller, NodeId(node))?;
+        if !bounces.is_empty() && self.is_exiting.load(Ordering::Acquire) {
+            return Err(Status::failed_precondition("this node is stopping"));
+        }
         self.merge_all(changes);
         self.take_over(removals, bounces);
         Ok(Response::new(MergeResponse {}))

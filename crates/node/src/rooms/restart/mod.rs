@@ -3,6 +3,7 @@
 //! `saver.rs` and `writer.rs` keep it in a file. A starting node asks the other members what they
 //! have, while it joins the cluster, and `choice.rs` picks the source.
 
+mod bounces;
 mod choice;
 mod file;
 mod saver;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchyard_registry::internal::ClusterMember;
@@ -32,6 +34,7 @@ use super::proto::records_server::{Records, RecordsServer};
 use super::proto::{Change, CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
 use super::replication::{REQUEST_TIMEOUT, Replication, decode};
 use super::state::Rooms;
+use crate::timers::UPLINK_REPLY_HOLD;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
@@ -50,6 +53,8 @@ pub(crate) struct RecordKeeper {
     registry: Registry,
     saver: Arc<RecordSaver>,
     phase: Arc<Mutex<RecordPhase>>,
+    /// Those of the file, until the node has joined.
+    bounces: Arc<Mutex<Vec<Bytes>>>,
 }
 
 enum RecordPhase {
@@ -82,7 +87,11 @@ impl RecordKeeper {
     ) -> Self {
         replication.rejoin.state.lock().rooms.early_leaves = Some(Vec::new());
         let saver = RecordSaver::new(replication.clone(), registry.clone(), data_dir);
-        let saved = saver.load().await;
+        let mut saved = saver.load().await;
+        let recent = saved
+            .as_mut()
+            .filter(|file| file.age() <= UPLINK_REPLY_HOLD);
+        let bounces = recent.map(|file| std::mem::take(&mut file.bounces));
         let has_joins = saved.as_ref().is_some_and(SavedRecord::has_joins);
         (replication.rejoin.is_restoring).store(has_joins, Ordering::Release);
         Self {
@@ -90,6 +99,7 @@ impl RecordKeeper {
             registry,
             phase: Arc::new(Mutex::new(RecordPhase::Starting(saved))),
             saver: Arc::new(saver),
+            bounces: Arc::new(Mutex::new(bounces.unwrap_or_default())),
         }
     }
 
@@ -107,6 +117,7 @@ impl RecordKeeper {
                 .wait_for(Option::is_some)
                 .await
                 .is_err();
+            self.replication.route_bounces(self.take_bounces());
             self.replication.rejoin.run(&*self.replication.router).await
         };
         let saving = async {
@@ -295,7 +306,7 @@ impl RecordKeeper {
         let revision = revision.unwrap_or(u64::MAX);
         let is_outdated = own.revision < revision;
         let mut removals = std::mem::take(&mut own.removals);
-        if Duration::from_micros(wall_clock().saturating_sub(own.time)) > MAX_REMOVAL_AGE {
+        if own.age() > MAX_REMOVAL_AGE {
             removals.clear();
         }
         let lost = (own.revision < lost_at).then(|| own.changes.clone());
@@ -352,14 +363,23 @@ impl RecordKeeper {
         });
     }
 
-    /// Writes the file of a stopped node. It waits for the disk for a bounded time.
-    pub(crate) async fn save(&self) {
-        let unused = match &*self.phase.lock() {
-            RecordPhase::Starting(None) => return,
-            RecordPhase::Starting(unused) => unused.clone(),
-            RecordPhase::Current { .. } => None,
+    /// Writes the file of a stopped node, with the `bounces` that no other node takes. It waits for the
+    /// disk for a bounded time.
+    pub(crate) async fn save(&self, bounces: Vec<Bytes>) {
+        let bounces = [self.take_bounces(), bounces].concat();
+        let (has_record, unused) = match &*self.phase.lock() {
+            RecordPhase::Starting(unused) => (unused.is_some(), unused.clone()),
+            RecordPhase::Current { .. } => (true, None),
         };
-        self.saver.close(unused).await;
+        if has_record {
+            self.saver.close(unused, &bounces).await;
+        } else {
+            self.replication.hand_over_bounces(&bounces).await;
+        }
+    }
+
+    fn take_bounces(&self) -> Vec<Bytes> {
+        std::mem::take(&mut self.bounces.lock())
     }
 
     fn check_caller<T>(&self, request: &Request<T>, node: u64) -> Result<(), Status> {

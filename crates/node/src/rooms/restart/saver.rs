@@ -17,6 +17,7 @@ use switchyard_registry::Registry;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::bounces::saved_form;
 use super::choice::latest_changes;
 use super::file;
 use super::writer::{ChangeSource, RecordWriter};
@@ -65,8 +66,10 @@ impl RecordSaver {
             return None;
         };
         (saved.boot, saved.changes) = (boot + 1, latest_changes(saved.changes));
+        // A crash must not repeat them.
+        let bounces = std::mem::take(&mut saved.bounces);
         self.report(self.renew(saved.encode_to_vec()).await);
-        Some(saved)
+        Some(SavedRecord { bounces, ..saved })
     }
 
     /// The changes in the [outdated](file::outdated) file, if there is one from before `revision`.
@@ -135,10 +138,11 @@ impl RecordSaver {
     }
 
     /// Writes the file of a stopped node: the record, or the `unused` file that it started with.
-    pub(super) async fn close(&self, unused: Option<SavedRecord>) {
+    pub(super) async fn close(&self, unused: Option<SavedRecord>, bounces: &[Bytes]) {
         // A removal that falls due later is in a queue, where it would be missed.
         let removals = self.removals();
         let closed = async {
+            let bounces = self.replication.hand_over_bounces(bounces).await;
             if self.registry.was_removed() {
                 return self
                     .write(|writer| {
@@ -152,6 +156,7 @@ impl RecordSaver {
                 SavedRecord {
                     boot,
                     removals: removals.clone(),
+                    bounces: bounces.iter().filter_map(saved_form).collect(),
                     ..self.header(false)
                 },
                 self.replication.clone(),
@@ -162,6 +167,7 @@ impl RecordSaver {
                         boot,
                         changes: Vec::new(),
                         removals: file.removals.clone(),
+                        bounces: header.bounces,
                         ..file
                     },
                     &file,
@@ -232,6 +238,10 @@ impl RecordSaver {
 }
 
 impl SavedRecord {
+    pub(super) fn age(&self) -> Duration {
+        Duration::from_micros(wall_clock().saturating_sub(self.time))
+    }
+
     pub(super) fn has_joins(&self) -> bool {
         self.changes.iter().any(|change| change.join.is_some())
     }
