@@ -103,10 +103,13 @@ fn met_second_failure(timeline: &Timeline<'_>, session: Session, span: Span) -> 
     let earliest = span.0.saturating_sub(ATTEMPT_INTERVAL);
     let unserved = Span(served.map_or(earliest, |(at, _)| earliest.max(*at)), span.1);
     let failures = Vec::from_iter(failures.chain(crashes).filter(|it| it.overlaps(unserved)));
+    let is_in_time = |part: Span| part.length().min(timeline.time_not_busy(part)) <= SERVICE_LIMIT;
     failures.iter().any(|Span(at, _)| {
         failures.iter().any(|earlier| earlier.0 + STEP < *at)
             && span.contains(*at)
-            && (*at - span.0).max(span.1 - *at) <= SERVICE_LIMIT
+            && [Span(span.0, *at), Span(*at, span.1)]
+                .into_iter()
+                .all(is_in_time)
     })
 }
 

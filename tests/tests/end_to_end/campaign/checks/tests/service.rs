@@ -24,6 +24,23 @@ fn only_a_second_failure_of_a_machine_in_use_restarts_the_limit() {
 }
 
 #[test]
+fn a_gateways_own_time_does_not_count_after_a_second_failure_either() {
+    let with_batch = |seconds: u32| {
+        let added = [
+            (45, Event::Fault(Host::Copy(0), Fault::PoweredOff)),
+            (60, Event::Fault(Host::Node(UPLINK.node), Fault::Frozen)),
+            (80, Event::Busy(RUN, seconds * SECOND)),
+        ];
+        report(
+            |second, event| (45..97).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(!with_batch(10).contains("violation: not served"));
+    assert_finds(&with_batch(4), "not served");
+}
+
+#[test]
 fn an_outage_counts_unless_the_quorum_is_lost() {
     let is_missing = |second, event: &Event| second > 60 && matches!(event, Event::Arrived(..));
     let stalls = [0, 1].map(|node| (60, Event::Fault(Host::Node(node), Fault::StalledDisk)));
