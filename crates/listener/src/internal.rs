@@ -17,6 +17,7 @@ pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};
 pub use crate::uplink::Silence;
+pub use crate::wire::CookieSender;
 
 /// The rules of flow control.
 pub mod flow {

@@ -577,7 +577,7 @@ fn contract_c4_bounces_that_no_other_node_takes_are_sent_once_after_the_next_sta
             }
             ensure!(cluster[old].terminate()?.success());
             // A run without a quorum must keep them.
-            cluster[old].spawn()?;
+            cluster[old].start()?;
             thread::sleep(10 * SECOND);
             ensure!(cluster[old].terminate()?.success());
             cluster.start_all()?;

@@ -91,6 +91,8 @@ pub(super) struct NodeCapabilities {
     pub(super) takes_causes: bool,
     /// The node understands `<check/>` and `<unfit/>`.
     pub(super) has_checks: bool,
+    /// The node understands `<cookie/>`.
+    pub(super) has_cookies: bool,
     /// The listener accepts a name that is connected to its node already.
     pub(super) takes_duplicates: bool,
     /// It is another XMPP server.
@@ -111,6 +113,7 @@ impl NodeCapabilities {
             is_revised: number("revision") >= Some(1),
             takes_causes: number("causes") == Some(1),
             has_checks: number("checks") == Some(1),
+            has_cookies: number("cookies") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),
             is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),

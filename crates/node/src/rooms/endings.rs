@@ -58,7 +58,7 @@ impl Rooms {
 
     /// Ends the joins that this node has recorded after `copied_until`, and returns their removals.
     /// Their instances may reconnect to nodes that could neither replay them nor tell their users.
-    /// The joins of an instance that has already resumed elsewhere stay, as it could get no leave.
+    /// The joins of an instance that has already resumed elsewhere stay: its cookie has taken them along.
     pub(super) fn end_uncopied(
         &mut self,
         domain: &Domain,

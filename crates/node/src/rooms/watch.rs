@@ -25,7 +25,7 @@ pub(crate) struct PresenceSource {
     /// `None` for a server.
     outbox: Option<Arc<Outbox>>,
     /// Present with `rejoin`, because the connection's last input can outlast its registration.
-    instance: Option<Arc<LocalInstance>>,
+    pub(super) instance: Option<Arc<LocalInstance>>,
     ends: UncertainEnds,
     /// An uplink's connection that was replaced. Its remaining input is old.
     pub(crate) is_replaced: bool,

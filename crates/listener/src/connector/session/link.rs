@@ -61,6 +61,8 @@ pub(super) struct NodeLink {
     /// The latest `<run/>`.
     pub(super) lease: Option<CommandLease>,
     pub(super) clock: NodeClock,
+    /// The text of a new `<cookie/>`.
+    pub(super) cookie: Option<String>,
     has_requested_drain: bool,
     has_explained: bool,
     /// The text of the latest `<unfit/>`.
@@ -83,9 +85,15 @@ pub(super) struct NodeLink {
 }
 
 impl NodeLink {
-    /// Starts with the stanzas that the previous node did not acknowledge.
-    pub(super) fn new(is_resumable: bool, outbound: &OutboundBuffer, now: Instant) -> Self {
+    /// Starts with `preamble`, and the stanzas that the previous node did not acknowledge.
+    pub(super) fn new(
+        is_resumable: bool,
+        preamble: &str,
+        outbound: &OutboundBuffer,
+        now: Instant,
+    ) -> Self {
         let mut unwritten = Fifo::default();
+        unwritten.push(preamble.as_bytes());
         let count = outbound.sent_count();
         if count > 0 {
             unwritten.push(format!("<uncertain xmlns='{RS}' count='{count}'/>").as_bytes());
@@ -97,6 +105,7 @@ impl NodeLink {
             unwritten,
             begun: 0,
             lease: None,
+            cookie: None,
             clock: NodeClock::Unset { last_input: now },
             has_requested_drain: false,
             has_explained: false,
@@ -185,6 +194,7 @@ impl NodeLink {
             (SM, "r") => self.ack_due = Some(now),
             (RS, "move") if self.stage == LinkStage::Open => self.stage = LinkStage::Pausing,
             (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
+            (RS, "cookie") => self.cookie = Some(element.text.clone()),
             (RS, "isolated") => self.isolated.get_or_insert((now, now)).1 = now,
             (RS, "run") if element.attribute("lease").is_none() => {
                 self.lease = Some(CommandLease::Unlimited);

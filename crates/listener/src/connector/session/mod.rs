@@ -146,6 +146,8 @@ pub(super) struct ConnectorSession {
     outbound: OutboundBuffer,
     link: Option<(NodeLink, ElementReader)>,
     token: Option<String>,
+    /// What the latest node has left for the next.
+    cookie: String,
     /// The capabilities of the latest node.
     capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
@@ -184,6 +186,7 @@ impl ConnectorSession {
             outbound: OutboundBuffer::default(),
             link: None,
             token: None,
+            cookie: String::new(),
             capabilities: NodeCapabilities::default(),
             ping_key: None,
             backlog: BacklogTracker::new(now),

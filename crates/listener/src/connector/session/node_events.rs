@@ -11,6 +11,7 @@ use super::{
 };
 use crate::component::{HANDSHAKE, PingKey, ResumeToken};
 use crate::connector::failure::StreamFailure;
+use crate::wire::cookie_element;
 use crate::xmpp::xml::Outcome;
 
 /// Without acknowledgements, only TCP can slow the node down.
@@ -74,7 +75,8 @@ impl ConnectorSession {
         if self.reading == ComponentReadState::Stopped {
             self.inbound.close();
         }
-        let mut link = NodeLink::new(self.token.is_some(), &self.outbound, now);
+        let cookie = self.cookie_for_node();
+        let mut link = NodeLink::new(self.token.is_some(), &cookie, &self.outbound, now);
         if link.is_resumable
             && let Some(backlog) = self.backlog.backlog(now)
         {
@@ -96,6 +98,19 @@ impl ConnectorSession {
         if self.has_command() && self.token.is_none() && self.is_active() {
             self.fail_with(StreamFailure::no_token());
             self.finish(now);
+        }
+    }
+
+    /// The `<cookie/>` for a new node, if it knows that. A cookie that would end the stream is dropped.
+    fn cookie_for_node(&mut self) -> String {
+        let is_wanted = self.token.is_some() && self.capabilities.has_cookies;
+        let limit = self.capabilities.max_stanza_size.unwrap_or(u32::MAX);
+        if !is_wanted || cookie_element(&self.cookie).len() > limit as usize {
+            self.cookie.clear();
+        }
+        match is_wanted {
+            true => cookie_element(&self.cookie),
+            false => String::new(),
         }
     }
 
@@ -151,6 +166,9 @@ impl ConnectorSession {
         });
         if let Some(command) = &mut self.command {
             command.lease = link.lease.or(command.lease);
+        }
+        if let Some(cookie) = link.cookie.take() {
+            self.cookie = cookie;
         }
         match (failure, outcome) {
             (Some(failure), _) => {

@@ -1,5 +1,6 @@
 //! Copies the record of room joins to the other nodes (contract J4).
 
+mod cookies;
 mod encoding;
 mod handover;
 
@@ -63,9 +64,17 @@ impl Replication {
         JoinsServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
+    pub(crate) async fn run(self) -> Infallible {
+        tokio::select! {
+            biased;
+            never = self.run_senders() => never,
+            never = self.run_cookies() => never,
+        }
+    }
+
     /// Runs one sender for each other node. It continues for a member that has lost its lease, which
     /// may still have instances and must learn that their joins have moved.
-    pub(crate) async fn run(self) -> Infallible {
+    async fn run_senders(&self) -> Infallible {
         let mut events = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
         let mut senders = HashMap::default();
@@ -129,20 +138,7 @@ impl Replication {
     }
 
     pub(super) fn merge_all(&self, changes: Vec<proto::Change>) {
-        let orders: Vec<_> = changes.iter().filter_map(decode_order).collect();
-        self.rejoin.with_rooms(&*self.router, |joins| {
-            joins.rooms.merge_remote(
-                changes,
-                |rooms, change| {
-                    let known = rooms.record.get(id_of(&change));
-                    decode_update(change, known)
-                },
-                Instant::now(),
-            );
-            for (id, order) in orders {
-                joins.rooms.merge_order(id, order);
-            }
-        });
+        self.rejoin.merge_changes(&*self.router, changes);
     }
 
     async fn send(self, id: NodeId, node: NodeInfo) {
@@ -224,6 +220,25 @@ impl Replication {
             }
         }
         (last, changes)
+    }
+}
+
+impl Rejoin {
+    fn merge_changes(&self, router: &dyn RoomRouter, changes: Vec<proto::Change>) {
+        let orders: Vec<_> = changes.iter().filter_map(decode_order).collect();
+        self.with_rooms(router, |joins| {
+            joins.rooms.merge_remote(
+                changes,
+                |rooms, change| {
+                    let known = rooms.record.get(id_of(&change));
+                    decode_update(change, known)
+                },
+                Instant::now(),
+            );
+            for (id, order) in orders {
+                joins.rooms.merge_order(id, order);
+            }
+        });
     }
 }
 
