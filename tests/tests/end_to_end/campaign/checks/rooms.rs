@@ -10,12 +10,9 @@ use super::report::{Anomaly, Report};
 use super::service::{
     FROZEN_START, FROZEN_WITH_BURST, waited_for_longer_hold, waited_for_start, waited_for_unread,
 };
-use super::timeline::{FAILOVER, STEP, Span, TRANSIT, Timeline};
+use super::timeline::{FAILOVER, Span, TRANSIT, Timeline};
 use crate::campaign::plan::{SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Message, RunId, Session};
-
-const LEFT_BEHIND: &str =
-    "J4: its instance had left the isolated node that has the join, and then ended";
 
 #[derive(Default)]
 struct Occupant {
@@ -89,30 +86,6 @@ impl Occupant {
         })
     }
 
-    /// Whether the join behind the belief of `since` came through a holder that stayed isolated
-    /// `until` then, and whose instance had resumed elsewhere before the uplink closed.
-    fn was_left_behind(&self, timeline: &Timeline<'_>, since: Duration, until: Duration) -> bool {
-        let mut beliefs = self.beliefs.iter();
-        let joined = beliefs.rfind(|(at, belief)| *belief == Belief::Joining && *at <= since);
-        let stay = self.stays.iter().find(|(_, stay)| stay.contains(since));
-        let (Some(&(joined, _)), Some((run, stay))) = (joined, stay) else {
-            return false;
-        };
-        let run = &timeline.runs[run];
-        timeline.uplinks.iter().any(|(uplink, open)| {
-            let has_moved = timeline.entries.iter().any(|(at, event)| {
-                Span(joined, open.1.min(run.span.1) + STEP).contains(*at)
-                    && matches!(*event, Event::Attached { copy, node } if Host::Copy(copy) == run.host && node != uplink.node)
-            });
-            open.contains(joined)
-                && has_moved
-                && stay.1 == run.span.1
-                && Span(joined + TRANSIT, until.max(stay.1.min(timeline.end)))
-                    .steps()
-                    .all(|time| timeline.is_isolated(uplink.node, time))
-        })
-    }
-
     fn periods(&self, end: Duration) -> impl Iterator<Item = (Span, Belief)> {
         let ends = self.beliefs.iter().skip(1).map(|(at, _)| *at).chain([end]);
         self.beliefs
@@ -167,22 +140,9 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         && Occupant::has_stranded_notice(timeline, period.0, wrong.0),
                     "J3, U13: the notice missed the uplink, and its node never had a quorum again",
                 );
-                let left_behind = (
-                    occupant.was_left_behind(timeline, period.0, wrong.1.saturating_sub(FAILOVER)),
-                    LEFT_BEHIND,
-                );
                 report.judge(
                     anomaly("out of the room without knowing"),
-                    &[
-                        unsaved,
-                        busy,
-                        held,
-                        unread,
-                        starting,
-                        untold,
-                        stranded,
-                        left_behind,
-                    ],
+                    &[unsaved, busy, held, unread, starting, untold, stranded],
                 );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));
@@ -347,10 +307,6 @@ fn check_discards(
                         (
                             occupants[&message.session].is_unsaved(timeline, inside.0),
                             "J4: a node crashed before it had passed on the change",
-                        ),
-                        (
-                            occupants[&message.session].was_left_behind(timeline, inside.0, *at),
-                            LEFT_BEHIND,
                         ),
                     ],
                 );

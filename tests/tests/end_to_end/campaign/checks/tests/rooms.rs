@@ -157,32 +157,6 @@ fn a_notice_may_stay_only_on_a_node_that_has_lost_both_its_peers_and_the_server(
 }
 
 #[test]
-fn a_join_may_stay_on_an_isolated_node_only_if_its_instance_left_before_the_uplink() {
-    let (user, holder) = (Session { user: 9, login: 0 }, Host::Node(UPLINK.node));
-    let with = |is_cut, moves, heals| {
-        let [one, other] = [1, 2].map(|peer| Fault::CutFrom(Host::Node(peer)));
-        let run = RunId(2);
-        let added = [
-            (5, Event::Started { run, copy: 1 }),
-            (is_cut, Event::Fault(holder, one)),
-            (is_cut, Event::Fault(holder, other)),
-            (40, Event::Believes(user, Belief::Joining)),
-            (41, Event::Admitted(user, run)),
-            (41, Event::Believes(user, Belief::Inside)),
-            (moves, Event::Attached { copy: 1, node: 1 }),
-            (48, Event::UplinkClosed(UPLINK)),
-            (55, Event::Ended(run, Exit::Poisoned)),
-            (heals, Event::Healed(holder, one)),
-        ];
-        report(|_, _| false, &added)
-    };
-    assert!(!with(39, 43, 110).contains("violation: out of the room"));
-    for report in [with(41, 43, 110), with(39, 49, 110), with(39, 43, 70)] {
-        assert_finds(&report, "out of the room");
-    }
-}
-
-#[test]
 fn a_partition_delays_the_notice_for_a_discarded_message_only_while_no_node_reaches_the_server() {
     let with = |nodes, told| {
         let mut added = vec![
