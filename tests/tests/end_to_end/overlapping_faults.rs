@@ -594,3 +594,25 @@ fn contract_c4_bounces_that_no_other_node_takes_are_sent_once_after_the_next_sta
         })
     })
 }
+
+#[test]
+fn contract_u13_a_bounce_on_the_link_to_a_lost_holder_goes_to_its_successor() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_with_hold(3, &host, 5 * SECOND)?.run(|cluster| {
+            holder(cluster)?;
+            let since = Instant::now();
+            let (_, new) = queue_on_two_nodes(cluster, &host)?;
+            // The link still counts as open when the hold ends.
+            thread::sleep(SECOND * 9 / 2 - since.elapsed());
+            ensure!(host.receive_within(SECOND / 10).is_none());
+            Machine::named(cluster[new].name()).power_off();
+            let bounce = host.receive_within(30 * SECOND).context("no bounce")?;
+            ensure!(
+                bounce.attribute("id") == "first" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            Ok(())
+        })
+    })
+}

@@ -84,14 +84,19 @@ pub(super) fn keep_bounces(session: &impl HostRouter, unacknowledged: &mut Vec<D
         return;
     }
     unacknowledged.retain_mut(|delivery| {
-        if delivery.is_reply()
-            && let Some(bounces) = delivery.take_where(may_repeat)
-        {
+        if let Some(bounces) = take_repeatable_bounces(delivery) {
             session.reply(bounces);
             return delivery.count > 0;
         }
         true
     });
+}
+
+/// Removes the bounces that do less harm if they arrive twice than if they are lost.
+pub fn take_repeatable_bounces(delivery: &mut Delivery) -> Option<Delivery> {
+    delivery
+        .is_reply()
+        .then(|| delivery.take_where(may_repeat))?
 }
 
 /// Whether `stanza` only reports that another has not arrived. Stanzas that were taken over from a link

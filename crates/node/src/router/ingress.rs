@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use switchyard_listener::internal::take_repeatable_bounces;
 use switchyard_listener::{
     Claim, Delivery, Domain, InboundSession, Meter, Outbox, Router, Sender, ServerRouter,
     StanzaCondition, Verdict,
@@ -25,6 +26,7 @@ use crate::peer::{
 use crate::rooms::Recorded;
 use crate::task::spawn;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
+use crate::timers::REPLY_HOLD;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplink;
 
@@ -233,7 +235,7 @@ impl ReturnSink for Switch {
 
 impl ReturnSink for Arc<Dispatcher> {
     /// Reroutes batches that provably were not delivered and that nothing has overtaken. Bounces
-    /// the others.
+    /// the others, but repeats recent bounces for a server, whose users would otherwise hear nothing.
     fn returned(&self, peer: &LinkPeer, batches: Vec<LinkBatch>, reason: ReturnReason) {
         let may_retry = matches!(
             reason,
@@ -243,7 +245,7 @@ impl ReturnSink for Arc<Dispatcher> {
         for LinkBatch {
             to,
             domain,
-            delivery,
+            mut delivery,
             is_overtaken,
             ..
         } in batches
@@ -255,7 +257,19 @@ impl ReturnSink for Arc<Dispatcher> {
                     announcements.retain(|it| matches!(it, StreamKey::Plain(it) if it != instance));
                 }
             }
+            let is_for_uplink = Uplink::domain_in(&to.name).is_some();
             if !may_retry || is_overtaken {
+                if is_for_uplink
+                    && (may_retry || reason == ReturnReason::PeerGone)
+                    && delivery.since.elapsed() < REPLY_HOLD
+                    && let Some(bounces) = take_repeatable_bounces(&mut delivery)
+                {
+                    self.recover(bounces)
+                        .for_each(|batch| self.take_back(batch, None));
+                    if delivery.count == 0 {
+                        continue;
+                    }
+                }
                 failed.push(delivery);
                 continue;
             }
@@ -269,7 +283,7 @@ impl ReturnSink for Arc<Dispatcher> {
                 .tracer
                 .record(&delivery.bytes, delivery.count, event);
             let ended = (reason != ReturnReason::Unreachable).then_some(instance);
-            if Uplink::domain_in(&to.name).is_some() {
+            if is_for_uplink {
                 self.recover(delivery)
                     .for_each(|batch| self.take_back(batch, ended));
             } else {
