@@ -108,6 +108,11 @@ impl UplinkView for UplinkRows {
         group.is_some_and(|group| group.all.iter().any(is_open))
     }
 
+    fn is_secret_revoked(&self) -> bool {
+        let declared = self.cx.registry.claims().declared();
+        declared.is_revoked_here(self.uplink.domain.as_str())
+    }
+
     fn is_joined(&self, (node, incarnation): RecordOwner) -> bool {
         let node = self.cx.registry.routes().node(node);
         node.is_some_and(|it| it.incarnation == incarnation)

@@ -27,6 +27,8 @@ pub struct DeclaredNames {
     tally: Arc<Mutex<Tally>>,
     /// For [`Self::is_missing_here`], whose callers must not wait for `tally`.
     missing: Arc<RwLock<BTreeSet<DomainKey>>>,
+    /// The same for [`Self::is_revoked_here`].
+    revoked: Arc<RwLock<BTreeSet<DomainKey>>>,
     /// The entries that the table lacks.
     unpublished: watch::Sender<Vec<AwayEntry>>,
 }
@@ -50,6 +52,7 @@ impl DeclaredNames {
         Self {
             core,
             missing: Arc::default(),
+            revoked: Arc::default(),
             tally: Arc::new(Mutex::new(tally)),
             unpublished: watch::Sender::default(),
         }
@@ -80,6 +83,12 @@ impl DeclaredNames {
     #[must_use]
     pub fn is_missing_here(&self, domain: &str) -> bool {
         self.missing.read().contains(domain)
+    }
+
+    /// Whether most nodes have removed every secret with which this node declares `domain`.
+    #[must_use]
+    pub fn is_revoked_here(&self, domain: &str) -> bool {
+        self.revoked.read().contains(domain)
     }
 
     /// Waits until the node has an `incarnation`, and so a current table.
@@ -171,6 +180,10 @@ impl DeclaredNames {
             missing.insert(name.clone());
         }
         *self.missing.write() = missing;
+        let revoked = rulings
+            .iter()
+            .filter(|(name, ruling)| tally.majority.is_own(name) && ruling.revokes_all());
+        *self.revoked.write() = revoked.map(|(name, _)| name.clone()).collect();
         std::mem::replace(&mut tally.rulings, rulings) != tally.rulings
     }
 

@@ -106,6 +106,10 @@ impl NameVote {
 }
 
 impl Ruling {
+    pub(super) const fn revokes_all(&self) -> bool {
+        self.valid.is_empty()
+    }
+
     /// Whether `secret` remains valid for `name`, which this ruling is about.
     #[must_use]
     pub fn accepts(&self, name: &str, secret: &str) -> bool {

@@ -104,6 +104,9 @@ impl UplinkMachine {
                         .refusal
                         .as_ref()
                         .is_some_and(|last| !last.may_take_turn) => {}
+                // The holder would close a connection that can recover, and this node be refused.
+                Some(Availability::CutOff(holder))
+                    if self.last_holder == Some(holder) && view.is_secret_revoked() => {}
                 Some(Availability::CutOff(holder)) => {
                     self.commands
                         .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);

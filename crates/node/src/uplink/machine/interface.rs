@@ -28,6 +28,8 @@ pub(crate) trait UplinkView {
     fn has_quorum(&self) -> bool;
     /// Whether the domain has an open uplink to a `server` that is not in this node's file.
     fn is_open_at_other_address(&self) -> bool;
+    /// Whether most nodes have removed this node's secrets (contract L6).
+    fn is_secret_revoked(&self) -> bool;
     /// Whether `owner` has neither left nor lost its lease.
     fn is_joined(&self, owner: RecordOwner) -> bool;
     /// Whether this node has an instance of the domain to deliver to without a lease (contract R6),

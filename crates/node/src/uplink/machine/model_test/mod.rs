@@ -158,6 +158,9 @@ impl UplinkView for Seen<'_> {
     fn is_open_at_other_address(&self) -> bool {
         self.0.has_alias
     }
+    fn is_secret_revoked(&self) -> bool {
+        false
+    }
     fn is_joined(&self, owner: RecordOwner) -> bool {
         let matches = |it: &Node| it.owner == owner && self.0.now < it.expires_at;
         self.0.nodes.iter().any(matches)
