@@ -83,11 +83,20 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "U13: it was unacknowledged when its uplink closed without a successor or a lease",
                     ),
                 ],
-                ledger::Anomaly::BouncedAgain(bounces) => vec![(
-                    bounces.len() <= 2 + usize::from(has_unconfirmed_bounce(timeline, journey))
-                        && node_failed(),
-                    "C5, D1: a node failed before the acknowledgement, and both sides bounced it",
-                )],
+                ledger::Anomaly::BouncedAgain(bounces) => {
+                    let distinct =
+                        bounces.len() - usize::from(has_unconfirmed_bounce(timeline, journey));
+                    vec![
+                        (
+                            distinct == 1,
+                            "U13: its bounce was unconfirmed when a silent uplink closed",
+                        ),
+                        (
+                            distinct == 2 && node_failed(),
+                            "C5, D1: a node failed before the acknowledgement, and both sides bounced it",
+                        ),
+                    ]
+                }
             };
             report.judge(anomaly(found.kind()), &exemptions);
         }

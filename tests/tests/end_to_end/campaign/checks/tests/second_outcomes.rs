@@ -240,19 +240,22 @@ fn a_gateway_stays_silent_during_a_batch_that_begins_with_its_thaw() {
 }
 
 #[test]
-fn a_third_bounce_needs_one_that_arrives_with_the_close_of_a_silent_uplink() {
-    let with_bounces = |seconds: &[u32]| {
+fn a_further_bounce_needs_one_that_arrives_with_the_close_of_a_silent_uplink() {
+    let with_bounces = |sent, seconds: &[u32]| {
         let cut = Fault::CutFrom(Host::Server);
         let mut added = vec![
             (50, Event::Fault(Host::Node(0), cut)),
             (70, Event::Healed(Host::Node(0), cut)),
             (70, Event::UplinkClosed(UPLINK)),
         ];
-        let bounce = |at: &u32| (*at, Event::Bounced(message(50), String::new()));
+        let bounce = |at: &u32| (*at, Event::Bounced(message(sent), String::new()));
         added.extend(seconds.iter().map(bounce));
         report(|_, _| false, &added)
     };
-    assert!(!with_bounces(&[70, 71, 72]).contains("violation: bounced twice"));
-    assert_finds(&with_bounces(&[71, 72, 73]), "bounced twice");
-    assert_finds(&with_bounces(&[70, 71, 72, 73]), "bounced twice");
+    assert!(!with_bounces(50, &[70, 71, 72]).contains("violation: bounced twice"));
+    assert_finds(&with_bounces(50, &[71, 72, 73]), "bounced twice");
+    assert_finds(&with_bounces(50, &[70, 71, 72, 73]), "bounced twice");
+    assert!(!with_bounces(45, &[70, 71]).contains("violation: bounced twice"));
+    assert_finds(&with_bounces(45, &[71, 72]), "bounced twice");
+    assert_finds(&with_bounces(45, &[70, 71, 72]), "bounced twice");
 }
