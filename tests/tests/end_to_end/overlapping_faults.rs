@@ -652,3 +652,24 @@ fn contract_u14_a_node_with_a_revoked_secret_does_not_displace_a_cut_off_holder(
         })
     })
 }
+
+#[test]
+fn contract_u7_a_node_that_is_drained_while_its_server_is_frozen_still_reads_from_it() -> Result<()>
+{
+    simulated_seeds(2, || {
+        let host = Host::start("")?;
+        start(3, &host)?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let (holder, other) = (&cluster[holder], &cluster[(holder + 1) % 3]);
+            let mut gateway = other.connect(GATEWAY)?;
+            host.wait_for_probes()?;
+            host.fail(HostFailure::Frozen);
+            thread::sleep(8 * SECOND);
+            ensure!(holder.cluster(&["drain", holder.name()])?.code == 0);
+            holder.wait_for_log("Uplink has been closed")?;
+            thread::sleep(5 * SECOND);
+            host.send_message(USER, GATEWAY, "late")?;
+            gateway.receive_message("late").map(drop)
+        })
+    })
+}

@@ -354,7 +354,21 @@ impl HostStream {
             stanzas.extend(unacknowledged);
             bounce_unacknowledged(stanzas, &**router)
         };
-        if is_silent {
+        // A handover fails if the server is frozen, and that writes to this connection when it thaws.
+        let may_be_frozen = matches!(end, ReadEnd::Stopped)
+            && self.read_only.trigger.is_cancelled()
+            && reader.handler.session.is_last_route()
+            && probes.is_some_and(|it| it.is_overdue() && !it.is_responsive());
+        let bounces = match end {
+            ReadEnd::Stopped if !is_silent => {
+                write_last_bounces(&mut reader, &mut finished.socket).await
+            }
+            _ => Vec::new(),
+        };
+        if is_silent || may_be_frozen {
+            for unconfirmed in bounces {
+                reader.handler.session.reply(unconfirmed);
+            }
             let mut unacknowledged = finished.outstanding.finish();
             // Such a server would handle the bounced stanzas after newer ones.
             let must_reset = is_shared && !unacknowledged.is_empty();
@@ -371,10 +385,6 @@ impl HostStream {
             bounce(unacknowledged).await;
             return reason;
         }
-        let bounces = match end {
-            ReadEnd::Stopped => write_last_bounces(&mut reader, &mut finished.socket).await,
-            _ => Vec::new(),
-        };
         let is_confirmable = finished.socket.is_some();
         let close_frame = CloseFrame {
             bytes: CLOSING_TAG.into(),
