@@ -15,7 +15,6 @@ use super::guards::sessions::checkable_at;
 use super::join::{Exposure, Join, JoinId, JoinLocation, JoinPhase};
 use super::presence::Occupant;
 use super::state::Rooms;
-use super::undelivered::LATE_RESUMPTION_WINDOW;
 use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
@@ -63,12 +62,6 @@ impl Rooms {
         state.has_shares = view.policy != Policy::Standby;
         let was_impaired = state.impaired_until.is_some();
         state.impaired_until = view.is_impaired.then_some(now + IMPAIRED_INTERVAL);
-        if view.is_impaired && !was_impaired && state.has_shares {
-            // A fault is noticed late.
-            for (until, _) in &mut state.moved_joins {
-                *until = now + LATE_RESUMPTION_WINDOW;
-            }
-        }
         let is_unchanged = state.members == view.members
             && was_impaired == view.is_impaired
             && (state.is_settled, state.is_cut_off) == (view.is_settled, view.is_cut_off());
@@ -80,12 +73,14 @@ impl Rooms {
             (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off());
             state.joins.keys().copied().collect()
         };
-        while state
-            .moved_joins
-            .pop_front_if(|(until, _)| *until <= now)
-            .is_some()
-        {}
-        if !is_unchanged {
+        if is_unchanged {
+            state.moved_joins.expire(now);
+        } else {
+            if state.has_shares {
+                state
+                    .moved_joins
+                    .prolong(|join| view.may_be_away(&join.location), now);
+            }
             self.repeat_leaves(domain, view, now);
         }
         ids.sort_unstable();

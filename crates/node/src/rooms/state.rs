@@ -15,6 +15,7 @@ use super::guards::bounced_leaves::BouncedLeaves;
 use super::guards::former::{FormerInstances, LastEnd};
 use super::guards::gate_order::GateOrder;
 use super::guards::gates::Gates;
+use super::guards::moved::MovedJoins;
 use super::guards::sessions::SessionChecks;
 use super::guards::suspects::{LostSuspects, Verdict};
 use super::join::{Join, JoinChange, JoinId, JoinPhase, NO_STREAM};
@@ -107,9 +108,7 @@ pub(super) struct DomainState {
     pub(super) lost_streams: Vec<(InstanceStreamId, LostSuspects)>,
     pub(super) last_end: Option<LastEnd>,
     pub(super) verdict: Option<Verdict>,
-    /// The joins that have moved away from a resumable stream, as they were there. Each counts until
-    /// its time.
-    pub(super) moved_joins: VecDeque<(Instant, Join)>,
+    pub(super) moved_joins: MovedJoins,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -194,7 +193,7 @@ impl Rooms {
         let domains = self.domains.iter();
         domains.map(|(domain, state)| {
             let first = state.due.first().map(|(at, _)| *at);
-            let expiry = state.moved_joins.front().map(|(until, _)| *until);
+            let expiry = state.moved_joins.next_expiry();
             let times = [first, state.impaired_until, expiry];
             (domain, times.into_iter().flatten().min())
         })
@@ -491,7 +490,9 @@ impl Rooms {
     /// A domain outlasts its last join while a stream that resumes would need a leave.
     pub(super) fn forget_if_unused(&mut self, domain: &Domain) {
         let state = self.domains.get(domain);
-        if state.is_some_and(|state| state.joins.is_empty() && state.moved_joins.is_empty()) {
+        if state.is_some_and(|state| {
+            state.joins.is_empty() && state.moved_joins.next_expiry().is_none()
+        }) {
             self.domains.remove(domain);
         }
     }

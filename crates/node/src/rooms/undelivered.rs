@@ -10,17 +10,12 @@ use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::ConnectionKey;
 use tokio::time::Instant;
 
+use super::guards::moved::LATE_RESUMPTION_WINDOW;
 use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
 use super::state::{RESUMPTION_WINDOW, Rooms};
 use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
-
-/// Replaces [`RESUMPTION_WINDOW`] for a stream that was away, and whose share waits for it (contract C3).
-/// The table of an impaired node may not show that it was away.
-pub(super) const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
-/// For one domain. The oldest give way.
-const MAX_MOVED: usize = 16 * 1024;
 
 /// What a run of uncertain stanzas leaves to do.
 ///
@@ -203,10 +198,9 @@ impl Rooms {
         };
         let mut join = join.clone();
         join.location.connection = old.map_or(join.location.connection, |it| it.connection);
-        if state.moved_joins.len() >= MAX_MOVED && window > RESUMPTION_WINDOW {
-            state.moved_joins.pop_front();
-        }
-        state.moved_joins.push_back((now + window, join));
+        state
+            .moved_joins
+            .add(join, window, window > RESUMPTION_WINDOW, now);
     }
 
     /// Repeats the `unavailable` of those joins for the streams that have since resumed here. Nothing
@@ -216,14 +210,14 @@ impl Rooms {
             return;
         };
         let mut missed = Vec::new();
-        state.moved_joins.retain_mut(|(until, join)| {
+        state.moved_joins.retain(now, |join| {
             let resumed = view.current_instance(&join.location).filter(|old| {
                 old.is_local && old.is_connected && old.connection != join.location.connection
             });
             let Some(resumed) = resumed else { return true };
             let current = self.record.find(&join.occupant);
-            let is_due = now < *until
-                && current.is_none_or(|current| current.location.stream != join.location.stream);
+            let is_due =
+                current.is_none_or(|current| current.location.stream != join.location.stream);
             // This resumption can still fail, as it does without a quorum.
             join.location.connection = resumed.connection;
             missed.extend(is_due.then(|| join.clone()));

@@ -97,6 +97,14 @@ impl DomainView<'_> {
         }
     }
 
+    /// Whether the stream at `location` has no connection. The table of an impaired node may not show that.
+    pub(super) fn may_be_away(&self, location: &JoinLocation) -> bool {
+        self.is_impaired
+            || self
+                .current_instance(location)
+                .is_none_or(|it| !it.is_connected)
+    }
+
     pub(super) fn target_instance(&self, occupant: &Occupant) -> Option<&RoomInstance> {
         self.members.get((self.serving)(occupant)?)
     }

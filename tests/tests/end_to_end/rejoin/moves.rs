@@ -144,3 +144,36 @@ fn contract_j2_a_late_copy_is_also_told_if_stalled_disks_have_hidden_its_absence
         Ok(())
     })
 }
+
+#[test]
+fn contract_j2_a_late_copy_is_also_told_if_its_loss_was_noticed_after_the_move() -> Result<()> {
+    simulated(|| {
+        let host = Host::start("")?;
+        start(&host, "sender", 500)?.run(|cluster| {
+            let mut away = Resumable::connect(cluster[0].config().spare, ROOMS)?;
+            let mut users = cluster[1].connect("a.test")?;
+            for user in 0..20 {
+                users.send(&format!(
+                    "<presence from='{user}@a.test/r' to='room@{ROOMS}/{user}'><x xmlns='{MUC}'/></presence>"
+                ))?;
+                let request = away.receive()?;
+                away.send(&[notice(&request, "", "")])?;
+            }
+            wait_for_record(cluster, 20)?;
+            let mut other = connect(cluster, 1)?;
+            let moved = other.receive()?;
+            sleep(Duration::from_secs(2));
+            let resume = away.drop_connection();
+            other.send(&notice(&moved, "", ""))?;
+            sleep(Duration::from_secs(30));
+            let mut away = resume(cluster[2].config().spare)?;
+            loop {
+                let stanza = away.receive()?;
+                if stanza.attribute("from") == moved.attribute("from") {
+                    ensure!(stanza.attribute("type") == "unavailable");
+                    return Ok(());
+                }
+            }
+        })
+    })
+}

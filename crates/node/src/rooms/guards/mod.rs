@@ -23,6 +23,7 @@ pub(super) mod former;
 pub(super) mod gate_order;
 pub(super) mod gates;
 pub(super) mod logins;
+pub(super) mod moved;
 pub(super) mod pacing;
 pub(super) mod room_check;
 pub(super) mod sessions;
