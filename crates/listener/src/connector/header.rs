@@ -93,6 +93,8 @@ pub(super) struct NodeCapabilities {
     pub(super) has_checks: bool,
     /// The node understands `<cookie/>`.
     pub(super) has_cookies: bool,
+    /// The node understands `<history/>`.
+    pub(super) takes_history: bool,
     /// The listener accepts a name that is connected to its node already.
     pub(super) takes_duplicates: bool,
     /// It is another XMPP server.
@@ -114,6 +116,7 @@ impl NodeCapabilities {
             takes_causes: number("causes") == Some(1),
             has_checks: number("checks") == Some(1),
             has_cookies: number("cookies") == Some(1),
+            takes_history: number("history") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),
             is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::pings::{PingKey, Pings, is_for_ping_sender, responsive_report};
+use super::pings::{PingKey, PingReport, Pings, is_for_ping_sender};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -82,11 +82,17 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         element: &Stanza,
     ) -> ControlFlow<ReadEnd> {
         if self.resumable.is_some()
-            && let Some((backlog, stall)) = responsive_report(buffer, element)
+            && let Some(report) = PingReport::parse(buffer, element)
         {
-            if let Some(pings) = &self.pings {
-                pings.note_responsive(backlog, stall);
-                self.outbox.meter().set_stall(stall);
+            match (&self.pings, report) {
+                (Some(pings), PingReport::Responsive { backlog, stall }) => {
+                    pings.note_responsive(backlog, stall);
+                    self.outbox.meter().set_stall(stall);
+                }
+                (Some(pings), PingReport::History { first_reply }) => {
+                    pings.note_history(first_reply)
+                }
+                (None, _) => {}
             }
             return ControlFlow::Continue(());
         }

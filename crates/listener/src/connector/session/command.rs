@@ -21,6 +21,29 @@ use crate::xmpp::StanzaCondition;
 /// end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 
+/// How the latest run of a command has responded to its first ping.
+#[derive(Debug, Default, Clone, Copy)]
+pub(in crate::connector) enum FirstReply {
+    #[default]
+    Unasked,
+    AwaitedSince(Instant),
+    After(Duration),
+}
+
+impl FirstReply {
+    pub(super) const fn note_ping(&mut self, now: Instant) {
+        if matches!(self, Self::Unasked) {
+            *self = Self::AwaitedSince(now);
+        }
+    }
+
+    pub(super) fn note_reply(&mut self, now: Instant) {
+        if let Self::AwaitedSince(since) = *self {
+            *self = Self::After(now - since);
+        }
+    }
+}
+
 impl CommandState {
     /// What the node is told. It learns at once that the command has connected or left, because it
     /// judges pings by that, and may be holding stanzas for a first reply.
@@ -75,6 +98,20 @@ impl ConnectorSession {
         }
     }
 
+    pub(in crate::connector) fn first_reply(&self) -> FirstReply {
+        self.command
+            .as_ref()
+            .map(|command| command.first_reply)
+            .unwrap_or_default()
+    }
+
+    /// Takes [`Self::first_reply`] of the previous instance. It counts until the command connects.
+    pub(in crate::connector) const fn inherit(&mut self, first_reply: FirstReply) {
+        if let Some(command) = &mut self.command {
+            command.first_reply = first_reply;
+        }
+    }
+
     pub(in crate::connector) fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
@@ -94,7 +131,7 @@ impl ConnectorSession {
         }
         if let Some(command) = &mut self.command {
             (command.socket, command.left_at) = (CommandSocket::Open, None);
-            command.open_ping = None;
+            (command.open_ping, command.first_reply) = (None, FirstReply::Unasked);
             self.input = ElementReader::new(header.framer());
             self.inbound.set_handshake(HANDSHAKE);
         }

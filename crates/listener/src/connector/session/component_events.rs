@@ -70,6 +70,7 @@ impl ConnectorSession {
             let reply = ping_in(element);
             if let Some(command) = self.command.as_mut().filter(|_| reply.is_some()) {
                 command.open_ping = None;
+                command.first_reply.note_reply(now);
                 self.inbound.resume();
             }
             self.backlog.note_written(reply, now);
@@ -211,6 +212,13 @@ impl ConnectorSession {
 
     pub(in crate::connector) fn wrote_to_component(&mut self, count: usize, now: Instant) {
         self.inbound.wrote(count);
+        if let Some(command) = self
+            .command
+            .as_mut()
+            .filter(|_| self.backlog.has_open_ping())
+        {
+            command.first_reply.note_ping(now);
+        }
         if let Some(command) = self.command.as_mut().filter(|_| self.inbound.is_paused()) {
             command.await_first_reply(self.inbound.written(), now);
         }

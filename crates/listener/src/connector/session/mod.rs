@@ -29,6 +29,7 @@ use crate::component::{BacklogTracker, PingKey};
 use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
+pub(super) use command::FirstReply;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};
@@ -121,6 +122,7 @@ struct CommandState {
     open_ping: Option<(Instant, u64)>,
     /// When the command ended its connection, until it has another.
     left_at: Option<Instant>,
+    first_reply: FirstReply,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,8 @@ use super::elements::{ElementReader, RS};
 use super::lease::NodeClock;
 use super::link::NodeLink;
 use super::{
-    AcceptedStream, ComponentReadState, ConnectorSession, DialReason, InputMode, MAX_INBOUND, Phase,
+    AcceptedStream, ComponentReadState, ConnectorSession, DialReason, FirstReply, InputMode,
+    MAX_INBOUND, Phase,
 };
 use crate::component::{HANDSHAKE, PingKey, ResumeToken};
 use crate::connector::failure::StreamFailure;
@@ -84,6 +85,15 @@ impl ConnectorSession {
             let responsive =
                 format!("<responsive xmlns='{RS}' backlog='{backlog}' stalled='{stalled}'/>");
             link.unwritten.push(responsive.as_bytes());
+        } else if link.is_resumable
+            && self.capabilities.takes_history
+            && let FirstReply::After(delay) = self.first_reply()
+        {
+            let history = format!(
+                "<history xmlns='{RS}' first_reply='{}'/>",
+                delay.as_millis()
+            );
+            link.unwritten.push(history.as_bytes());
         }
         if let Some(command) = &self.command
             && command.is_handshake_stale

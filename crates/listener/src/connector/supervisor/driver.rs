@@ -24,7 +24,7 @@ use crate::connector::failure::StreamFailure;
 use crate::connector::login::Login;
 use crate::connector::relay::{SessionRelay, close_with};
 use crate::connector::secrets::PasswordFiles;
-use crate::connector::session::CONNECTOR_STOPPED;
+use crate::connector::session::{CONNECTOR_STOPPED, FirstReply};
 use crate::connector::status::CommandStage;
 use crate::connector::suspend::SuspendMeter;
 use crate::guard::LogLimit;
@@ -51,6 +51,8 @@ pub(in crate::connector) struct SupervisorDriver<P> {
     waiting: Option<CommandConnection>,
     relay: Option<SessionRelay>,
     token: Option<String>,
+    /// Passes from one instance to the next.
+    first_reply: FirstReply,
     last_node: Option<(Arc<ConfiguredNode>, SocketAddr)>,
     /// Keeps the command's socket open while the command shuts down.
     discarding: Option<AbortOnDropHandle<()>>,
@@ -93,6 +95,7 @@ impl<P: Program> SupervisorDriver<P> {
             waiting: None,
             relay: None,
             token: None,
+            first_reply: FirstReply::default(),
             last_node: None,
             discarding: None,
             releasing: None,
@@ -200,6 +203,7 @@ impl<P: Program> SupervisorDriver<P> {
 
     fn close_relay(&mut self, now: Instant) {
         if let Some(relay) = self.relay.take() {
+            self.first_reply = relay.session.first_reply();
             let failure = relay.session.failure();
             let ending = InstanceEnding::of(failure);
             let is_expected = self.is_stopping || self.is_shutting_down;
@@ -382,11 +386,12 @@ impl<P: Program> SupervisorDriver<P> {
         let (domain, now) = (&self.domain, Instant::now());
         match action {
             SupervisorAction::Register => {
-                self.relay = Some(SessionRelay::for_command(
+                let relay = self.relay.insert(SessionRelay::for_command(
                     domain.clone(),
                     Arc::clone(&self.files),
                     Arc::clone(&self.dial_context),
                 ));
+                relay.session.inherit(self.first_reply);
                 (self.is_stopping, self.has_logged_survivor) = (false, false);
                 self.check_command();
             }

@@ -241,3 +241,50 @@ fn contract_b6_a_command_that_fails_over_a_recent_ping_loses_no_message() -> Res
     }
     Ok(())
 }
+
+/// A first run replies to its first ping after `delay`, and then fails. All later ones stay silent.
+/// Returns how often each of two copies has run.
+fn runs_after_a_first_reply(delay: Duration) -> Result<[usize; 2]> {
+    let mut runs = [0; 2];
+    start(3, &table())?.run(|cluster| {
+        let mut copies = [Copy::start(cluster, &[0])?, Copy::start(cluster, &[1])?];
+        let mut bot = copies[0].activated()?;
+        let ping = bot.receive()?;
+        os::thread::sleep(delay);
+        bot.send(&response(&ping, "result", ""))?;
+        os::thread::sleep(Duration::from_secs(1));
+        drop(bot);
+        copies[0].signal_command(Signal::ALARM)?;
+        let mut silent = Vec::new();
+        for _ in 0..90 {
+            os::thread::sleep(Duration::from_secs(1));
+            for copy in copies
+                .iter_mut()
+                .filter(|copy| copy.pids().len() > copy.runs)
+            {
+                silent.push(copy.activated()?);
+            }
+        }
+        runs = copies.map(|copy| copy.runs);
+        Ok(())
+    })?;
+    Ok(runs)
+}
+
+#[test]
+fn contract_b6_a_standby_whose_last_run_replied_replaces_a_silent_start_once() -> Result<()> {
+    crate::simulated(|| {
+        let runs = runs_after_a_first_reply(Duration::from_secs(1))?;
+        ensure!(runs == [2, 1], "{runs:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_b6_a_program_that_is_known_to_load_slowly_is_not_replaced() -> Result<()> {
+    crate::simulated(|| {
+        let runs = runs_after_a_first_reply(Duration::from_secs(6))?;
+        ensure!(runs == [1, 1], "{runs:?}");
+        Ok(())
+    })
+}

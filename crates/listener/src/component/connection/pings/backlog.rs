@@ -96,6 +96,10 @@ impl BacklogTracker {
         Some(u32::try_from(self.workload.excess(before_ping)).unwrap_or(u32::MAX))
     }
 
+    pub(crate) fn has_open_ping(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// For how long the component has been silent over a ping, if it has stanzas to handle.
     pub(crate) fn stall(&self, now: Instant) -> Duration {
         let oldest = self.pending.front().filter(|_| self.sent > self.confirmed);

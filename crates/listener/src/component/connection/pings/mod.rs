@@ -11,6 +11,7 @@ mod monitor;
 mod policy;
 #[cfg(test)]
 mod policy_tests;
+mod report;
 mod workload;
 
 use std::sync::Arc;
@@ -19,7 +20,6 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use memchr::memmem;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -28,13 +28,14 @@ use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Progress, Unconfirme
 use crate::ping::{PingSource, Position};
 use crate::system;
 use crate::xmpp::xml::escape;
-use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
+use crate::xmpp::{Component, Domain, Stanza};
 pub(crate) use backlog::BacklogTracker;
 use bounced::{ConnectorBounces, is_connector_bounce};
 pub(super) use ids::is_for_ping_sender;
 pub(crate) use ids::{PingKey, PingReply};
 pub(super) use intolerance::{ComponentRun, FirstPing, PingIntolerance};
 pub(super) use policy::PingPolicy;
+pub(super) use report::PingReport;
 
 /// The pings of one connection.
 pub(super) struct Pings {
@@ -192,6 +193,11 @@ impl Pings {
         self.change(|state| state.policy.inherit_stall(stall));
     }
 
+    /// The previous run of the connector's command took `delay` for its first reply.
+    pub(super) fn note_history(&self, delay: Option<Duration>) {
+        self.change(|state| state.policy.earlier_first_reply = delay);
+    }
+
     fn note_reply(&self, number: Option<u64>) {
         self.change(|state| {
             state.policy.receive(number, Instant::now());
@@ -250,7 +256,7 @@ impl Pings {
                 let first_ping = self.intolerance.lock().first_ping(&self.name, now);
                 state.run.note_connected(first_ping, now);
                 (state.withholds, state.has_left_in_time) = (false, false);
-                state.handled_at_exit = None;
+                (state.handled_at_exit, state.policy.earlier_first_reply) = (None, None);
                 self.suspend_if_suspected(state);
             }
             false => {
@@ -436,21 +442,4 @@ impl PingSource for Pings {
         ledger.push(self.send(state, now));
         None
     }
-}
-
-/// If a resumed client says that its component has replied to a ping: its backlog and its stall.
-pub(super) fn responsive_report(buffer: &[u8], element: &Stanza) -> Option<(u32, Duration)> {
-    let xml = element.span.of(buffer);
-    if element.kind != StanzaKind::Other || memmem::find(xml, b"responsive").is_none() {
-        return None;
-    }
-    let tree =
-        Tree::read(xml).filter(|tree| tree.is("responsive", "urn:switchyard:resumption:0"))?;
-    let [backlog, stalled] = ["backlog", "stalled"].map(|name| {
-        let number = tree
-            .attribute(name)
-            .and_then(|text| text.parse::<u32>().ok());
-        number.unwrap_or(0)
-    });
-    Some((backlog, Duration::from_secs(stalled.into())))
 }

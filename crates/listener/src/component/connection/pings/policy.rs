@@ -54,6 +54,8 @@ pub(in crate::component) struct PingPolicy {
     pub(super) scheduler: PingScheduler<TRIES, MAX_PENDING>,
     pub(super) timeout: Duration,
     pub(super) surroundings: Surroundings,
+    /// Until its command connects: how long the previous run took for its first reply.
+    pub(super) earlier_first_reply: Option<Duration>,
     /// The next ping is due at once.
     pub(super) is_urgent: bool,
     /// Until the first ping is due: since when the instance could have been ended.
@@ -90,6 +92,7 @@ impl PingPolicy {
             scheduler: PingScheduler::default(),
             timeout,
             surroundings: Surroundings::default(),
+            earlier_first_reply: None,
             is_urgent: false,
             deferred_since: Some(now),
             held_until: None,
@@ -148,7 +151,7 @@ impl PingPolicy {
     pub(in crate::component) fn note_pause(&mut self, now: Instant) {
         let around = self.surroundings;
         let delay = match around {
-            // A command with a standby is no script, and that standby cannot vouch for it.
+            // A command with a standby is no script, and that standby may never have run.
             _ if around.runs_command && around.has_sibling => Duration::ZERO,
             _ if !around.needs_replacement => self.idle_interval(),
             _ if around.can_end() && !around.is_starting => self.script_time(),
@@ -356,10 +359,18 @@ impl PingPolicy {
 
     pub(super) fn standing(&self) -> PingStanding {
         match self.has_replied() {
+            false if self.can_vouch() => PingStanding::Replying,
             false => PingStanding::Unknown,
             true if self.is_suspect() => PingStanding::Overdue,
             true => PingStanding::Replying,
         }
+    }
+
+    /// Whether a command that does not run yet shows that its program replies soon after a start.
+    fn can_vouch(&self) -> bool {
+        self.earlier_first_reply
+            .is_some_and(|delay| delay < self.timeout / 2)
+            && !self.is_suspect()
     }
 
     /// How long an instance that used to reply has been quiet, if it has stanzas to handle.

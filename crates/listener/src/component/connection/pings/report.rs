@@ -1,0 +1,38 @@
+//! What a resumable client knows about its component's earlier replies (`docs/reference/resumption.md`).
+
+use std::time::Duration;
+
+use memchr::memmem;
+
+use crate::component::resumption::RS;
+use crate::xmpp::{Stanza, StanzaKind, Tree};
+
+pub(in crate::component::connection) enum PingReport {
+    /// This instance has replied.
+    Responsive { backlog: u32, stall: Duration },
+    /// The previous run of its command has.
+    History { first_reply: Option<Duration> },
+}
+
+impl PingReport {
+    pub(in crate::component::connection) fn parse(buffer: &[u8], element: &Stanza) -> Option<Self> {
+        let xml = element.span.of(buffer);
+        let mentions = |name: &str| memmem::find(xml, name.as_bytes()).is_some();
+        if element.kind != StanzaKind::Other || !mentions("responsive") && !mentions("history") {
+            return None;
+        }
+        let tree = Tree::read(xml)?;
+        let number = |name| tree.attribute(name)?.parse::<u32>().ok();
+        match (tree.namespace(), tree.name()) {
+            (RS, "responsive") => Some(Self::Responsive {
+                backlog: number("backlog").unwrap_or(0),
+                stall: Duration::from_secs(number("stalled").unwrap_or(0).into()),
+            }),
+            (RS, "history") => Some(Self::History {
+                first_reply: number("first_reply")
+                    .map(|millis| Duration::from_millis(millis.into())),
+            }),
+            _ => None,
+        }
+    }
+}
