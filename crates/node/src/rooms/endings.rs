@@ -122,10 +122,11 @@ impl Rooms {
         }
     }
 
+    /// Also during a gap, which can end before a starting node has seen it.
     pub(super) fn owes_session_checks(&self) -> bool {
         self.domains
             .values()
-            .any(|domain| domain.sessions.is_owed())
+            .any(|domain| domain.is_cut_off || domain.sessions.is_owed())
     }
 
     /// The bounces that show the sessions of `occupants` gone may not have reached their instance.
