@@ -223,11 +223,13 @@ impl Rejoin {
         failure: Option<Failure>,
     ) {
         let stream = instance.stream().id(self.cluster.topology.own_node());
+        // Behind a silent host, the instance may have crashed as soon as it stopped replying.
+        let (outbox, now) = (&instance.outbox, Instant::now());
+        let unnoticed = outbox.meter().stall() * u32::from(outbox.is_silent());
+        let ended_at = now.checked_sub(unnoticed).unwrap_or(now);
         self.with_rooms(router, |joins| {
             for domain in self.cluster.domains_of(&instance.name) {
-                joins
-                    .rooms
-                    .count_end(&domain, stream, failure, Instant::now());
+                joins.rooms.count_end(&domain, stream, failure, ended_at);
             }
         });
     }
