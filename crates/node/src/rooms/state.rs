@@ -29,11 +29,6 @@ use crate::instances::InstanceStreamId;
 
 /// How long an instance may take to respond to the `unavailable` for a join that has moved away.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A stream that resumes this soon after a join has moved away may have missed its `unavailable`.
-pub(super) const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
-/// The same after a bounce (contract J1). The connection has ended then, and the stream may have to wait
-/// for a quorum.
-const BOUNCE_WINDOW: Duration = Duration::from_secs(300);
 /// Bound on the presence that waits for a room's response or for the end of a stream.
 const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
 
@@ -312,17 +307,17 @@ impl Rooms {
                 if needs_leave && is_local {
                     self.send_to_current(&join, join.presence.leave());
                 }
-                // A join bounces when its connection ends, and that leave can be lost with it.
-                if (exempt, join.phase) == (Some(NO_STREAM), JoinPhase::Requested) {
-                    self.note_injected_leave(&join, BOUNCE_WINDOW, now);
-                }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
                     self.output.to_users.push(notice);
                 }
                 // Its stream may have resumed since, on a node that never heard of that replay.
                 let is_own_replay = (join.phase, join.edit.1) == (JoinPhase::Replayed, self.own);
-                if needs_leave && !is_local && is_own_replay && !join.location.is_plain() {
+                // A join bounces when its connection ends, and that leave can be lost with it.
+                let has_bounced = (exempt, join.phase) == (Some(NO_STREAM), JoinPhase::Requested);
+                if (has_bounced || needs_leave && !is_local && is_own_replay)
+                    && !join.location.is_plain()
+                {
                     self.keep_leave(Arc::clone(&join.occupant), &join.presence.leave(), now);
                 }
             }
@@ -385,7 +380,7 @@ impl Rooms {
                 self.replays.end(&earlier);
                 self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
-                self.note_injected_leave(&earlier, RESUMPTION_WINDOW, now);
+                self.note_injected_leave(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,

@@ -2,7 +2,6 @@
 //! bounced or dropped (contract J1, J3).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::Domain;
@@ -10,10 +9,9 @@ use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::ConnectionKey;
 use tokio::time::Instant;
 
-use super::guards::moved::LATE_RESUMPTION_WINDOW;
 use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind, UserRequest};
-use super::state::{RESUMPTION_WINDOW, Rooms};
+use super::state::Rooms;
 use super::view::{DomainView, RoomInstance};
 use crate::instances::InstanceStreamId;
 
@@ -181,26 +179,22 @@ impl Rooms {
         }
     }
 
-    /// The stream of `join` gets `unavailable`, because the join has moved away or has bounced. Every
-    /// node notes that, as the stream can resume on any within `window`.
-    pub(super) fn note_injected_leave(&mut self, join: &Join, window: Duration, now: Instant) {
+    /// The stream of `join` gets `unavailable`, because the join has moved away. Every
+    /// node notes that, as the stream can resume on any.
+    pub(super) fn note_injected_leave(&mut self, join: &Join, now: Instant) {
         let Some(state) = self.domains.get_mut(&join.occupant.domain) else {
             return;
         };
         let old = state.members.iter().find(|it| it.is_at(&join.location));
         let is_plain = old.map_or_else(|| join.location.is_plain(), RoomInstance::is_plain);
-        let window = match old {
-            _ if is_plain => return,
-            Some(old) if old.is_connected && state.impaired_until.is_none() => window,
-            Some(_) if !state.has_shares => window,
-            _ if state.has_shares => LATE_RESUMPTION_WINDOW,
-            _ => return,
-        };
+        if is_plain || old.is_none() && !state.has_shares {
+            return;
+        }
+        let may_be_away = state.has_shares
+            && (state.impaired_until.is_some() || old.is_none_or(|old| !old.is_connected));
         let mut join = join.clone();
         join.location.connection = old.map_or(join.location.connection, |it| it.connection);
-        state
-            .moved_joins
-            .add(join, window, window > RESUMPTION_WINDOW, now);
+        state.moved_joins.add(join, may_be_away, now);
     }
 
     /// Repeats the `unavailable` of those joins for the streams that have since resumed here. Nothing

@@ -8,8 +8,10 @@ use tokio::time::Instant;
 
 use crate::rooms::join::Join;
 
+/// A stream that resumes this soon after a move may have missed its `unavailable`.
+const RESUMPTION_WINDOW: Duration = Duration::from_secs(10);
 /// How long a stream that was away can return for its share (contract C3).
-pub(crate) const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
+const LATE_RESUMPTION_WINDOW: Duration = Duration::from_secs(3600);
 /// How many are kept for that long. The oldest give way.
 const MAX_MOVED: usize = 16 * 1024;
 
@@ -25,9 +27,14 @@ struct MovedJoin {
 }
 
 impl MovedJoins {
-    /// Keeps `join` for `window`. If it `is_bounded`, it may displace another.
-    pub(crate) fn add(&mut self, join: Join, window: Duration, is_bounded: bool, now: Instant) {
-        if is_bounded && self.0.len() >= MAX_MOVED {
+    /// Keeps `join`, and for longer if its stream `may_be_away`.
+    pub(crate) fn add(&mut self, join: Join, may_be_away: bool, now: Instant) {
+        let window = if may_be_away {
+            LATE_RESUMPTION_WINDOW
+        } else {
+            RESUMPTION_WINDOW
+        };
+        if may_be_away && self.0.len() >= MAX_MOVED {
             self.0.pop_front();
         }
         self.0.push_back(MovedJoin {
