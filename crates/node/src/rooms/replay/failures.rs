@@ -72,15 +72,17 @@ impl Rooms {
             needs_recount: false,
         });
         let is_outage = state.is_cut_off || state.impaired_until.is_some();
+        // A node that recovers from a fault serves for a moment before it counts as healthy.
+        let is_serving = state.is_settled && !state.is_cut_off;
         let ids = Vec::from_iter(state.joins.keys().copied());
         let exposed = Vec::from_iter(
             ids.into_iter()
                 .filter_map(|id| self.exposed(id, stream, now)),
         );
         if is_outage {
-            // Only a join's first end counts in an outage.
+            // Only a join's first end counts in an outage, or an immediate one on a node that serves.
             for mut it in exposed {
-                if it.is_first && it.mark_end() {
+                if (it.is_first || is_serving && it.run.is_immediate()) && it.mark_end() {
                     self.put(it.join, now);
                 }
             }
