@@ -233,6 +233,10 @@ impl Observer {
             let responsiveness = match meter.ping_standing() {
                 _ if meter.stall() >= MAX_WAIT => Responsiveness::Frozen,
                 PingStanding::Overdue => Responsiveness::IgnoresPings,
+                // Without ping replies, only TCP shows that messages do not arrive.
+                PingStanding::Unknown if instance.outbox.is_silent() => {
+                    Responsiveness::IgnoresRequests
+                }
                 _ if quiet.is_some_and(is_ignoring) => Responsiveness::IgnoresRequests,
                 _ => Responsiveness::Normal,
             };
