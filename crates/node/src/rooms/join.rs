@@ -80,6 +80,8 @@ pub(crate) struct CrashCount {
     /// The instances that the join has left with its share since that pattern began, and that still run.
     pub(crate) survivors: u8,
     pub(crate) trial: Trial,
+    /// How many have ended without getting it.
+    pub(crate) unsent_moves: u8,
 }
 
 /// The stream that has a join.

@@ -43,13 +43,18 @@ impl Rooms {
                 || !(view.has_node_survived)(&join.location)
                 || leaves_awaited_instance(join, view));
         if is_excused || run == Run::Unsent {
-            return Some(before.after_excused_loss(run));
+            return Some(CrashCount {
+                unsent_moves: before
+                    .unsent_moves
+                    .saturating_add((run == Run::Unsent).into()),
+                ..before.after_excused_loss(run)
+            });
         }
         // This must look at the other suspects before the first of them ends.
         let suspects = self.lost_suspects(join);
         // A join that has seen nothing but crashes can be a second cause.
-        let is_bystander =
-            !before.is_suspect() && join.location.moves > u32::from(before.immediate);
+        let is_bystander = !before.is_suspect()
+            && join.location.moves > u32::from(before.immediate) + u32::from(before.unsent_moves);
         if is_bystander && run.is_immediate() && suspects.explain_crash() {
             return Some(before.after_excused_loss(run));
         }

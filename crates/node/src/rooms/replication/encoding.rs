@@ -48,6 +48,7 @@ pub(in crate::rooms) fn encode(change: JoinChange) -> proto::Change {
         has_failed: it.location.crashes.has_failed,
         ended_after_ms: (it.location.crashes.ended_after_ms).map_or(0, NonZeroU32::get),
         survivors: it.location.crashes.survivors.into(),
+        unsent_moves: it.location.crashes.unsent_moves.into(),
         trial: i32::from(match it.location.crashes.trial {
             Trial::None => join::Trial::None,
             Trial::Immediate => join::Trial::Immediate,
@@ -170,6 +171,7 @@ pub(super) fn decode_update(change: proto::Change, known: Option<&Join>) -> Opti
                 has_failed: it.has_failed,
                 ended_after_ms: NonZeroU32::new(it.ended_after_ms),
                 survivors: it.survivors.try_into().unwrap_or(u8::MAX),
+                unsent_moves: it.unsent_moves.try_into().unwrap_or(u8::MAX),
                 trial,
             },
         },
