@@ -151,6 +151,11 @@ impl SteppedReplica {
         self.desired.drain(name, id);
     }
 
+    /// See [`Registry::set_aside`](crate::Registry::set_aside).
+    pub fn set_aside(&mut self, name: &Name, id: RegistrationId, is_aside: bool) {
+        self.desired.set_aside(name, id, is_aside);
+    }
+
     /// See [`Registry::set_hold`](crate::Registry::set_hold).
     pub fn set_hold(&mut self, name: &Name, id: RegistrationId, hold_ms: u32) {
         self.desired.set_hold(name, id, hold_ms);

@@ -223,4 +223,7 @@ pub trait Supervision: Send + Sync {
 
     /// Drains the instance, and closes its connection within `limit`.
     fn drain(&self, limit: Duration);
+
+    /// Takes the client's report of whether its command runs without a connection.
+    fn note_command(&self, _is_starting: bool) {}
 }

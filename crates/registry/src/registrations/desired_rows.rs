@@ -59,6 +59,8 @@ struct NameEntry {
     may_have_row: bool,
     /// The released registrations whose instances are expected back.
     holds: Vec<(RegistrationId, Hold)>,
+    /// Those of them whose rows may still be set aside. The table awaits no such row.
+    aside: Vec<LocalRegistration>,
 }
 
 /// This node's rows of one name. They decide the outcome of a local registration:
@@ -85,6 +87,8 @@ struct LocalRegistration {
     new: NewRegistration,
     placement: Placement,
     instance: Option<Box<InstanceRequest>>,
+    /// Its row may be listed as draining, although the instance is not drained.
+    was_set_aside: bool,
     /// `None` once the caller has been told that it holds the name.
     reply: Option<ReplySender>,
 }
@@ -122,6 +126,7 @@ impl DesiredRows {
             new,
             placement,
             instance: instance.map(Box::new),
+            was_set_aside: false,
             reply,
         };
         entry.locals.reserve_exact(1);
@@ -132,7 +137,15 @@ impl DesiredRows {
     /// Marks a registration as draining.
     pub(crate) fn drain(&mut self, name: &Name, id: RegistrationId) {
         if let Some(local) = self.names.get_mut(name).and_then(|entry| entry.find(id)) {
-            local.placement.is_draining = true;
+            (local.placement.is_draining, local.was_set_aside) = (true, false);
+            self.mark_dirty(name.clone());
+        }
+    }
+
+    /// See [`crate::Registry::set_aside`].
+    pub(crate) fn set_aside(&mut self, name: &Name, id: RegistrationId, is_aside: bool) {
+        if let Some(local) = self.names.get_mut(name).and_then(|entry| entry.find(id)) {
+            (local.placement.is_draining, local.was_set_aside) = (is_aside, true);
             self.mark_dirty(name.clone());
         }
     }
@@ -168,6 +181,9 @@ impl DesiredRows {
     pub(crate) fn release_with_hold(&mut self, name: &Name, id: RegistrationId, hold: Hold) {
         if let Some(entry) = self.names.get_mut(name).filter(|entry| entry.has(id)) {
             entry.holds.push((id, hold));
+            let is_aside =
+                |local: &mut LocalRegistration| local.new.id == id && local.was_set_aside;
+            entry.aside.extend(entry.locals.extract_if(.., is_aside));
         }
         self.release(name, id);
     }
@@ -246,6 +262,8 @@ impl DesiredRows {
                 continue;
             };
             let view = TableView::of(name, table, self.node, self.supports_records);
+            let restorations = entry.aside.iter().filter_map(|it| it.restoration(view));
+            proposal.changes.extend(restorations);
             let unwanted = entry.unwanted(view);
             proposal.changes.extend(unwanted.map(|id| {
                 let hold = entry
@@ -262,14 +280,9 @@ impl DesiredRows {
                 name.clone(),
                 entry.wanted(view).map(|it| it.new.id).collect(),
             ));
-            proposal.changes.extend(entry.wanted(view).map(|it| {
-                match it.instance.as_deref().filter(|_| view.supports_records) {
-                    Some(request) => {
-                        RowChange::RegisterWithRecord(it.new.clone(), it.placement, *request)
-                    }
-                    None => RowChange::register(it.new.clone(), it.placement),
-                }
-            }));
+            proposal
+                .changes
+                .extend(entry.wanted(view).map(|it| it.change(view)));
             entry.may_have_row = true;
         }
         (!proposal.names.is_empty()).then_some(proposal)
@@ -293,7 +306,7 @@ impl DesiredRows {
             if entry.unwanted(view).next().is_some() || entry.wanted(view).next().is_some() {
                 continue;
             }
-            entry.holds = Vec::new();
+            (entry.holds, entry.aside) = (Vec::new(), Vec::new());
             if let Some(dirty_seq) = entry.dirty_seq.take() {
                 self.dirty.remove(&dirty_seq);
             }
@@ -496,12 +509,39 @@ impl LocalRegistration {
         self.reply.is_some() && self.instance.as_deref().is_some_and(resumes)
     }
 
+    /// The change that adds or updates its row.
+    fn change(&self, view: TableView<'_>) -> RowChange {
+        if let Some(change) = self
+            .restoration(view)
+            .filter(|_| !self.placement.is_draining)
+        {
+            return change;
+        }
+        match self.instance.as_deref().filter(|_| view.supports_records) {
+            Some(request) => {
+                RowChange::RegisterWithRecord(self.new.clone(), self.placement, *request)
+            }
+            None => RowChange::register(self.new.clone(), self.placement),
+        }
+    }
+
+    /// The change that returns its row to service, if that is draining. Every release with instance
+    /// records then replaces the row and keeps its id and share, but refuses [`Succession::Resumes`].
+    fn restoration(&self, view: TableView<'_>) -> Option<RowChange> {
+        let row = view.rows.iter().find(|row| row.id == self.new.id)?;
+        let (mut placement, mut request) = (self.placement, **self.instance.as_ref()?);
+        (placement.is_draining, request.succession) = (false, Succession::Any);
+        (row.placement.is_draining && view.supports_records)
+            .then(|| RowChange::RegisterWithRecord(self.new.clone(), placement, request))
+    }
+
     /// Whether this registration's `row` needs an update.
     fn is_ahead_of(&self, row: &ComponentRow, supports_records: bool) -> bool {
         let is_outdated = |request: &InstanceRequest| {
             row.record.is_none_or(|record| {
                 record.heir_to.is_some() && !matches!(request.succession, Succession::HeirTo(_))
                     || row.hold_ms != self.new.hold_ms
+                    || row.placement.is_draining != self.placement.is_draining
             })
         };
         self.placement.is_draining && !row.placement.is_draining

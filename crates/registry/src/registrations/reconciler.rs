@@ -110,6 +110,12 @@ impl Reconciler {
         self.dirty.notify_one();
     }
 
+    /// See [`crate::Registry::set_aside`].
+    pub(crate) fn set_aside(&self, name: &Name, id: RegistrationId, is_aside: bool) {
+        self.desired.lock().set_aside(name, id, is_aside);
+        self.dirty.notify_one();
+    }
+
     /// See [`crate::Registry::set_hold`].
     pub(crate) fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
         self.desired.lock().set_hold(name, id, hold_ms);

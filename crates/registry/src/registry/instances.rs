@@ -50,6 +50,13 @@ impl Registry {
         self.reconciler.drain(name, id);
     }
 
+    /// Lists a row that has an instance record as draining, or returns it to service with its share.
+    /// [`Self::unregister_with_hold`] returns it too. The change may wait for a quorum.
+    #[doc(hidden)]
+    pub fn set_aside(&self, name: &Name, id: RegistrationId, is_aside: bool) {
+        self.reconciler.set_aside(name, id, is_aside);
+    }
+
     /// Changes the hold of a row that has an instance record. The change may wait for a quorum.
     #[doc(hidden)]
     pub fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {

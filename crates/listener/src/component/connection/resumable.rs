@@ -184,6 +184,9 @@ impl ResumableInput {
             }
             (RS, "unfit") if self.supervision.is_some() => {
                 outbox.meter().set_unfitness(problem_in(&element));
+                if let Some(supervision) = &self.supervision {
+                    supervision.note_command(outbox.meter().is_command_starting() == Some(true));
+                }
             }
             (RS, "paused") if self.acks.has_notified() => {
                 // Recalled stanzas look delivered, so only the final acknowledgement may cover

@@ -388,6 +388,7 @@ impl Driver {
                 registry.unregister_with_hold(&name, id, hold);
             }
             Action::MarkDraining(name, id) => registry.mark_draining(&name, id),
+            Action::SetAside(name, id, is_aside) => registry.set_aside(&name, id, is_aside),
             Action::SetHold(name, id, hold) => registry.set_hold(&name, id, millis(hold)),
             Action::CancelSuccession(name, id) => registry.cancel_succession(&name, id),
             Action::Confirm(connection) => drop(spawn(async move {

@@ -252,6 +252,11 @@ impl Supervision for SupervisedConnection {
         })
     }
 
+    fn note_command(&self, is_starting: bool) {
+        let Self(driver, instance) = self;
+        driver.update(|it, cx| it.note_command(instance.connection, is_starting, cx));
+    }
+
     fn drain(&self, limit: Duration) {
         tracing::info!(
             event = "instance_draining",

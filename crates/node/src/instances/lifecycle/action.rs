@@ -40,6 +40,8 @@ pub(crate) enum Action {
     /// Remove a row, or leave it awaited.
     Unregister(Name, RegistrationId, Option<Hold>),
     MarkDraining(Name, RegistrationId),
+    /// Pass its traffic to the other instances, or take that back.
+    SetAside(Name, RegistrationId, bool),
     SetHold(Name, RegistrationId, Duration),
     CancelSuccession(Name, RegistrationId),
     /// Bring the table up to date, and report to `Lifecycle::confirmed`.

@@ -228,6 +228,22 @@ impl Lifecycle {
         self.advance(connection, cx);
     }
 
+    /// The client of `connection` reports whether its command runs without a connection.
+    pub(super) fn note_command(
+        &mut self,
+        connection: ConnectionId,
+        is_starting: bool,
+        cx: Context<'_>,
+    ) {
+        if let Some(Phase::Connected(connected)) = self.phase(connection)
+            && connected.instance.placement.policy != Policy::Standby
+        {
+            let since = connected.starting_since.unwrap_or(cx.now);
+            connected.starting_since = is_starting.then_some(since);
+            self.advance(connection, cx);
+        }
+    }
+
     /// Call it when the table or the quorum has changed, and at [`Self::deadline`].
     pub(super) fn tick(&mut self, cx: Context<'_>) {
         self.watched.append(&mut self.settled);

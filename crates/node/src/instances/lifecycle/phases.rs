@@ -4,17 +4,22 @@ use std::sync::Arc;
 
 use switchyard_listener::{CloseReason, Permit};
 use switchyard_registry::Policy;
+use switchyard_registry::internal::Presence;
 use tokio::time::Instant;
 
 use super::action::{Action, Context, Wait, earliest};
 use super::lease::Lease;
 use crate::instances::instance::DrainStep;
 use crate::instances::local_instance::LocalInstance;
-use crate::timers::NODE_PROBE_INTERVAL;
+use crate::timers::{NODE_PROBE_INTERVAL, START_PATIENCE};
 
 pub(super) struct Connected {
     pub(super) instance: Arc<LocalInstance>,
     pub(super) is_draining: bool,
+    /// Since when its command has run without a connection. `None` under `standby`.
+    pub(super) starting_since: Option<Instant>,
+    /// The other instances take its traffic until that command connects (contract C7).
+    is_aside: bool,
     /// When to probe its predecessor's node, if it is a pending successor (contract C2). `None`
     /// during a probe.
     probe_at: Option<Instant>,
@@ -35,6 +40,8 @@ impl Connected {
         Self {
             instance,
             is_draining: false,
+            starting_since: None,
+            is_aside: false,
             probe_at: Some(now),
             was_predecessor_alive: false,
         }
@@ -76,6 +83,7 @@ impl Connected {
         cx: Context<'_>,
         actions: &mut Vec<Action>,
     ) -> Wait {
+        let patience_end = self.follow_start(cx, actions);
         let (instance, has_lease) = (&self.instance, lease.is_some());
         let (name, id) = (&instance.name, instance.registration);
         let wake = lease.and_then(|it| it.follow_role(name, id, cx, actions));
@@ -89,7 +97,7 @@ impl Connected {
             let rows = rows.map(|it| it.registration).collect();
             actions.push(Action::Probe(instance.connection, rows));
         }
-        let wake = earliest(wake, self.probe_at);
+        let wake = earliest(earliest(wake, self.probe_at), patience_end);
 
         if self.is_draining && instance.outbox.close_reason().is_none() {
             let is_listed = row.is_some_and(|it| it.registration.placement.is_draining);
@@ -108,9 +116,29 @@ impl Connected {
         }
         match wake {
             Some(_) => Wait::Table(wake),
-            None if has_lease => Wait::Rows,
+            None if has_lease || self.starting_since.is_some() => Wait::Rows,
             None => Wait::Event,
         }
+    }
+
+    /// Sets the instance aside while its command is late. That may hang or only be slow, so it keeps
+    /// running. Returns when it will be late.
+    fn follow_start(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) -> Option<Instant> {
+        let (name, id) = (&self.instance.name, self.instance.registration);
+        let has_other_instance = || {
+            cx.table.rows(name).iter().any(|row| {
+                row.key() != (cx.table.node, id)
+                    && row.presence == Presence::Connected
+                    && !row.registration.placement.is_draining
+            })
+        };
+        let late_at = self.starting_since.map(|since| since + START_PATIENCE);
+        let is_aside =
+            late_at.is_some_and(|at| at <= cx.now) && (self.is_aside || has_other_instance());
+        if !self.is_draining && std::mem::replace(&mut self.is_aside, is_aside) != is_aside {
+            actions.push(Action::SetAside(name.clone(), id, is_aside));
+        }
+        late_at.filter(|at| cx.now < *at)
     }
 }
 
@@ -128,7 +156,8 @@ impl Ended {
         }
         // A client that reconnected any sooner would find its old connection listed.
         let row = cx.table.own_row(name, id).filter(|it| it.record.is_some());
-        let is_listed = row.is_some_and(|it| !it.registration.placement.is_draining);
+        let is_listed =
+            row.is_some_and(|it| !(self.keeps_row && it.registration.placement.is_draining));
         let is_due = |at: &mut Instant| *at <= cx.now || !cx.table.has_quorum || !is_listed;
         if self.depart_by.take_if(is_due).is_some() {
             actions.push(Action::Departed(self.instance.connection));

@@ -61,3 +61,63 @@ fn contract_c4_they_keep_waiting_if_the_instance_moves() -> Result<()> {
         has_no_more(&mut user)
     })
 }
+
+/// Writes to twenty addresses, and returns those for which `bot` receives the message.
+fn share_of(bot: &mut Component, user: &mut Component) -> Result<Vec<String>> {
+    for number in 0..20 {
+        user.send_message(&format!("{number}@{BOT}"), &number.to_string())?;
+    }
+    bodies(bot)
+}
+
+fn bodies(bot: &mut Component) -> Result<Vec<String>> {
+    let mut bodies = Vec::new();
+    while let Some(message) = bot.receive_within(Duration::from_secs(1))? {
+        bodies.push(message.body().to_owned());
+    }
+    Ok(bodies)
+}
+
+#[test]
+fn contract_c7_another_copy_takes_the_share_until_a_late_command_connects() -> Result<()> {
+    simulate!();
+    let settings = "conflict_behaviour = 'share'\nbalance = 'recipient'\nhold = 15000\n";
+    for stops_node in [false, true] {
+        start(3, settings)?.run(|cluster| {
+            let mut other = Component::connect(cluster[2].config().spare, BOT)?;
+            let mut late = Copy::start(cluster, &[0, 1])?;
+            late.next_run(true)?;
+            // A node knows its own instances apart from the table.
+            let mut user = cluster[usize::from(stops_node)].connect("user.test")?;
+            let usual = share_of(&mut other, &mut user)?;
+            ensure!((1..20).contains(&usual.len()), "{usual:?}");
+            thread::sleep(Duration::from_secs(10));
+            ensure!(share_of(&mut other, &mut user)?.len() == 20);
+            ensure!(!stops_node || cluster[0].terminate()?.success());
+
+            let mut bot = late.connector.connect(BOT)?;
+            let waiting = bodies(&mut bot)?;
+            ensure!(waiting.len() + usual.len() == 20, "{waiting:?}");
+            ensure!(share_of(&mut other, &mut user)? == usual && bodies(&mut bot)? == waiting);
+            has_no_more(&mut user)?;
+            late.has_not_started_again()
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_c7_a_late_command_is_set_aside_only_once_there_is_another_copy() -> Result<()> {
+    simulate!();
+    start(3, "conflict_behaviour = 'share'\n")?.run(|cluster| {
+        let (_late, _user) = with_waiting_message(cluster)?;
+        thread::sleep(Duration::from_secs(15));
+        wait_for(&cluster[1], BOT, "role", &["active"])?;
+        let mut other = Component::connect(cluster[2].config().spare, BOT)?;
+        thread::sleep(Duration::from_secs(1));
+        cluster[0]
+            .connect("local.test")?
+            .send_message(BOT, "later")?;
+        other.receive_message("later").map(drop)
+    })
+}

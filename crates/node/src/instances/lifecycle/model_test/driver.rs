@@ -109,6 +109,7 @@ impl Driver {
                 });
             }
             Action::Unregister(name, id, hold) => member.replica.release(&name, id, hold),
+            Action::SetAside(name, id, is_aside) => member.replica.set_aside(&name, id, is_aside),
             Action::MarkDraining(name, id) => member.replica.drain(&name, id),
             Action::SetHold(name, id, hold) => member.replica.set_hold(&name, id, millis(hold)),
             Action::CancelSuccession(name, id) => member.replica.cancel_succession(&name, id),
