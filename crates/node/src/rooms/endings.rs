@@ -75,7 +75,7 @@ impl Rooms {
                 let plain = InstanceStreamId(self.own.0, join.location.connection.1.0);
                 let stream = join.location.stream;
                 (stream == plain || Some(stream) == ended || self.is_local(join))
-                    && join.location.moves == 0
+                    && (join.id.node == self.own || join.location.moves == 0)
                     && join.phase != JoinPhase::Refused
             });
         let mut removals = Vec::new();
