@@ -33,7 +33,7 @@ const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(3);
 /// within this time, and only then may an instance get it.
 const CLAIM_TIME: Duration = Duration::from_millis(100);
 /// The changes of a larger record can reach a standby's node after the next crash, so its suspects wait too.
-const QUICKLY_COPIED: usize = 128 * 1024;
+const SMALL_RECORD_BYTES: usize = 128 * 1024;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between nodes that report a lost join, so that a user normally gets one notice.
@@ -343,7 +343,7 @@ impl Rooms {
             return;
         };
         let may_have_rival = crashes.is_suspect()
-            && (view.policy != Policy::Standby || self.record.bytes() > QUICKLY_COPIED);
+            && (view.policy != Policy::Standby || self.record.bytes() > SMALL_RECORD_BYTES);
         let claim_time = (CLAIM_TIME * may_have_rival.into()).saturating_sub(crashes.head_start());
         let extra_wait =
             self.wait_after_move(join, view, now).max(claim_time) * u32::from(is_new_stream);

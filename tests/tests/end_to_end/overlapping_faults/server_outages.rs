@@ -1,0 +1,168 @@
+//! Another event comes while the server is silent.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use switchyard_tests::os::thread;
+use switchyard_tests::simulation::{self, Disk, Machine};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, SecondConnection};
+
+use super::{GATEWAY, SECOND, USER, start, start_host_on, start_prepared};
+use crate::resumable::Resumable;
+use crate::simulated::{simulated, simulated_seeds};
+use crate::uplinks::holder;
+
+#[test]
+fn contract_u7_two_outages_in_a_row_lose_nothing() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(1, &host)?.run(|cluster| {
+            let mut gateway = cluster[0].connect(GATEWAY)?;
+            host.wait_for(GATEWAY, 1)?;
+            let (node, server) = (Machine::named(cluster[0].name()), Machine::current());
+            let outage = |time| {
+                simulation::network().cut(node.id(), server.id());
+                thread::sleep(time);
+                simulation::network().heal_all();
+            };
+            // TCP retransmits after about 6 and 13 seconds, so it misses the time in between.
+            for seconds in [3, 6, 9, 12, 15, 18, 21] {
+                gateway.send_message(USER, "out")?;
+                outage(Duration::from_millis(7500));
+                thread::sleep(5 * SECOND);
+                outage(seconds * SECOND);
+                ensure!(host.receive_within(60 * SECOND).is_some(), "{seconds} s");
+                thread::sleep(10 * SECOND);
+                ensure!(host.accepted() == 1, "replaced after {seconds} s");
+            }
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_u7_the_last_node_bounces_what_it_has_written_to_a_silent_server() -> Result<()> {
+    simulated(|| {
+        for silence in [1, 2, 4, 5, 6, 20] {
+            let server = Machine::named("server");
+            let host = start_host_on(server)?;
+            start(1, &host)?.run(|cluster| {
+                let mut gateway = Resumable::connect(cluster[0].config().spare, GATEWAY)?;
+                let message = |id| [format!("<message from='{GATEWAY}' to='{USER}' id='{id}'/>")];
+                gateway.send(&message("first"))?;
+                host.receive()?;
+                host.wait_for_probes()?;
+                simulation::network().cut(Machine::named(cluster[0].name()).id(), server.id());
+                gateway.send(&message("second"))?;
+                // Its packets still arrive, so TCP takes longer to count it as silent.
+                for tick in 0..2 * silence + 4 {
+                    if tick == 2 * silence {
+                        cluster[0].signal(Signal::TERM)?;
+                    }
+                    host.send(GATEWAY, " ")?;
+                    thread::sleep(SECOND / 2);
+                }
+                let bounce = gateway.receive()?;
+                ensure!(
+                    bounce.attribute("id") == "second" && bounce.stanza_error().is_some(),
+                    "after {silence} s: {bounce:?}"
+                );
+                Ok(())
+            })?;
+            simulation::network().heal_all();
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_a9_a_silent_uplink_is_not_ok_when_its_holder_cannot_remove_the_row() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start("")?;
+        // The row outlasts the connection by several seconds.
+        let cluster = Cluster::prepare_linked(3, "lease = 20000")?;
+        start_prepared(cluster, &host, 15 * SECOND)?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let (holder, asked) = (&cluster[holder], &cluster[(holder + 1) % 3]);
+            let _gateway = asked.connect(GATEWAY)?;
+            let is_ok = || {
+                let status = asked.switchyard(&["status"])?.stdout;
+                let is_ok = |row: &str| row.split_whitespace().take(2).eq([GATEWAY, "ok"]);
+                anyhow::Ok(status.lines().any(is_ok))
+            };
+            ensure!(is_ok()?);
+            host.fail(HostFailure::Frozen);
+            thread::sleep(14 * SECOND);
+            // A waiting stanza keeps the holder from exiting as soon as it has closed the uplink.
+            Component::connect(asked.config().spare, "away.test")?.close()?;
+            let mut sender = holder.connect("sender.test")?;
+            sender.send_message("away.test", "waiting")?;
+            thread::sleep(SECOND / 5);
+            Machine::named(holder.name()).set_disk(Disk::Full);
+            let _causes_a_write = asked.connect("bot.test");
+            for _ in 0..100 {
+                ensure!(!is_ok()?);
+                thread::sleep(SECOND / 5);
+            }
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_u14_a_node_with_a_revoked_secret_does_not_displace_a_cut_off_holder() -> Result<()> {
+    simulated_seeds(2, || {
+        let server = Machine::named("server");
+        let (host, mut cluster) = (start_host_on(server)?, Cluster::prepare(3)?);
+        for (node, secret) in cluster.iter().zip([SECRET, SECRET, "an old secret"]) {
+            let table = format!(
+                "\n[[component]]\ndomain = '{GATEWAY}'\npassword = '{secret}'\nserver = '{}'\n\
+                 ping_timeout = 'infinity'\n",
+                host.address()
+            );
+            node.edit(|text| text + &table)?;
+        }
+        cluster.start_all()?;
+        cluster.run(|cluster| {
+            host.wait_for(GATEWAY, 1)?;
+            let mut gateway = cluster[0].connect(GATEWAY)?;
+            cluster[2].wait_for_log("following them")?;
+            host.wait_for_probes()?;
+            for node in &cluster[..2] {
+                simulation::network().cut(server.id(), Machine::named(node.name()).id());
+            }
+            host.send_message(USER, GATEWAY, "waiting")?;
+            thread::sleep(40 * SECOND);
+            simulation::network().heal_all();
+            let received = gateway
+                .receive_within(60 * SECOND)?
+                .context("it was lost")?;
+            ensure!(received.body() == "waiting", "{received:?}");
+            thread::sleep(10 * SECOND);
+            ensure!(host.accepted() == 1, "the connection was replaced");
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_u7_a_node_that_is_drained_while_its_server_is_frozen_still_reads_from_it() -> Result<()>
+{
+    simulated_seeds(2, || {
+        let host = Host::start("")?;
+        start(3, &host)?.run(|cluster| {
+            let holder = holder(cluster)?;
+            let (holder, other) = (&cluster[holder], &cluster[(holder + 1) % 3]);
+            let mut gateway = other.connect(GATEWAY)?;
+            host.wait_for_probes()?;
+            host.fail(HostFailure::Frozen);
+            thread::sleep(8 * SECOND);
+            ensure!(holder.cluster(&["drain", holder.name()])?.code == 0);
+            holder.wait_for_log("Uplink has been closed")?;
+            thread::sleep(5 * SECOND);
+            host.send_message(USER, GATEWAY, "late")?;
+            gateway.receive_message("late").map(drop)
+        })
+    })
+}
