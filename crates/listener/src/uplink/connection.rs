@@ -481,6 +481,14 @@ impl<S: HostRouter> ClosingReader for ClosingInput<S> {
         }
     }
 
+    fn bytes_routed(&self) -> u64 {
+        self.reader.bytes_routed()
+    }
+
+    fn stop_blocking(&mut self) {
+        self.reader.stop_blocking();
+    }
+
     fn into_socket(self) -> ReadHalf {
         self.reader.into_socket()
     }

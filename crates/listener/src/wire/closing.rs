@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::handler::StreamHandler;
+use super::handler::{RouteSession, StreamHandler};
 use super::reader::Reader;
 use super::transport::{ReadHalf, Transport, WriteHalf};
 use super::writer::WriterOutcome;
@@ -110,6 +110,14 @@ pub(crate) trait ClosingReader: Send {
     /// already.
     fn read_until(&mut self, stop: &CancellationToken) -> impl Future<Output = ()> + Send;
 
+    /// The input so far, if a slow receiver can delay it.
+    fn bytes_routed(&self) -> u64 {
+        0
+    }
+
+    /// See [`RouteSession::stop_blocking`].
+    fn stop_blocking(&mut self) {}
+
     fn into_socket(self) -> ReadHalf;
 }
 
@@ -118,6 +126,14 @@ impl<H: StreamHandler> ClosingReader for Box<Reader<H>> {
         if !self.has_ended() {
             self.read(stop).await;
         }
+    }
+
+    fn bytes_routed(&self) -> u64 {
+        self.bytes_read()
+    }
+
+    fn stop_blocking(&mut self) {
+        self.handler.session().stop_blocking();
     }
 
     fn into_socket(self) -> ReadHalf {
@@ -143,6 +159,19 @@ pub(crate) async fn read_during<T>(
         work.await
     };
     tokio::join!(reading, working).1
+}
+
+/// Routes what the peer has written before it saw the closing tag. If backpressure may have left some
+/// of that in the socket, it gets a second period without backpressure.
+async fn route_late_input(mut input: impl ClosingReader, ended: &CancellationToken) {
+    let (before, period) = (input.bytes_routed(), || {
+        ended.run_until_cancelled(sleep(DRAIN_TIMEOUT))
+    });
+    read_during(&mut input, ended, period()).await;
+    if !ended.is_cancelled() && input.bytes_routed() > before {
+        input.stop_blocking();
+        read_during(&mut input, ended, period()).await;
+    }
 }
 
 /// Closes a stream whose writer has `finished`: collects the last acknowledgements, writes the
@@ -187,9 +216,7 @@ pub(crate) async fn close_stream<F: Future>(
         if let Some(writing) = socket {
             write_close_frame(writing, policy.frame).await;
         }
-        let draining = ended.run_until_cancelled(sleep(DRAIN_TIMEOUT));
-        read_during(&mut input, &ended, draining).await;
-        drop(input);
+        route_late_input(input, &ended).await;
     };
     if policy.late == LateInput::Discard && !outstanding.awaits_tcp() {
         return tokio::join!(report(outstanding.finish()), closing).0;

@@ -133,6 +133,11 @@ pub trait RouteSession: Send + 'static {
         async { Vec::new() }
     }
 
+    /// The rest of a closed stream must be read now, so a slow receiver must no longer block it. Its
+    /// stanzas queue instead, and the overflow bounces.
+    #[doc(hidden)]
+    fn stop_blocking(&mut self) {}
+
     /// Whether the sender should not move to another node yet, because its later stanzas could
     /// overtake some that this node still has. Call [`Self::flush`] first.
     #[doc(hidden)]

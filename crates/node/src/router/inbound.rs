@@ -42,6 +42,10 @@ impl RouteSession for InboundRoutes {
         self.session.feed(batch).await;
     }
 
+    fn stop_blocking(&mut self) {
+        self.session.stop_blocking();
+    }
+
     fn is_buffering(&self) -> bool {
         self.session.is_buffering()
     }

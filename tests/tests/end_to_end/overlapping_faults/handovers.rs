@@ -110,3 +110,45 @@ fn contract_u13_a_bounce_on_the_link_to_a_lost_holder_goes_to_its_successor() ->
         })
     })
 }
+
+#[test]
+fn contract_d4_what_backpressure_has_left_in_a_closing_uplink_arrives_or_bounces() -> Result<()> {
+    simulated(|| {
+        for second in [SecondConnection::KickOld, SecondConnection::Refuse] {
+            let host = Host::start_with("", second)?;
+            start(3, &host)?.run(|cluster| {
+                let old = &cluster[holder(cluster)?];
+                let mut gateway = cluster[(holder(cluster)? + 1) % 3].connect(GATEWAY)?;
+                let reader = thread::spawn(move || {
+                    let (since, mut ids) = (Instant::now(), Vec::new());
+                    while let Ok(Some(message)) = gateway.receive_within(20 * SECOND) {
+                        ids.push(message.attribute("id").to_owned());
+                        thread::sleep(SECOND / 10 * u32::from(since.elapsed() < 60 * SECOND));
+                    }
+                    ids
+                });
+                let (since, body, mut sent) = (Instant::now(), "x".repeat(8000), 0);
+                while since.elapsed() < 2 * SECOND {
+                    sent += 1;
+                    let start = format!("<message from='{USER}' to='{GATEWAY}' id='{sent}'>");
+                    host.send(GATEWAY, &format!("{start}<body>{body}</body></message>"))?;
+                }
+                old.cluster(&["drain", old.name()])?;
+                let mut ids = reader.join().ok().context("the gateway has panicked")?;
+                while let Some(bounce) = host.receive_within(SECOND) {
+                    ids.push(bounce.attribute("id").to_owned());
+                }
+                let outcomes = ids.len();
+                ids.sort();
+                ids.dedup();
+                ensure!(
+                    [outcomes, ids.len()] == [sent; 2],
+                    "{outcomes} of {sent}, {} distinct",
+                    ids.len()
+                );
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}

@@ -164,6 +164,10 @@ impl<H: StreamHandler> Reader<H> {
         end
     }
 
+    pub(crate) const fn bytes_read(&self) -> u64 {
+        self.bytes_read
+    }
+
     pub(crate) const fn has_ended(&self) -> bool {
         self.has_ended
     }

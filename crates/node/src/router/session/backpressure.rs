@@ -197,6 +197,8 @@ pub(super) struct TrafficTracker {
     switched_at: Option<Timestamp>,
     /// The size of the latest stanza.
     pub(super) last_stanza: usize,
+    /// Input that the connection does not read soon is lost.
+    pub(super) is_closing: bool,
 }
 
 impl TrafficTracker {
@@ -213,7 +215,7 @@ impl TrafficTracker {
 
     /// Whether the connection writes only to `receiver`.
     pub(super) fn traffic(&self, receiver: usize, sender_limit: usize) -> TrafficPattern {
-        if self.receiver != Some(receiver) {
+        if self.receiver != Some(receiver) || self.is_closing {
             return TrafficPattern::Mixed;
         }
         let since_switch = self.switched_at.map(Timestamp::elapsed);

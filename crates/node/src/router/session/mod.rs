@@ -260,6 +260,10 @@ impl RouteSession for RouterSession {
         }
     }
 
+    fn stop_blocking(&mut self) {
+        self.traffic.is_closing = true;
+    }
+
     fn is_buffering(&self) -> bool {
         !self.dirty.is_empty()
     }

@@ -406,6 +406,10 @@ impl<R: UplinkRouter> RouteSession for HostSession<R> {
             .await;
     }
 
+    fn stop_blocking(&mut self) {
+        self.session.stop_blocking();
+    }
+
     fn is_buffering(&self) -> bool {
         self.session.is_buffering()
     }
