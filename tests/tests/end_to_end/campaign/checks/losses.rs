@@ -198,7 +198,7 @@ pub(super) fn lost_message(
             "D1: its node crashed while it closed the connection of a dead gateway",
         ),
         (
-            was_gated,
+            was_gated || was_gated_at_dead_standby(timeline, carriers, span),
             "J2: it waited for a join on a node that was lost",
         ),
         (
@@ -210,6 +210,30 @@ pub(super) fn lost_message(
             "U7, V5: its bounce was written to a dead uplink",
         ),
     ]
+}
+
+/// Whether a message went to a standby that was promoted after its machine had failed, and the node of
+/// that standby was lost before any gateway connected. Such an instance gets the joins, but has no run.
+fn was_gated_at_dead_standby(timeline: &Timeline<'_>, carriers: &Carriers<'_>, span: Span) -> bool {
+    let later_runs = timeline.runs.values().filter(|run| span.0 < run.span.1);
+    let served = later_runs
+        .map(|run| run.connected)
+        .fold(span.1, Duration::min);
+    span.0 < served
+        && timeline.outages.iter().any(|outage| {
+            let (failed, copy) = (outage.span.0, outage.host);
+            let mut nodes = carriers
+                .nodes(copy, Span::before(failed, TRANSIT))
+                .into_iter();
+            let mut runs = timeline.runs.values();
+            matches!((copy, outage.fault), (Host::Copy(_), Fault::PoweredOff))
+                && Span(failed, failed + DISCONNECTION).contains(span.0)
+                && runs.any(|run| run.host != copy && Span(failed, span.0).contains(run.span.1))
+                && nodes.any(|node| {
+                    timeline.crashed(Span(span.0, served), |host| host == Host::Node(node))
+                        || timeline.never_returns(node, served)
+                })
+        })
 }
 
 /// Whether a copy other than that of `run` had the conversation of `message` when that was `sent`.

@@ -384,3 +384,28 @@ fn an_uplink_is_dead_after_a_restart_of_its_holder_but_not_during_the_stop() {
     assert_finds(&with(UPLINK.node, 52), "lost");
     assert_finds(&with(1, 48), "lost");
 }
+
+#[test]
+fn a_gate_is_closed_at_a_standby_that_is_promoted_without_power() {
+    let with = |powered_off, node, crashed| {
+        let run = RunId(2);
+        let added = [
+            (2, Event::Attached { copy: 1, node: 1 }),
+            (powered_off, Event::Fault(Host::Copy(1), Fault::PoweredOff)),
+            (48, Event::Ended(RUN, Exit::Killed)),
+            (crashed, Event::Fault(Host::Node(node), Fault::Killed)),
+            (60, Event::Started { run, copy: 0 }),
+            (61, Event::Connected { run, node: None }),
+        ];
+        let is_missing = |second, event: &Event| match event {
+            Event::Sent(_, SERVER) if second == 50 => false,
+            Event::Sent(..) | Event::Arrived(..) => (48..66).contains(&second),
+            _ => false,
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(47, 1, 58).contains("it waited for a join"));
+    for report in [with(44, 1, 58), with(47, 2, 58), with(47, 1, 63)] {
+        assert_finds(&report, "lost");
+    }
+}
