@@ -7,7 +7,7 @@ use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Component};
 
 use super::{BOT, Copy};
-use crate::connector::fixture::{recommended, start, wait_for};
+use crate::connector::fixture::{recommended, replicas, start, wait_for};
 
 /// The copy is on the first node, and has acknowledged the user's message.
 fn with_waiting_message(cluster: &Cluster) -> Result<(Copy, Component)> {
@@ -78,30 +78,31 @@ fn bodies(bot: &mut Component) -> Result<Vec<String>> {
     Ok(bodies)
 }
 
+/// The late command is on the first node, and its `user` on that or the second.
+pub(super) fn lend_share(cluster: &mut Cluster, user: usize, stops_node: bool) -> Result<()> {
+    let mut other = Component::connect(cluster[2].config().spare, BOT)?;
+    let mut late = Copy::start(cluster, &[0, 1])?;
+    late.next_run(true)?;
+    let mut user = cluster[user].connect("user.test")?;
+    let usual = share_of(&mut other, &mut user)?;
+    ensure!((1..20).contains(&usual.len()), "{usual:?}");
+    thread::sleep(Duration::from_secs(10));
+    ensure!(share_of(&mut other, &mut user)?.len() == 20);
+    ensure!(!stops_node || cluster[0].terminate()?.success());
+
+    let mut bot = late.connector.connect(BOT)?;
+    let waiting = bodies(&mut bot)?;
+    ensure!(waiting.len() + usual.len() == 20, "{waiting:?}");
+    ensure!(share_of(&mut other, &mut user)? == usual && bodies(&mut bot)? == waiting);
+    has_no_more(&mut user)?;
+    late.has_not_started_again()
+}
+
 #[test]
 fn contract_c7_another_copy_takes_the_share_until_a_late_command_connects() -> Result<()> {
     simulate!();
-    let settings = "conflict_behaviour = 'share'\nbalance = 'recipient'\nhold = 15000\n";
-    for stops_node in [false, true] {
-        start(3, settings)?.run(|cluster| {
-            let mut other = Component::connect(cluster[2].config().spare, BOT)?;
-            let mut late = Copy::start(cluster, &[0, 1])?;
-            late.next_run(true)?;
-            // A node knows its own instances apart from the table.
-            let mut user = cluster[usize::from(stops_node)].connect("user.test")?;
-            let usual = share_of(&mut other, &mut user)?;
-            ensure!((1..20).contains(&usual.len()), "{usual:?}");
-            thread::sleep(Duration::from_secs(10));
-            ensure!(share_of(&mut other, &mut user)?.len() == 20);
-            ensure!(!stops_node || cluster[0].terminate()?.success());
-
-            let mut bot = late.connector.connect(BOT)?;
-            let waiting = bodies(&mut bot)?;
-            ensure!(waiting.len() + usual.len() == 20, "{waiting:?}");
-            ensure!(share_of(&mut other, &mut user)? == usual && bodies(&mut bot)? == waiting);
-            has_no_more(&mut user)?;
-            late.has_not_started_again()
-        })?;
+    for (user, stops_node) in [(0, false), (1, false), (1, true)] {
+        start(3, &replicas("recipient"))?.run(|cluster| lend_share(cluster, user, stops_node))?;
     }
     Ok(())
 }

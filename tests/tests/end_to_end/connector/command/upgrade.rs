@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use switchyard_tests::Cluster;
 
 use super::endings::behind_relay;
+use super::starting::lend_share;
 use super::{BOT, Copy};
 use crate::connector::fixture::{replicas, start_prepared, talk, wait_for};
 use crate::upgrade::release::Release;
@@ -49,4 +50,20 @@ fn contract_c7_a_command_moves_to_a_node_of_another_version_and_passes_its_role_
         copy.connector.signal(rustix::process::Signal::TERM)?;
         talk(&mut user, &mut standby.activated()?, "promoted")
     })
+}
+
+#[test]
+#[ignore = "needs a release: tests/upgrade/run"]
+fn contract_c7_a_released_node_follows_the_share_of_a_late_command() -> Result<()> {
+    let release = Release::from_environment()?;
+    for stops_node in [false, true]
+        .into_iter()
+        .filter(|_| release.cluster_version >= 4)
+    {
+        let mut cluster = Cluster::prepare(3)?;
+        cluster[1].install(&release.binary);
+        start_prepared(&mut cluster, &replicas("recipient"))?;
+        cluster.run(|cluster| lend_share(cluster, 1, stops_node))?;
+    }
+    Ok(())
 }
