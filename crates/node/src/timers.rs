@@ -23,7 +23,7 @@ pub(crate) const UPLINK_HOLD: Duration = Duration::from_secs(30);
 pub(crate) const BROKEN_HOLD: Duration = Duration::from_secs(1);
 /// How long stanzas go to a command that has not connected, if another copy could take them. Most
 /// commands connect sooner, and each move of a share makes its users join their rooms again.
-pub(crate) const START_PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const START_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The longest wait for the table to say whether the instance of an ended connection is awaited.
 pub(crate) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the router's own replies wait for their recipient. They cannot be bounced, so this

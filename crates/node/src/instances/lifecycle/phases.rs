@@ -11,7 +11,7 @@ use super::action::{Action, Context, Wait, earliest};
 use super::lease::Lease;
 use crate::instances::instance::DrainStep;
 use crate::instances::local_instance::LocalInstance;
-use crate::timers::{NODE_PROBE_INTERVAL, START_PATIENCE};
+use crate::timers::{NODE_PROBE_INTERVAL, START_GRACE_PERIOD};
 
 pub(super) struct Connected {
     pub(super) instance: Arc<LocalInstance>,
@@ -83,7 +83,7 @@ impl Connected {
         cx: Context<'_>,
         actions: &mut Vec<Action>,
     ) -> Wait {
-        let patience_end = self.follow_start(cx, actions);
+        let grace_end = self.follow_start(cx, actions);
         let (instance, has_lease) = (&self.instance, lease.is_some());
         let (name, id) = (&instance.name, instance.registration);
         let wake = lease.and_then(|it| it.follow_role(name, id, cx, actions));
@@ -97,7 +97,7 @@ impl Connected {
             let rows = rows.map(|it| it.registration).collect();
             actions.push(Action::Probe(instance.connection, rows));
         }
-        let wake = earliest(earliest(wake, self.probe_at), patience_end);
+        let wake = earliest(earliest(wake, self.probe_at), grace_end);
 
         if self.is_draining && instance.outbox.close_reason().is_none() {
             let is_listed = row.is_some_and(|it| it.registration.placement.is_draining);
@@ -132,7 +132,7 @@ impl Connected {
                     && !row.registration.placement.is_draining
             })
         };
-        let late_at = self.starting_since.map(|since| since + START_PATIENCE);
+        let late_at = self.starting_since.map(|since| since + START_GRACE_PERIOD);
         let is_aside =
             late_at.is_some_and(|at| at <= cx.now) && (self.is_aside || has_other_instance());
         if !self.is_draining && std::mem::replace(&mut self.is_aside, is_aside) != is_aside {
