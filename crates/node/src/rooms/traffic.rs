@@ -181,7 +181,7 @@ impl Rooms {
         match (request, known) {
             (UserRequest::Leave, _) => {
                 self.leave(&occupant, now);
-                self.end_transit(&occupant, now);
+                self.note_queued_leave(&occupant, location, now);
                 self.notices.left(&occupant, Some(location.stream));
                 if let Some(leaves) = &mut self.early_leaves
                     && leaves.len() < MAX_EARLY_LEAVES
@@ -259,6 +259,7 @@ impl Rooms {
         if notice.protection != ProtectionReport::default() {
             self.learn_from_refusal(&occupant, stream, notice.protection, now);
         }
+        self.confirm_leave(stream, (&occupant, &notice), now);
         let join = self.record.find(&occupant).cloned();
         if let (None, RoomNoticeKind::Error(error)) = (&join, &notice.kind)
             && *occupant.user == *occupant.bare_user()

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase};
-use super::presence::{Occupant, Presence};
+use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind};
 use super::state::Rooms;
 use super::view::DomainView;
+use crate::instances::InstanceStreamId;
 
 /// A node that was only out of reach gets this time to deliver the leave itself, behind the user's last
 /// messages.
@@ -39,6 +40,44 @@ impl Rooms {
             };
             self.put(leave, now);
         }
+    }
+
+    /// The leave of `occupant` is queued for the instance at `location`. If this node has also read it,
+    /// no other would notice its loss in a crash, which a resumable instance survives with its rooms.
+    /// It then stays in transit until the room responds.
+    pub(super) fn note_queued_leave(
+        &mut self,
+        occupant: &Occupant,
+        location: JoinLocation,
+        now: Instant,
+    ) {
+        let is_only_here = self
+            .leave_in_transit(occupant, location.stream)
+            .is_some_and(|leave| leave.edit.1 == self.own && !location.is_plain());
+        if !is_only_here {
+            self.end_transit(occupant, now);
+        }
+    }
+
+    /// Ends the transit of a leave if `notice`, which the instance with `stream` has sent, confirms it.
+    pub(super) fn confirm_leave(
+        &mut self,
+        stream: InstanceStreamId,
+        (occupant, notice): (&Occupant, &RoomNotice),
+        now: Instant,
+    ) {
+        use RoomNoticeKind::{Absent, Fault, Removed};
+        if let Some(leave) = self.leave_in_transit(occupant, stream)
+            && notice.is_about_user(Some(&leave.presence))
+            && matches!(notice.kind, Absent | Fault | Removed)
+        {
+            self.end_transit(occupant, now);
+        }
+    }
+
+    fn leave_in_transit(&self, occupant: &Occupant, stream: InstanceStreamId) -> Option<&Join> {
+        let entry = self.record.entry_of(occupant);
+        entry.filter(|entry| entry.id.is_leave_in_transit() && entry.location.stream == stream)
     }
 
     /// The leave of `occupant` has reached an instance, or has bounced. It can be ahead of its entry in

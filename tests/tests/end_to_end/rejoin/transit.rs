@@ -7,7 +7,7 @@ use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Host, SecondConnection};
 
 use super::gaps::holder;
-use super::{ROOMS, presence, resumable_room, start};
+use super::{ROOMS, notice, presence, resumable_room, start};
 use crate::resumable::Resumable;
 use crate::simulated::simulated_seeds;
 
@@ -78,6 +78,32 @@ fn contract_j1_a_delivered_leave_is_not_repeated_after_a_crash() -> Result<()> {
         expect_leave(service)?;
         cluster[holder].kill();
         Ok(())
+    })
+}
+
+#[test]
+fn contract_j1_an_unread_leave_outlasts_a_node_with_both_the_uplink_and_the_instance() -> Result<()>
+{
+    with_room(|host, cluster, service, [holder, _, new]| {
+        service.resume(cluster[holder].config().spare, &[])?;
+        leave(host)?;
+        cluster[holder].kill();
+        service.resume(cluster[new].config().spare, &[])?;
+        expect_leave(service)
+    })
+}
+
+#[test]
+fn contract_j1_a_leave_that_the_room_has_confirmed_is_not_repeated_after_a_crash() -> Result<()> {
+    with_room(|host, cluster, service, [holder, _, new]| {
+        service.resume(cluster[holder].config().spare, &[])?;
+        leave(host)?;
+        let confirmation = notice(&service.receive()?, "type='unavailable'", "");
+        service.send(&[confirmation])?;
+        service.wait_for_acknowledgement()?;
+        thread::sleep(SECOND);
+        cluster[holder].kill();
+        service.resume(cluster[new].config().spare, &[])
     })
 }
 
