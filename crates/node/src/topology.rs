@@ -24,6 +24,9 @@ pub(crate) trait Topology: Send + Sync {
     /// While this holds, no other node can promote a standby in place of an instance on this node.
     fn has_lease(&self) -> bool;
 
+    /// Since when [`Self::has_lease`] has been true.
+    fn lease_start(&self) -> Option<Instant>;
+
     /// The secrets of the listed nodes. All nodes know them, and no client does.
     fn secrets(&self) -> Vec<NodeSecret>;
 
@@ -116,6 +119,10 @@ impl Topology for LiveTopology {
 
     fn has_lease(&self) -> bool {
         self.registry.has_valid_lease()
+    }
+
+    fn lease_start(&self) -> Option<Instant> {
+        self.registry.lease_start()
     }
 
     fn was_out_of_contact(&self, time: Duration) -> bool {

@@ -27,6 +27,8 @@ pub(crate) struct OwnLease {
     epoch: Instant,
     /// Nanoseconds after `epoch`, or 0 if there is no lease.
     until: Arc<AtomicU64>,
+    /// Nanoseconds after `epoch` at which the lease last became valid.
+    since: Arc<AtomicU64>,
 }
 
 impl OwnLease {
@@ -35,11 +37,16 @@ impl OwnLease {
         Self {
             epoch: Instant::now(),
             until: Arc::default(),
+            since: Arc::default(),
         }
     }
 
     /// Records a granted renewal. The lease counts from `sent_at`, when the request was sent.
     fn extend(&self, sent_at: Instant, lease: Duration) {
+        let now = Instant::now();
+        if !self.is_valid_at(now) {
+            self.since.store(self.nanos(now), Ordering::Release);
+        }
         self.until
             .store(self.nanos(sent_at + lease), Ordering::Release);
     }
@@ -70,6 +77,12 @@ impl OwnLease {
     /// True while the lease is valid.
     pub(crate) fn is_valid(&self) -> bool {
         self.is_valid_at(Instant::now())
+    }
+
+    /// Since when the lease has been valid without a gap. `None` while it is not.
+    pub(crate) fn start_time(&self) -> Option<Instant> {
+        let since = || Duration::from_nanos(self.since.load(Ordering::Acquire));
+        self.is_valid().then(|| self.epoch + since())
     }
 
     /// When the lease expires or expired. `None` if this incarnation has had none.

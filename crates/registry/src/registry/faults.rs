@@ -39,6 +39,13 @@ impl Registry {
         self.core.quorum.had_gap_within(time)
     }
 
+    /// Since when this node has had its lease without a gap. `None` while it has none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lease_start(&self) -> Option<Instant> {
+        self.lease.start_time()
+    }
+
     /// Whether this node has its lease, and a quorum or the voters to get one. It keeps routing
     /// while it waits for a leader that can reach it.
     #[doc(hidden)]

@@ -1,15 +1,16 @@
 //! Stanzas that cross the move of their join (contract J2).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::Host;
 use switchyard_tests::os::thread::sleep;
-use switchyard_tests::simulation::{Disk, Machine};
+use switchyard_tests::simulation::{Disk, Machine, network};
+use switchyard_tests::{Component, Host};
 
 use super::{MUC, ROOMS, connect, notice, start, wait_for_record};
 use crate::resumable::Resumable;
-use crate::simulated::simulated;
+use crate::simulated::{simulated, simulated_seeds};
 
 #[test]
 fn contract_j2_a_room_message_bounces_at_the_copy_that_its_join_has_just_left() -> Result<()> {
@@ -174,6 +175,53 @@ fn contract_j2_a_late_copy_is_also_told_if_its_loss_was_noticed_after_the_move()
                     return Ok(());
                 }
             }
+        })
+    })
+}
+
+/// Serves the room until `service` is idle. Returns the users who have joined, and those who have left.
+fn serve_room(service: &mut Component) -> Result<[BTreeSet<String>; 2]> {
+    let [mut joined, mut left] = [BTreeSet::new(), BTreeSet::new()];
+    while let Some(request) = service.receive_within(Duration::from_secs(2))? {
+        let user = request.attribute("from").to_owned();
+        if request.attribute("type") == "unavailable" {
+            left.insert(user);
+        } else if request.name == "presence" {
+            service.send(&notice(&request, "", ""))?;
+            joined.insert(user);
+        }
+    }
+    Ok([joined, left])
+}
+
+#[test]
+fn contract_b1_j2_a_node_that_returns_before_its_links_takes_only_its_own_share() -> Result<()> {
+    simulated_seeds(3, || {
+        let host = Host::start("")?;
+        start(&host, "sender", 500)?.run(|cluster| {
+            let (mut isolated, mut other) = (connect(cluster, 0)?, connect(cluster, 1)?);
+            let mut users = cluster[1].connect("a.test")?;
+            for user in 0..20 {
+                users.send(&format!(
+                    "<presence from='{user}@a.test/r' to='room@{ROOMS}/{user}'><x xmlns='{MUC}'/></presence>"
+                ))?;
+            }
+            let [share, _] = serve_room(&mut isolated)?;
+            serve_room(&mut other)?;
+            ensure!((1..20).contains(&share.len()), "{share:?}");
+            for peer in [1, 2] {
+                let [from, to] = [0, peer].map(|node| Machine::named(cluster[node].name()).id());
+                network().cut(from, to);
+                network().cut(to, from);
+            }
+            sleep(Duration::from_secs(15));
+            let [taken, _] = serve_room(&mut other)?;
+            ensure!(taken == share, "{taken:?}");
+            network().heal_all();
+            sleep(Duration::from_secs(10));
+            let [_, returned] = serve_room(&mut other)?;
+            ensure!(returned == share, "{returned:?} instead of {share:?}");
+            Ok(())
         })
     })
 }

@@ -118,6 +118,10 @@ impl Topology for Cluster {
         !self.has_lease()
     }
 
+    fn lease_start(&self) -> Option<Instant> {
+        None
+    }
+
     fn was_out_of_contact(&self, _: Duration) -> bool {
         !self.has_lease()
     }

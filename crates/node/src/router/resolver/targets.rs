@@ -14,6 +14,7 @@ use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
 use crate::router::balance::{BalanceCandidate, Selector};
 use crate::router::route::{ComponentTarget, HoldReason, RouteSink, RouteTarget, Targets};
+use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, NODE_PROBE_INTERVAL};
 use crate::uplink::Uplinks;
 
 /// Every instance of `listing` whose connection has not `ended`, and every awaited one.
@@ -130,6 +131,23 @@ pub(super) fn build(
     }
 }
 
+/// Until when the instance of `row` keeps its share, if its link has been down `since` that time.
+///
+/// The fault may be this node's own. It would then take the share from a working instance, so it waits
+/// until its lease ends. It also gets that lease back before its links, and must give them time.
+fn end_of_hold(domains: &Domains, row: &Registration, since: Instant) -> Instant {
+    let topology = &domains.cluster.topology;
+    let end = since + Duration::from_millis(row.hold_ms.into());
+    let Some(lease_start) = topology.lease_start() else {
+        return end;
+    };
+    let may_be_cut_off =
+        row.placement.policy != Policy::Standby && topology.was_out_of_contact(LINK_PING_INTERVAL);
+    let next_check = may_be_cut_off.then(|| Instant::now() + NODE_PROBE_INTERVAL);
+    end.max(lease_start + LINK_GRACE)
+        .max(next_check.unwrap_or(end))
+}
+
 /// An instance that is connected to another node, or awaited.
 fn listed(
     domains: &Domains,
@@ -149,7 +167,7 @@ fn listed(
         None => Some(HoldReason::Awaited),
         Some(link) => link
             .down_since()
-            .map(|at| at + Duration::from_millis(row.hold_ms.into()))
+            .map(|at| end_of_hold(domains, row, at))
             .filter(|until| Instant::now() < *until)
             .map(HoldReason::Unreachable),
     };
