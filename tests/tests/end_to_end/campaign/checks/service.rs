@@ -153,7 +153,8 @@ fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
 /// or replayed joins. It gets a second for each stanza, instead of half of the timeout.
 pub(super) fn waited_for_unread(timeline: &Timeline<'_>, span: Span) -> bool {
     timeline.any(span, |freeze| {
-        let extra = (SECOND * unread_burst(timeline, freeze)).saturating_sub(PING_TIMEOUT / 2);
+        let stanzas = unread_burst(timeline, freeze) + unanswered_burst(timeline, freeze);
+        let extra = (SECOND * stanzas).saturating_sub(PING_TIMEOUT / 2);
         let frozen = Span(freeze.span.0.max(span.0), freeze.span.1.min(span.1));
         !extra.is_zero()
             && timeline.time_not_busy(span) <= SERVICE_LIMIT + extra.min(frozen.length())
@@ -185,6 +186,23 @@ fn unread_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
             || *at <= timeout && together.map(|(_, stanzas)| stanzas).sum::<u32>() > BURST
     });
     counted.map(|(_, stanzas)| stanzas).sum()
+}
+
+/// The bounces that a gateway read at once just before `freeze`. It writes nothing for them, so it may
+/// still be handling them.
+fn unanswered_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
+    let recently = Span::before(freeze.span.0, BURST_MEMORY);
+    let bounces = timeline.entries.iter().filter(|(at, event)| {
+        recently.contains(*at) && matches!(event, Event::Bounced(message, _) if message.is_reply)
+    });
+    let bounces = Vec::from_iter(bounces.map(|(at, _)| *at));
+    let together = |at: &Duration| {
+        let others = bounces.iter().filter(|other| other.abs_diff(*at) <= STEP);
+        others.count() as u32
+    };
+    let is_gateway = matches!((freeze.host, freeze.fault), (Host::Copy(_), Fault::Frozen));
+    let burst = bounces.iter().filter(|at| together(at) > BURST);
+    burst.count() as u32 * u32::from(is_gateway)
 }
 
 /// The same for a gateway that froze in a batch, wherever those messages had waited.

@@ -102,6 +102,33 @@ fn unread_stanzas_excuse_a_wait_only_if_they_came_at_once_and_before_the_timeout
 }
 
 #[test]
+fn bounces_excuse_a_wait_only_if_they_came_at_once_and_just_before_the_freeze() {
+    let with = |seconds: &[u32], each: usize, host| {
+        let reply = Message {
+            is_reply: true,
+            ..message(19)
+        };
+        let bounces = seconds
+            .iter()
+            .flat_map(|second| vec![(*second, Event::Bounced(reply, String::new())); each]);
+        let freeze = (30, Event::Fault(host, Fault::Frozen));
+        report(
+            |second, event| (30..70).contains(&second) && matches!(event, Event::Arrived(..)),
+            &Vec::from_iter(bounces.chain([freeze])),
+        )
+    };
+    assert!(with(&[29], 18, Host::Copy(0)).contains("froze with a burst"));
+    for report in [
+        with(&[29], 9, Host::Copy(0)),
+        with(&[23], 18, Host::Copy(0)),
+        with(&[27, 28, 29], 8, Host::Copy(0)),
+        with(&[29], 18, Host::Node(2)),
+    ] {
+        assert_finds(&report, "not served");
+    }
+}
+
+#[test]
 fn a_crash_excuses_only_the_wait_for_a_join_of_its_last_moment() {
     let with_crash = |second| {
         let added = [
