@@ -307,6 +307,11 @@ impl Rooms {
                 if needs_leave && is_local {
                     self.send_to_current(&join, join.presence.leave());
                 }
+                // This is how the other nodes learn that its user has joined again on another stream.
+                if exempt.is_some_and(|stream| ![join.location.stream, NO_STREAM].contains(&stream))
+                {
+                    self.note_injected_leave(&join, now);
+                }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
                     self.output.to_users.push(notice);
@@ -431,9 +436,8 @@ impl Rooms {
 
     /// Makes the user leave the room at the instance that had `join`, if that is on this node.
     pub(super) fn inject_leave(&mut self, join: &Join, now: Instant) {
-        let may_be_inside = join.phase != JoinPhase::Refused
-            || join.is_failed_replay()
-            || join.id.is_leave_in_transit();
+        let may_be_inside =
+            join.phase != JoinPhase::Refused || join.is_failed_replay() || join.is_unsent_leave();
         if !self.is_local(join) || !may_be_inside {
             return;
         }

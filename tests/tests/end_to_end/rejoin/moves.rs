@@ -179,6 +179,41 @@ fn contract_j2_a_late_copy_is_also_told_if_its_loss_was_noticed_after_the_move()
     })
 }
 
+#[test]
+fn contract_j1_a_late_copy_gets_the_leave_of_a_bounced_join_although_its_user_has_joined_again()
+-> Result<()> {
+    simulated(|| {
+        // The second of these has not recorded the new join itself.
+        for node in [1, 2] {
+            let host = Host::start("")?;
+            start(&host, "sender", 500)?.run(|cluster| {
+                let away = Resumable::connect(cluster[0].config().spare, ROOMS)?;
+                let mut users = cluster[1].connect("a.test")?;
+                let join = format!(
+                    "<presence from='amy@a.test/r' to='room@{ROOMS}/amy'><x xmlns='{MUC}'/></presence>"
+                );
+                users.send(&join)?;
+                wait_for_record(cluster, 1)?;
+                let resume = away.drop_connection();
+                ensure!(users.receive()?.attribute("type") == "error");
+                let mut other = connect(cluster, 1)?;
+                sleep(Duration::from_secs(3));
+                users.send(&join)?;
+                ensure!(serve_room(&mut other)?[0].len() == 1);
+                users.send(&format!(
+                    "<presence from='amy@a.test/r' to='room@{ROOMS}/amy' type='unavailable'/>"
+                ))?;
+                sleep(Duration::from_secs(30));
+                let leave = resume(cluster[node].config().spare)?.receive()?;
+                let found = ["type", "from"].map(|name| leave.attribute(name));
+                ensure!(found == ["unavailable", "amy@a.test/r"], "{leave:?}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })
+}
+
 /// Serves the room until `service` is idle. Returns the users who have joined, and those who have left.
 fn serve_room(service: &mut Component) -> Result<[BTreeSet<String>; 2]> {
     let [mut joined, mut left] = [BTreeSet::new(), BTreeSet::new()];
