@@ -252,7 +252,12 @@ fn contract_b1_j2_a_node_that_returns_before_its_links_takes_only_its_own_share(
             sleep(Duration::from_secs(15));
             let [taken, _] = serve_room(&mut other)?;
             ensure!(taken == share, "{taken:?}");
+            // Its lease returns well after its contact with the leader.
+            let machine = Machine::named(cluster[0].name());
+            machine.set_disk(Disk::Stalled);
             network().heal_all();
+            sleep(Duration::from_secs(5));
+            machine.set_disk(Disk::Working);
             sleep(Duration::from_secs(10));
             let [_, returned] = serve_room(&mut other)?;
             ensure!(returned == share, "{returned:?} instead of {share:?}");
