@@ -14,8 +14,13 @@ use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
 use crate::router::balance::{BalanceCandidate, Selector};
 use crate::router::route::{ComponentTarget, HoldReason, RouteSink, RouteTarget, Targets};
-use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, NODE_PROBE_INTERVAL};
+use crate::timers::LINK_GRACE;
 use crate::uplink::Uplinks;
+
+/// How long a node's links get to reconnect once it hears from the leader again (contract B1).
+const RECONNECT_TIME: Duration = Duration::from_secs(1);
+/// No route changes when that contact returns, so a node that waits for it looks this often.
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Every instance of `listing` whose connection has not `ended`, and every awaited one.
 /// `prefers_local` is the routing chain's verdict.
@@ -133,8 +138,9 @@ pub(super) fn build(
 
 /// Until when the instance of `row` keeps its share, if its link has been down `since` that time.
 ///
-/// The fault may be this node's own. It would then take the share from a working instance, so it waits
-/// until its lease ends. It also gets that lease back before its links, and must give them time.
+/// The fault may be this node's own, and the instance may be working. So a node that is out of contact
+/// with the leader waits until its own lease ends. A returning node gets its lease before its links, and
+/// waits for those too.
 fn end_of_hold(domains: &Domains, row: &Registration, since: Instant) -> Instant {
     let topology = &domains.cluster.topology;
     let end = since + Duration::from_millis(row.hold_ms.into());
@@ -142,8 +148,8 @@ fn end_of_hold(domains: &Domains, row: &Registration, since: Instant) -> Instant
         return end;
     };
     let may_be_cut_off =
-        row.placement.policy != Policy::Standby && topology.was_out_of_contact(LINK_PING_INTERVAL);
-    let next_check = may_be_cut_off.then(|| Instant::now() + NODE_PROBE_INTERVAL);
+        row.placement.policy != Policy::Standby && topology.was_out_of_contact(RECONNECT_TIME);
+    let next_check = may_be_cut_off.then(|| Instant::now() + CONTACT_CHECK_INTERVAL);
     end.max(lease_start + LINK_GRACE)
         .max(next_check.unwrap_or(end))
 }
