@@ -10,6 +10,7 @@ mod logins;
 mod moves;
 mod reloads;
 mod restarts;
+mod returned;
 mod suspects;
 mod transit;
 

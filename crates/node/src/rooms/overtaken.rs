@@ -82,6 +82,14 @@ impl Rejoin {
         }
     }
 
+    /// Keeps newer stanzas from overtaking `delivery`, which an ended instance has returned. The node
+    /// that has those does not wait for it.
+    pub(crate) fn note_returned(&self, router: &dyn RoomRouter, delivery: &Delivery) {
+        if self.recorded_joins() > 0 {
+            self.with_rooms(router, |joins| joins.rooms.note_rerouted(&delivery.bytes));
+        }
+    }
+
     /// Drops a server's `stanza` if it is a join and its connection `is_replaced`. Otherwise this node
     /// has no lease, and drops a join for a link, which would deliver it after any delay.
     pub(super) fn drop_late_join(

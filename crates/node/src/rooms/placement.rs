@@ -222,6 +222,12 @@ impl Rooms {
             }
             self.replays.end(join);
         }
+        // An instance that resumes gets the returned stanzas without a gate.
+        if join.phase != JoinPhase::Replayed
+            && instance.is_some_and(|it| is_connected && it.connection != join.location.connection)
+        {
+            self.gates.orders.remove(&join.id);
+        }
         if join.id.is_leave_in_transit() {
             let next = self.check_transit(join, view, now);
             return deadline.into_iter().chain(next).min();

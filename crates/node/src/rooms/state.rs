@@ -307,10 +307,11 @@ impl Rooms {
                 if needs_leave && is_local {
                     self.send_to_current(&join, join.presence.leave());
                 }
-                // This is how the other nodes learn that its user has joined again on another stream.
+                // An end that names another stream means that the user has joined again there. The
+                // old stream then needs the leave, on whichever node it resumes.
                 if exempt.is_some_and(|stream| ![join.location.stream, NO_STREAM].contains(&stream))
                 {
-                    self.note_injected_leave(&join, now);
+                    self.note_moved_join(&join, now);
                 }
                 if let Some((_, notice)) = self.forget(&join).withheld {
                     let notice = notice.unwrap_or_else(|| join.presence.removal());
@@ -385,7 +386,7 @@ impl Rooms {
                 self.replays.end(&earlier);
                 self.notices.replaced(earlier.location.stream);
                 self.inject_leave(&earlier, now);
-                self.note_injected_leave(&earlier, now);
+                self.note_moved_join(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = JoinProgress {
                         due: it.due,
@@ -417,17 +418,18 @@ impl Rooms {
         }
         if join.phase != JoinPhase::Replayed {
             self.replays.end(&join);
-            self.gates.orders.remove(&id);
+            let order = self.gates.orders.get(&id);
+            if order.is_some_and(|order| !order.applies_to(&join)) {
+                self.gates.orders.remove(&id);
+            }
         }
         self.check_soon(&join, now);
     }
 
     /// Another node reports which stanzas have waited for a join.
     pub(super) fn merge_order(&mut self, id: JoinId, order: GateOrder) {
-        if self
-            .record
-            .get(id)
-            .is_some_and(|join| join.phase == JoinPhase::Replayed)
+        let join = self.record.get(id);
+        if join.is_some_and(|join| order.applies_to(join))
             && self.gates.orders.get(&id) < Some(&order)
         {
             self.gates.orders.insert(id, order);

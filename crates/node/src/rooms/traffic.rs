@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
@@ -15,6 +16,7 @@ use super::presence::{
 };
 use super::state::{InstanceStanza, Rooms};
 use crate::instances::InstanceStreamId;
+use crate::stanzas::stanzas_in;
 
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this
 /// time.
@@ -149,6 +151,32 @@ impl Rooms {
         let joins = self.record.find(occupant).into_iter().chain(logins);
         let mut orders = joins.filter_map(|join| self.gates.orders.get(&join.id));
         orders.any(|order| order.contains(stanza))
+    }
+
+    /// Tells all nodes to put `stanzas`, which are routed again, ahead of newer ones at the next gates.
+    pub(super) fn note_rerouted(&mut self, stanzas: &Bytes) {
+        for stanza in stanzas_in(stanzas) {
+            if let Some((occupant, request)) = UserRequest::parse(stanzas, &stanza)
+                && let Some(join) = self.next_gate(&occupant, &request).cloned()
+                && (join.phase == JoinPhase::Replayed || join.location.connection.0 == self.own)
+                && self.gates.expect(&join, stanza.span.of(stanzas))
+            {
+                self.record.announce(join.id);
+            }
+        }
+    }
+
+    /// The join for which `request` will wait at the next instance. That gets the oldest one first.
+    fn next_gate(&self, occupant: &Occupant, request: &UserRequest) -> Option<&Join> {
+        let is_in_force = |join: &&Join| join.phase != JoinPhase::Refused;
+        match (self.record.find(occupant), request) {
+            (None, UserRequest::Private) => {
+                let joins = self.record.of_user(occupant).take(MAX_LOGIN_JOINS);
+                let joins = joins.filter(is_in_force);
+                joins.min_by_key(|join| (join.occupant.network() != occupant.network(), join.id))
+            }
+            (own, _) => own.filter(is_in_force),
+        }
     }
 
     /// Keeps a stanza of `occupant` at the [gate](Self::gate_for) of `join`.

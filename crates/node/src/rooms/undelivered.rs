@@ -179,9 +179,9 @@ impl Rooms {
         }
     }
 
-    /// The stream of `join` gets `unavailable`, because the join has moved away. Every
-    /// node notes that, as the stream can resume on any.
-    pub(super) fn note_injected_leave(&mut self, join: &Join, now: Instant) {
+    /// The stream of `join` needs `unavailable`, because the join has moved away or was replaced.
+    /// Every node notes that, as the stream can resume on any.
+    pub(super) fn note_moved_join(&mut self, join: &Join, now: Instant) {
         let Some(state) = self.domains.get_mut(&join.occupant.domain) else {
             return;
         };

@@ -348,6 +348,9 @@ impl Dispatcher {
             } else if locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery) {
                 self.bounce(&batch.delivery, ReturnReason::Lost.into());
             } else {
+                if self.is_adopted(&batch.delivery) {
+                    self.rejoin.note_returned(self, &batch.delivery);
+                }
                 self.take_back(batch, None);
             }
         }

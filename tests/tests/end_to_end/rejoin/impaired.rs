@@ -96,7 +96,7 @@ fn overtaken_message_bounces(policy: &str, delay: Duration) -> Result<()> {
     })
 }
 
-fn say(host: &Host, id: &str) -> Result<()> {
+pub(super) fn say(host: &Host, id: &str) -> Result<()> {
     let addresses = format!("from='amy@host.test/r' to='room@{ROOMS}'");
     host.send(
         ROOMS,
@@ -106,7 +106,7 @@ fn say(host: &Host, id: &str) -> Result<()> {
 
 /// Moves a join between two nodes, and leaves the message "old" at its gate. Returns the instance
 /// and the join that it has yet to accept.
-fn gate_message(
+pub(super) fn gate_message(
     cluster: &Cluster,
     host: &Host,
     from: usize,
@@ -124,7 +124,7 @@ fn gate_message(
     Ok((second, replayed))
 }
 
-fn accept_replay(host: &Host, service: &mut Component) -> Result<()> {
+pub(super) fn accept_replay(host: &Host, service: &mut Component) -> Result<()> {
     let replayed = eventually("the replay", 3 * TIMEOUT, || service.receive())?;
     service.send(&notice(&replayed, "", ""))?;
     host.receive().map(drop)

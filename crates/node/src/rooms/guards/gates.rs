@@ -32,7 +32,7 @@ const DELIVERY_OVERHEAD: usize = 128;
 pub(crate) struct Gates {
     closed: BTreeMap<JoinId, Gate>,
     held: JoinUsage,
-    /// Only for joins that are being replayed, on any node.
+    /// Only for joins whose stanzas are on their way from one gate to the next, on any node.
     pub(crate) orders: HashMap<JoinId, GateOrder>,
     pub(crate) stranded: Stranded,
     released: Vec<ReleasedDelivery>,
@@ -87,10 +87,19 @@ impl Gates {
         }
         let mut order = self.orders.get(&join.id).cloned().unwrap_or_default();
         order.moves = order.moves.max(join.location.moves);
-        order.extend(&stanzas);
+        order.extend(stanzas.iter().map(|stanza| &stanza.bytes[..]));
         self.release(join, stream, stanzas);
         self.orders.insert(join.id, order);
         true
+    }
+
+    /// `stanza` is routed again, and will wait at the next gate of `join`. True if that is news.
+    pub(crate) fn expect(&mut self, join: &Join, stanza: &[u8]) -> bool {
+        let order = self.orders.entry(join.id).or_default();
+        let known = order.checksums.len();
+        order.moves = order.moves.max(join.location.moves);
+        order.extend([stanza]);
+        order.checksums.len() > known
     }
 
     fn release(

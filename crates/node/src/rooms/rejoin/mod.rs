@@ -347,9 +347,12 @@ impl Rejoin {
         }
         joins.rejected.extend(joins.rooms.gates.take_rejected());
         for released in joins.rooms.gates.take_released() {
-            joins
-                .unsent
-                .extend(router.release(released, &mut joins.rejected));
+            let has_stream = released.stream.is_some();
+            let returned = router.release(released, &mut joins.rejected);
+            if let Some(returned) = returned.as_ref().filter(|_| has_stream) {
+                joins.rooms.note_rerouted(&returned.bytes);
+            }
+            joins.unsent.extend(returned);
         }
     }
 }
