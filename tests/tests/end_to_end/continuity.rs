@@ -110,6 +110,29 @@ fn contract_c1_restarts_of_the_leader_do_not_prolong_a_hold() -> Result<()> {
 }
 
 #[test]
+fn contract_c1_a_crash_of_the_leader_does_not_start_a_hold_again() -> Result<()> {
+    simulated(|| {
+        let hold = Duration::from_secs(40);
+        start(3, "standby", hold.as_millis() as u32, "")?.run(|cluster| {
+            let (_active, stopped) = (connect(cluster, 0, 11)?, Instant::now());
+            cluster[0].terminate()?;
+            cluster.start_all()?;
+            thread::sleep(hold / 2);
+            let leader = cluster.leader()?;
+            let survivor = (leader + 1) % 3;
+            let mut standby = connect(cluster, survivor, 12)?;
+            let mut peer = cluster[survivor].connect("peer.test")?;
+            cluster[leader].kill();
+            peer.send_message(BOT, "late")?;
+            standby.receive_within(2 * hold)?.context("no message")?;
+            let waited = stopped.elapsed();
+            ensure!((hold..hold + hold / 8).contains(&waited), "{waited:?}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn contract_c2_a_copy_that_leaves_a_frozen_node_gets_its_role_with_the_lease() -> Result<()> {
     simulate!();
     start(3, "standby", LONG_HOLD, "lease = 5000")?.run(|cluster| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::observed_holds::ObservedHolds;
 use crate::cluster::Core;
 use crate::pb::peer::RunningHold;
 use crate::table::{HoldExpiry, RegistryTable, TableCommand};
@@ -17,7 +18,7 @@ const MAX_EXPIRIES_PER_ENTRY: usize = 512;
 /// Keeps the request for a leadership transfer below 1 MiB.
 const MAX_TRANSFERRED: usize = 32 * 1024;
 
-/// Expires holds while this node leads. Never returns.
+/// Times the holds, and expires them while this node leads. Never returns.
 pub(crate) async fn expire_holds(core: Core, holds: Arc<Mutex<LeaderHolds>>) {
     let timings = core.config.timings;
     loop {
@@ -27,12 +28,14 @@ pub(crate) async fn expire_holds(core: Core, holds: Arc<Mutex<LeaderHolds>>) {
             true => Some(now),
             false => core.peers.last_response(node.0),
         };
-        let due = match holds.lock().clock(period, timings.election_max, now) {
-            Some(clock) => core
-                .replica
-                .read(|state| clock.tick(&state.table, last_heard, now)),
-            None => continue,
-        };
+        let contact = core.quorum.leader_contact();
+        let due = core.replica.read(|state| {
+            let (mut holds, table) = (holds.lock(), &state.table);
+            let max_gap = longest_election(timings.election_max);
+            holds.observed.observe(table, contact, max_gap, now);
+            let clock = holds.clock(period, timings.election_max, now);
+            clock.map_or_else(Vec::new, |clock| clock.tick(table, last_heard, now))
+        });
         if !due.is_empty()
             && let Err(error) = core
                 .submit(
@@ -46,10 +49,15 @@ pub(crate) async fn expire_holds(core: Core, holds: Arc<Mutex<LeaderHolds>>) {
     }
 }
 
-/// Carries the running holds across a leadership transfer. After any other change of leader they
-/// start again, because instances could not return meanwhile. No I/O.
+/// A longer time without a leader is an outage. An instance gets as long to return after an election.
+fn longest_election(election_max: Duration) -> Duration {
+    election_max * 5
+}
+
+/// Carries the running holds across a change of leader. No I/O.
 #[derive(Default)]
 pub(crate) struct LeaderHolds {
+    observed: ObservedHolds,
     /// With its [period](Core::leading_period).
     current: Option<(u64, HoldClock)>,
     /// The previous leader's deadlines, and the only period in which they count.
@@ -68,8 +76,10 @@ impl LeaderHolds {
         let period = period?;
         let (_, clock) = self.current.get_or_insert_with(|| {
             let mut clock = HoldClock::new(election_max, now);
+            let observed = self.observed.deadlines(longest_election(election_max), now);
+            clock.deadlines.extend(observed);
             if let Some((_, deadlines)) = self.inherited.take().filter(|(its, _)| *its == period) {
-                clock.deadlines = deadlines;
+                clock.deadlines.extend(deadlines);
             }
             (period, clock)
         });

@@ -9,6 +9,7 @@ mod holds;
 mod lease;
 mod liveness;
 mod membership;
+mod observed_holds;
 mod operations;
 mod roster;
 mod transfer;
