@@ -175,12 +175,21 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
             .iter()
             .any(|wait| !timeline.is_healthy(Host::Node(node), bounced.saturating_sub(*wait)))
     };
+    // A connector completes a handshake that it has sent during the election.
+    let was_left_in_election = |node| {
+        !carriers
+            .nodes(copy, Span(bounced + SECOND, bounced + SECOND))
+            .contains(&node)
+            && Span::before(bounced, RENEWAL)
+                .steps()
+                .any(|time| timeline.is_isolated(node, time))
+    };
     carriers.were_silent(&[copy], unconfirmed)
         || bounced <= handled + TRANSIT
             && carriers
                 .nodes(copy, unconfirmed)
                 .into_iter()
-                .any(has_waited)
+                .any(|node| has_waited(node) || was_left_in_election(node))
 }
 
 /// Whether the node can have closed `uplink` by the end of `span`, and the server learnt that later.

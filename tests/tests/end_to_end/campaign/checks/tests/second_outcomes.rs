@@ -56,6 +56,25 @@ fn a_freeze_of_the_gateway_delays_the_confirmation_only_of_what_has_just_arrived
 }
 
 #[test]
+fn a_connector_may_leave_its_node_until_the_election_after_an_outage_is_over() {
+    let with = |heals, moves| {
+        let mut added = vec![
+            (2, Event::Attached { copy: 0, node: 0 }),
+            (41, Event::Fault(Host::Node(1), Fault::Killed)),
+            (41, Event::Fault(Host::Node(2), Fault::Killed)),
+            (heals, Event::Healed(Host::Node(1), Fault::Killed)),
+            (moves, Event::Attached { copy: 0, node: 1 }),
+        ];
+        added.push((50, Event::Bounced(message(50), String::new())));
+        report(|_, _| false, &added)
+    };
+    assert!(!with(47, 50).contains("violation: arrived and bounced"));
+    for (heals, moves) in [(44, 50), (47, 60)] {
+        assert_finds(&with(heals, moves), "arrived and bounced");
+    }
+}
+
+#[test]
 fn a_last_bounce_may_precede_the_arrival_behind_a_join_on_another_node() {
     let with = |node, connects, arrives| {
         let run = RunId(2);
