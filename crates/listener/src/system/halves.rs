@@ -1,11 +1,12 @@
 //! The two directions of a [`TcpStream`], which different tasks can own.
 
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::BufMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::tcp;
 
 use super::simulated_io;
@@ -72,6 +73,27 @@ impl OwnedReadHalf {
                 writing.is_reunited.then_some(TcpStream::Simulated(stream))
             }
             _ => None,
+        }
+    }
+
+    /// Reads into `room`. After a short read, Tokio normally waits for the next readiness event. With
+    /// `expects_more`, the next read asks the kernel, which costs a system call if nothing has arrived.
+    #[inline]
+    pub(crate) fn poll_read_buf(
+        &mut self,
+        cx: &mut Context<'_>,
+        room: &mut impl BufMut,
+        expects_more: bool,
+    ) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Real(half) if expects_more => loop {
+                match half.try_read_buf(room) {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                    result => return Poll::Ready(result),
+                }
+                ready!(half.as_ref().poll_read_ready(cx))?;
+            },
+            _ => pin!(self.read_buf(room)).poll(cx),
         }
     }
 

@@ -2,11 +2,9 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use tokio::io::AsyncReadExt;
 use tokio_util::either::Either;
 
 use super::tls_halves::TlsReadHalf;
@@ -72,7 +70,7 @@ impl ReadBuffer {
         socket: &mut ReadHalf,
         limit: usize,
     ) -> io::Result<usize> {
-        poll_fn(|cx| self.poll_read_from(cx, socket, limit)).await
+        poll_fn(|cx| self.poll_read_from(cx, socket, limit, false)).await
     }
 
     /// Like [`Self::read_from`], but also limited by the budget at the time when input arrives.
@@ -85,7 +83,7 @@ impl ReadBuffer {
     ) -> io::Result<usize> {
         poll_fn(|cx| {
             let limit = limit.min(share.account().budget().read_limit());
-            let polled = self.poll_read_from(cx, socket, limit);
+            let polled = self.poll_read_from(cx, socket, limit, false);
             if polled.is_pending() {
                 share.set(self.allocated);
             }
@@ -94,13 +92,14 @@ impl ReadBuffer {
         .await
     }
 
-    /// Like [`Self::read_from`], but returns `None` instead of waiting.
+    /// Like [`Self::read_from`], but returns `None` instead of waiting. A short read does not end a series of
+    /// these, because it often just empties a full receive window, and the peer then sends more at once.
     pub(crate) async fn try_read_from(
         &mut self,
         socket: &mut ReadHalf,
         limit: usize,
     ) -> Option<io::Result<usize>> {
-        match poll_fn(|cx| Poll::Ready(self.poll_read_from(cx, socket, limit))).await {
+        match poll_fn(|cx| Poll::Ready(self.poll_read_from(cx, socket, limit, true))).await {
             Poll::Ready(read) => Some(read),
             Poll::Pending => None,
         }
@@ -111,9 +110,10 @@ impl ReadBuffer {
         cx: &mut Context<'_>,
         socket: &mut ReadHalf,
         limit: usize,
+        expects_more: bool,
     ) -> Poll<io::Result<usize>> {
         let polled = match socket {
-            Either::Left(socket) => self.poll_fill(cx, socket, limit),
+            Either::Left(socket) => self.poll_fill(cx, socket, limit, expects_more),
             Either::Right(session) => self.poll_copy(cx, session, limit),
         };
         if polled.is_pending() && self.bytes.len() < MIN_SIZE.min(self.allocated / 2) {
@@ -127,12 +127,13 @@ impl ReadBuffer {
         cx: &mut Context<'_>,
         socket: &mut OwnedReadHalf,
         limit: usize,
+        expects_more: bool,
     ) -> Poll<io::Result<usize>> {
         // Allocate only once there is input.
         ready!(socket.socket().poll_read_ready(cx))?;
         let offered = self.make_room(limit);
         let mut room = (&mut self.bytes).limit(offered);
-        let read = ready!(pin!(socket.read_buf(&mut room)).poll(cx))?;
+        let read = ready!(socket.poll_read_buf(cx, &mut room, expects_more))?;
         self.adapt(offered, read);
         Poll::Ready(Ok(read))
     }
@@ -193,6 +194,8 @@ impl ReadBuffer {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
 mod tests {
+    use std::pin::pin;
+
     use super::*;
     use crate::outbox::OutboxAccount;
 
@@ -253,6 +256,29 @@ mod tests {
         others.set(OutboxAccount::DEFAULT_BYTES);
         peer.write_all(&[b' '; MIN_SIZE]).await.unwrap();
         assert_eq!(reading.await.unwrap(), 1024);
+    }
+
+    #[tokio::test]
+    async fn input_that_follows_a_short_read_is_read_without_waiting() {
+        use std::io::Write;
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = listener.accept().await.unwrap();
+        peer.write_all(b"a").unwrap();
+        socket.readable().await.unwrap();
+        let mut socket = Either::Left(crate::system::TcpStream::from(socket).into_split().0);
+        let mut buffer = ReadBuffer::default();
+        buffer.try_read_from(&mut socket, usize::MAX).await;
+        peer.write_all(b"b").unwrap();
+        // Blocks the runtime, so that Tokio gets no readiness event.
+        while !crate::wire::transport::has_input(&socket) {
+            std::thread::yield_now();
+        }
+        buffer.try_read_from(&mut socket, usize::MAX).await;
+        assert_eq!(buffer.as_slice(), b"ab");
+        let drained = buffer.try_read_from(&mut socket, usize::MAX).await;
+        assert!(drained.is_none());
     }
 
     #[test]
