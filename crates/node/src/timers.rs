@@ -81,11 +81,14 @@ pub(crate) const NODE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause before each probe of a node that has an instance or an uplink to take over. It lets a
 /// link reconnect through a relay if a firewall rejects the direct route.
 pub(crate) const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a handshake waits for the end of the connection that has its name, before it is refused
+/// (contract S8).
+pub(crate) const RIVAL_GRACE: Duration = Duration::from_millis(250);
 
 const _: () = {
     // A component is told why its registration failed.
     assert!(fits(
-        &[NODE_PROBE_TIMEOUT, DEFAULT_TIMINGS.propose],
+        &[NODE_PROBE_TIMEOUT, RIVAL_GRACE, DEFAULT_TIMINGS.propose],
         listener::NEGOTIATION_TIMEOUT
     ));
     // A connector waits as long as its node does.

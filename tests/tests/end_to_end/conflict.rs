@@ -1,12 +1,15 @@
 //! Several claims to one name (contract R2, R3, R5, R6, S5, S8).
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, Handshaking, Listener, SECRET, SERVED_HOST, TIMEOUT, eventually,
 };
+
+use crate::simulated::simulated_seeds;
 
 #[test]
 fn contract_s8_names_are_shared_by_listeners_and_the_newcomers_listener_decides() -> Result<()> {
@@ -37,6 +40,41 @@ fn contract_s8_names_are_shared_by_listeners_and_the_newcomers_listener_decides(
         );
 
         refused(node.listener(Listener::KickOld), SERVED_HOST, "conflict").context("served host")
+    })
+}
+
+/// A component leaves the first node while that is frozen, and logs in at `node`. The thawed node
+/// finds the end of the old connection only behind its last stanzas.
+fn reconnect_during_freeze(cluster: &Cluster, listener: Listener, node: usize) -> Result<()> {
+    const LAST_STANZAS: usize = 500;
+    let mut receiver = cluster[0].connect("other.example")?;
+    let mut old = Component::connect(cluster[0].listener(listener), "a.example")?;
+    let new = Component::open(cluster[node].listener(listener), "a.example", "")?;
+    cluster[0].pause()?;
+    (0..LAST_STANZAS).try_for_each(|i| old.send_message("other.example", &format!("{i}")))?;
+    drop(old);
+    let mut new = new.send_digest(SECRET)?;
+    thread::sleep(Duration::from_millis(100));
+    cluster[0].resume()?;
+    let response = new.receive()?;
+    ensure!(response.name == "handshake", "{response:?}");
+    (0..LAST_STANZAS).try_for_each(|i| receiver.receive_message(&format!("{i}")).map(drop))?;
+    receiver.send_message("a.example", "welcome back")?;
+    new.receive_message("welcome back").map(drop)
+}
+
+#[test]
+fn contract_s8_a_component_does_not_conflict_with_its_closed_connection() -> Result<()> {
+    simulated_seeds(10, || {
+        Cluster::start(1)?.run(|cluster| reconnect_during_freeze(cluster, Listener::Disconnect, 0))
+    })
+}
+
+#[test]
+fn contract_s8_a_component_does_not_conflict_with_its_closed_connection_on_another_node()
+-> Result<()> {
+    simulated_seeds(10, || {
+        start_exclusive(3)?.run(|cluster| reconnect_during_freeze(cluster, EXCLUSIVE, 1))
     })
 }
 

@@ -20,6 +20,7 @@ use super::kick_damper::KickDamper;
 use super::lease;
 use crate::instances::local_instance::LocalInstance;
 use crate::instances::tag::Tag;
+use crate::timers::RIVAL_GRACE;
 
 /// An application, and what is known about it so far.
 pub(super) struct Attempt {
@@ -33,6 +34,8 @@ pub(super) struct Attempt {
     succession: Option<Succession>,
     /// The end of the backoff before a kick. The flag is set once the kick is counted.
     kick: Option<(Instant, bool)>,
+    /// Until when it waits for the end of a connection that has its name.
+    rival_deadline: Option<Instant>,
     pub(super) outcome: Option<Outcome>,
 }
 
@@ -54,6 +57,7 @@ impl Attempt {
             has_quorum: None,
             succession: None,
             kick: None,
+            rival_deadline: None,
         })
     }
 
@@ -79,6 +83,16 @@ impl Attempt {
         match self.has_quorum {
             None => self.confirm(),
             Some(_) => Step::Decide(Err(error)),
+        }
+    }
+
+    /// Refuses it, unless the connection that has its name ends soon. That can be the same
+    /// component's last connection, whose close is yet to be read or committed.
+    fn refuse_after_grace(&mut self, text: &str, now: Instant) -> Step {
+        let deadline = *self.rival_deadline.get_or_insert(now + RIVAL_GRACE);
+        match now < deadline {
+            true => Step::Wait(Wait::Table(Some(deadline))),
+            false => Step::Decide(Err(self.application.conflict(text))),
         }
     }
 
@@ -150,7 +164,10 @@ impl Attempt {
         let has_remote_conflict = !matches!(succession, Succession::Replaces(_))
             && (application.remote_rows(cx)).any(|it| claim.is_exclusive() || it.exclusive);
         if has_remote_conflict && claim != Claim::TakeOver && self.has_quorum != Some(false) {
-            return self.refuse(application.conflict(REMOTE_CONFLICT));
+            return match self.has_quorum {
+                None => self.confirm(),
+                Some(_) => self.refuse_after_grace(REMOTE_CONFLICT, cx.now),
+            };
         }
         let rivals = cx.locals.rivals(&name, application.placement());
         if !rivals.is_empty() && application.request.conflict == ConflictBehaviour::Disconnect {
@@ -161,7 +178,7 @@ impl Attempt {
                 "is already connected to this node{other}: for several copies, set \
                  conflict_behaviour = \"share\", which is the default in a [[component]]"
             );
-            return Step::Decide(Err(application.conflict(&text)));
+            return self.refuse_after_grace(&text, cx.now);
         }
         if (!rivals.is_empty() || has_remote_conflict && claim == Claim::TakeOver)
             && let Some(until) = self.delay_kick(damper, &name, cx)
