@@ -133,15 +133,18 @@ impl Rooms {
             injected.is_some_and(|it| now < it.at + IN_FLIGHT_WINDOW)
                 && (view.policy == Policy::Local || view.target_instance(it) != Some(member))
         };
-        // A frozen table does not show the instance that has taken the join since.
-        let is_out_of_sight =
-            |join: &Join| view.is_impaired && view.revision < join.location.revision;
+        // An older table does not show the instance that has taken the join since. The record can also
+        // be ahead of a healthy node's table, as after a short freeze.
+        let is_out_of_sight = |rooms: &Self, join: &Join| {
+            view.revision < join.location.revision
+                && (view.is_impaired || rooms.has_moved_from(&join.occupant, member.stream))
+        };
         let Some(first) = self.record.find(occupant).cloned() else {
             return;
         };
         let is_orphan = view.current_instance(&first.location).is_none();
         if !self.is_on_other_stream(occupant, member.stream)
-            || is_out_of_sight(&first)
+            || is_out_of_sight(self, &first)
             || !is_orphan && is_stale(self, occupant)
         {
             return;
@@ -165,7 +168,7 @@ impl Rooms {
                 };
                 (it.location.stream, it.phase != JoinPhase::Refused)
                     == (first.location.stream, true)
-                    && !is_out_of_sight(it)
+                    && !is_out_of_sight(self, it)
                     && (it.id == first.id || !self.awaits_uplink(it, view, now))
                     && (has_same_route
                         || is_orphan && view.target_instance(&it.occupant) == Some(member))

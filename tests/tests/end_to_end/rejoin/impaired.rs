@@ -72,15 +72,16 @@ fn contract_j7_logins_that_are_refused_without_a_quorum_are_no_crashes() -> Resu
     })
 }
 
-/// A node freezes with a message at its gate, and thaws `delay` after a newer one has arrived.
-fn overtaken_message_bounces(policy: &str, delay: Duration) -> Result<()> {
+/// A node freezes with a message at its gate, and thaws `delay` after a newer one has arrived. Its
+/// instance has ended meanwhile, unless it `stays`.
+fn overtaken_message_bounces(policy: &str, delay: Duration, stays: bool) -> Result<()> {
     let host = Host::start("")?;
     start(&host, policy, 15_000)?.run(|cluster| {
         let healthy = holder(cluster, 1)?;
         let frozen = (healthy + 1) % 3;
         let (second, _) = gate_message(cluster, &host, healthy, frozen)?;
         cluster[frozen].pause()?;
-        drop(second);
+        let _second = stays.then_some(second);
         let mut third = connect(cluster, healthy)?;
         accept_replay(&host, &mut third)?;
         say(&host, "new")?;
@@ -134,7 +135,7 @@ pub(super) fn accept_replay(host: &Host, service: &mut Component) -> Result<()> 
 fn contract_d2_j2_gated_messages_that_outlast_their_nodes_lease_bounce() -> Result<()> {
     simulate!();
     for policy in ["standby", "sender", "local"] {
-        overtaken_message_bounces(policy, Duration::from_secs(15))?;
+        overtaken_message_bounces(policy, Duration::from_secs(15), false)?;
     }
     Ok(())
 }
@@ -144,9 +145,15 @@ fn contract_d2_j2_gated_messages_bounce_if_their_node_thaws_right_after_the_take
 {
     simulate!();
     for policy in ["standby", "sender", "recipient", "local"] {
-        overtaken_message_bounces(policy, Duration::ZERO)?;
+        overtaken_message_bounces(policy, Duration::ZERO, false)?;
     }
     Ok(())
+}
+
+#[test]
+fn contract_j2_a_thawed_node_does_not_take_a_join_back_for_its_gated_message() -> Result<()> {
+    simulate!();
+    overtaken_message_bounces("local", Duration::ZERO, true)
 }
 
 #[test]

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
-use switchyard_registry::NodeId;
+use switchyard_registry::{NodeId, Policy};
 
-use super::fixture::{MUC, ROOM, Takeover, error, join, present, uplink};
-use crate::rooms::{Rooms, UserRequest};
+use super::fixture::{HOLD, MUC, ROOM, Takeover, error, join, present, uplink};
+use crate::rooms::{DomainView, JoinChange, RoomInstance, Rooms, UserRequest};
 use crate::stanzas::stanzas_in;
 
 /// A running instance with so many users in its room.
@@ -311,4 +311,52 @@ fn contract_j2_a_private_message_waits_at_a_resumed_stream_before_the_replay_con
     room.step();
     assert!(room.inbox.iter().any(|xml| xml == private));
     assert!(room.rooms.replays.logins.is_empty());
+}
+
+/// A node hears of a move before its table lists the new instance, and has a stanza for the old one.
+#[test]
+fn contract_j2_a_join_returns_to_its_old_instance_only_if_the_table_shows_the_new_ones_end() {
+    use Policy::{Local, Recipient, Sender, Standby};
+    for policy in [Local, Sender, Recipient, Standby] {
+        for (revision, returns) in [(2, false), (4, true)] {
+            let (mut old, mut new) = (room_of(1), Takeover::of(&[], ""));
+            new.rooms = Rooms::new(NodeId(1));
+            copy(&old, &mut new);
+            new.stream = Some(3);
+            new.step();
+            copy(&new, &mut old);
+            let Some((_, JoinChange::Put(join, _))) = old.rooms.since(0).next() else {
+                panic!("no join");
+            };
+            assert_eq!(join.location.revision, 3);
+            let member = RoomInstance {
+                stream: old.location().stream,
+                connection: old.location().connection,
+                is_connected: true,
+                is_active: true,
+                is_local: true,
+                runs_command: false,
+                rejoin: Some(HOLD),
+            };
+            let view = DomainView {
+                members: vec![member],
+                policy,
+                serving: &|_| Some(0),
+                revision,
+                is_settled: true,
+                is_impaired: false,
+                uplinks: Vec::new(),
+                has_node_survived: &|_| true,
+                node_rank: 0,
+            };
+            old.rooms.catch_up(&join.occupant, &member, &view, old.now);
+            let bounces = old.rooms.has_moved_from(&join.occupant, member.stream);
+            let stream = old.rooms.record.get(join.id).unwrap().location.stream;
+            assert_eq!(
+                (stream == member.stream, bounces),
+                (returns, !returns),
+                "{policy:?} at revision {revision}"
+            );
+        }
+    }
 }
