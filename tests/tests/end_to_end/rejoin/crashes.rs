@@ -13,6 +13,7 @@ use super::restarts::{expect_only, file, wait_for_uplink};
 use super::{
     ROOMS, connect, is_removal, join, presence, resumable_room, start, start_nodes, wait_for_record,
 };
+use crate::simulated::simulated;
 
 /// Waits until the file names exactly these of Amy and Bob.
 fn wait_until_saved(node: &Node, users: &[&str]) -> Result<()> {
@@ -130,24 +131,25 @@ fn contract_j4_a_write_that_never_returns_blocks_neither_joins_nor_the_stop() ->
 
 #[test]
 fn contract_j4_users_are_told_if_a_full_disk_has_cost_the_record() -> Result<()> {
-    simulate!();
-    let host = Host::start("")?;
-    start_nodes(1, &host, "local", 600_000)?.run(|cluster| {
-        let (mut service, path) = (connect(cluster, 0)?, file(&cluster[0]));
-        join(&host, &mut service, "amy", "room/amy")?;
-        join(&host, &mut service, "bob", "room/bob")?;
-        wait_until_saved(&cluster[0], &["amy", "bob"])?;
-        let machine = Machine::named(cluster[0].name());
-        machine.set_disk(Disk::Full);
-        leave(&host, &mut service, "bob")?;
-        cluster[0].wait_for_log("Cannot save the room joins")?;
-        cluster[0].kill();
-        machine.set_disk(Disk::Working);
-        cluster.start_all()?;
-        while !is_removal(&host.receive()?, "amy") {}
-        wait_until_saved(&cluster[0], &[])?;
-        ensure!(!path.with_extension("outdated").exists());
-        wait_for_record(cluster, 0)
+    simulated(|| {
+        let host = Host::start("")?;
+        start_nodes(1, &host, "local", 600_000)?.run(|cluster| {
+            let (mut service, path) = (connect(cluster, 0)?, file(&cluster[0]));
+            join(&host, &mut service, "amy", "room/amy")?;
+            join(&host, &mut service, "bob", "room/bob")?;
+            wait_until_saved(&cluster[0], &["amy", "bob"])?;
+            let machine = Machine::named(cluster[0].name());
+            machine.set_disk(Disk::Full);
+            leave(&host, &mut service, "bob")?;
+            cluster[0].wait_for_log("Cannot save the room joins")?;
+            cluster[0].kill();
+            machine.set_disk(Disk::Working);
+            cluster.start_all()?;
+            while !is_removal(&host.receive()?, "amy") {}
+            wait_until_saved(&cluster[0], &[])?;
+            ensure!(!path.with_extension("outdated").exists());
+            wait_for_record(cluster, 0)
+        })
     })
 }
 
