@@ -53,6 +53,13 @@ fn contract_j2_a4_open_connections_keep_their_joins_when_rejoin_is_turned_off() 
         join(&host, &mut active, "bob", "room/bob")?;
         wait_for_record(cluster, 2)?;
         active.close()?;
+        // Until then, the marker of another user can be ahead of the replays.
+        eventually("the end of the registration", TIMEOUT, || {
+            let held = cluster[0].query(&["components", "--domain", ROOMS])?;
+            let rows = held["components"].as_array();
+            ensure!(rows.is_some_and(|rows| rows.len() == 1), "{held}");
+            Ok(())
+        })?;
         expect_replay(&host, &mut standby, &["amy room/amy", "bob room/bob"])
     })
 }
