@@ -6,9 +6,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use switchyard_tests::client::response;
 use switchyard_tests::os::{Instant, thread};
-use switchyard_tests::{Cluster, Component, Host, HostFailure};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, TIMEOUT};
 
-use super::{ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes};
+use super::{
+    ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes, wait_for_record,
+};
 
 const USERS: usize = 80;
 const SECOND: Duration = Duration::from_secs(1);
@@ -214,15 +216,28 @@ fn contract_j2_d2_waiting_messages_keep_their_order_when_the_next_gateway_crashe
             let request = gateway.receive()?;
             thread::sleep(SECOND / 2);
             gateway.send(&notice(&request, "", ""))?;
-            host.receive()?;
+            let accepted = host.receive()?;
+            ensure!(accepted.name == "presence", "{accepted:?}");
             let mut bodies = String::new();
-            while bodies.len() < 4 {
-                bodies += gateway.receive()?.body();
+            while bodies.len() < 4
+                && let Some(message) = gateway.receive_within(TIMEOUT)?
+            {
+                bodies += message.body();
             }
-            ensure!(bodies == "abca", "nodes {second} and {third}: {bodies}");
+            ensure!(
+                bodies == "abca",
+                "nodes {second} and {third}: {bodies}, and to the user {:?}",
+                host.receive_within(SECOND)
+            );
+            // A node that has this later join has also heard that Amy's was accepted. Otherwise it
+            // would take the next round's identical messages for those of the ended join.
+            join(&host, &mut gateway, "bob", "other/bob")?;
+            wait_for_record(cluster, 2)?;
             // A new join starts without crashes.
-            host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
-            gateway.receive()?;
+            for (user, occupant) in [("bob", "other/bob"), ("amy", "room/amy")] {
+                host.send(ROOMS, &presence(user, occupant, "type='unavailable'/>"))?;
+                gateway.receive()?;
+            }
             join(&host, &mut gateway, "amy", "room/amy")?;
         }
         Ok(())
