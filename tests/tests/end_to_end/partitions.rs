@@ -8,6 +8,8 @@ use switchyard_tests::{
     Cluster, Component, Cut, Listener, Node, SHORT_LEASE, TIMEOUT, eventually, http,
 };
 
+use crate::simulated::simulated_seeds;
+
 #[test]
 fn contract_r5_a_node_that_was_cut_off_comes_back_with_its_components() -> Result<()> {
     simulate!();
@@ -142,6 +144,26 @@ fn contract_r3_r6_one_of_several_locally_accepted_components_keeps_an_exclusive_
 
 /// Long enough for connected nodes to agree.
 const SOON: Duration = Duration::from_secs(10);
+
+/// These timeouts end the election while the second attempt to reach the frozen leader is under way.
+#[test]
+fn contract_r6_a_handshake_succeeds_as_soon_as_a_frozen_leader_is_replaced() -> Result<()> {
+    simulated_seeds(5, || {
+        let mut cluster = Cluster::prepare(3)?;
+        for node in cluster.iter() {
+            let timeouts = "[cluster]\nelection_timeout_min = 2400\nelection_timeout_max = 2800\n";
+            node.edit(|text| text.replace("[cluster]\n", timeouts))?;
+        }
+        cluster.start_all()?;
+        cluster.run(|cluster| {
+            let leader = cluster.leader()?;
+            cluster[leader].pause()?;
+            let mut a = cluster[(leader + 1) % 3].connect("a.example")?;
+            let mut b = cluster[(leader + 2) % 3].connect("b.example")?;
+            reaches(&mut a, &mut b)
+        })
+    })
+}
 
 /// Checks that every node lists `name` once, and can deliver to it.
 fn has_one_owner(cluster: &Cluster, name: &str, owner: &mut Component) -> Result<()> {

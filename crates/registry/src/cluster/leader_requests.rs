@@ -97,10 +97,13 @@ impl Core {
             }
             // An attempt with a hint survives a lost quorum, because peers report a leader.
             let hinted = self.hint.lock().as_ref().map(|hint| hint.id);
+            let leader = self.raft.metrics().borrow().current_leader;
             let outcome = tokio::select! {
                 biased;
                 outcome = attempt(remaining.min(QUORUM_ROUND_TIMEOUT)) => outcome,
                 () = self.quorum.until_lost(), if hinted.is_none() => return Err(SubmitError::NoQuorum),
+                // A frozen leader would use up the time that its successor needs.
+                () = self.until_replaced(leader) => continue,
             };
             match outcome {
                 Ok(response) => return Ok(response),
@@ -113,6 +116,17 @@ impl Core {
                     sleep(RETRY_DELAY).await;
                 }
             }
+        }
+    }
+
+    /// Ready when this node knows of a leader other than `leader`.
+    async fn until_replaced(&self, leader: Option<u64>) {
+        let mut metrics = self.raft.metrics();
+        let replaced = metrics.wait_for(|metrics| {
+            metrics.current_leader.is_some() && metrics.current_leader != leader
+        });
+        if replaced.await.is_err() {
+            std::future::pending().await
         }
     }
 }
