@@ -16,6 +16,7 @@ mod transit;
 
 use std::collections::BTreeSet;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
@@ -307,7 +308,7 @@ fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> 
         let (mut left, mut messages) = (Vec::new(), 0);
         let room = |it: &Element| it.attribute("to").split('/').next().map(str::to_owned);
         eventually("the messages and the leaves", TIMEOUT, || {
-            let pause = std::time::Duration::from_millis(10);
+            let pause = Duration::from_millis(10);
             while let Some(stanza) = new.receive_within(pause)? {
                 match &*stanza.name {
                     "presence" => moved.push(stanza),
@@ -354,9 +355,15 @@ fn contract_j2_a_users_messages_wait_until_the_room_has_accepted_the_replayed_jo
                 )?;
             }
             service = connect(cluster, node)?;
-            let replayed = service.receive()?;
+            // Bob's message does not wait for Amy's join, so either can be first.
+            let mut first_two = [service.receive()?, service.receive()?];
+            first_two.sort_by_key(|stanza| stanza.name == "presence");
+            let [other, replayed] = first_two;
+            ensure!(other.body() == "other", "{other:?}");
+            ensure!(replayed.name == "presence", "{replayed:?}");
             service.send_message("amy@host.test/r", "connecting")?;
-            service.receive_message("other")?;
+            let early = service.receive_within(Duration::from_millis(200))?;
+            ensure!(early.is_none(), "{early:?}");
             service.send(&notice(&replayed, "", ""))?;
             service.receive_message("one")?;
             service.receive_message("two")?;
