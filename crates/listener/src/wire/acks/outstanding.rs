@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::sampler::{PeerStatus, TcpSampler};
 use super::stanza_acks::StanzaAcks;
 use crate::outbox::{Delivery, Ledger};
-use crate::system::{DuplicateSocket, SocketOption};
+use crate::system::{DuplicateSocket, SocketOption, TcpInfo};
+use crate::wire::{WriteHalf, with_tcp};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -29,11 +30,12 @@ struct ClosingLedger {
 pub(super) struct DetachedTcp {
     pub(super) sampler: TcpSampler,
     pub(super) offset: u64,
-    pub(super) socket: DuplicateSocket,
+    /// `None` if no file descriptor was available.
+    pub(super) socket: Option<DuplicateSocket>,
 }
 
 impl Outstanding {
-    /// `tcp` is `None` if the kernel's counters or a file descriptor are not available.
+    /// `tcp` is `None` if the kernel's counters are not available.
     pub(super) fn new(
         ledger: Ledger,
         counted: Option<StanzaAcks>,
@@ -74,10 +76,20 @@ impl Outstanding {
     /// Waits while the peer's TCP can still acknowledge stanzas. Cancel safe.
     pub(crate) async fn wait_for_tcp(&mut self) {
         let Some(closing) = &mut self.0 else { return };
-        if let Some(tcp) = &closing.tcp {
-            let _already_closed = tcp.socket.shutdown(Shutdown::Write);
+        if let Some(socket) = closing.socket() {
+            let _already_closed = socket.shutdown(Shutdown::Write);
         }
         while closing.sample() {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Does so on `writing`, if there is no descriptor for [`Self::wait_for_tcp`] to use after the
+    /// close. Cancel safe.
+    pub(crate) async fn wait_without_descriptor(&mut self, writing: &WriteHalf) {
+        while let Some(closing) = self.0.as_mut().filter(|it| it.socket().is_none())
+            && closing.apply(with_tcp(writing, |tcp| tcp.info()).ok())
+        {
             sleep(INTERVAL).await;
         }
     }
@@ -90,16 +102,20 @@ impl Outstanding {
             return Vec::new();
         };
         closing.sample();
-        if let (None, Some(tcp)) = (&closing.counted, &closing.tcp)
+        if let (None, Some(socket)) = (&closing.counted, closing.socket())
             && !closing.ledger.is_acknowledged()
         {
-            let _already_closed = tcp.socket.set(SocketOption::ResetOnClose);
+            let _already_closed = socket.set(SocketOption::ResetOnClose);
         }
         closing.ledger.into_unacknowledged()
     }
 }
 
 impl ClosingLedger {
+    fn socket(&self) -> Option<&DuplicateSocket> {
+        self.tcp.as_ref()?.socket.as_ref()
+    }
+
     /// Applies the peer's count. True if stanzas remain that it can acknowledge in this way.
     fn count(&mut self, waker: &Waker) -> bool {
         self.counted
@@ -110,10 +126,11 @@ impl ClosingLedger {
     /// Takes a sample. True if stanzas remain and the peer's TCP can still acknowledge them.
     fn sample(&mut self) -> bool {
         self.count(Waker::noop());
-        let (None, Some(tcp)) = (&self.counted, &mut self.tcp) else {
-            return false;
-        };
-        let Ok(info) = tcp.socket.info() else {
+        self.apply(self.socket().and_then(|socket| socket.info().ok()))
+    }
+
+    fn apply(&mut self, info: Option<TcpInfo>) -> bool {
+        let (None, Some(tcp), Some(info)) = (&self.counted, &mut self.tcp, info) else {
             return false;
         };
         let (position, peer) = tcp.sampler.apply(&info, tcp.offset, Instant::now());

@@ -382,7 +382,7 @@ impl AckTracker {
             Some(DetachedTcp {
                 sampler: active.sampler,
                 offset: self.offset?,
-                socket: with_tcp(socket, |tcp| tcp.duplicate()).ok()?,
+                socket: with_tcp(socket, |tcp| tcp.duplicate()).ok(),
             })
         });
         let counted = self.counted.take().map(|counted| counted.acks);
