@@ -82,8 +82,9 @@ pub(super) fn lost_message(
             run.connected + 5 * SECOND,
             run.span.1.saturating_sub(2 * SECOND),
         );
-        let had_time =
-            reading.contains(span.0) && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
+        let had_time = reading.contains(span.0)
+            && reading.contains(timeline.end_of_backlog(span.0))
+            && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
         !had_time
             && !went_to_other_copy(timeline, carriers, message, span.0, run)
             && run.connected < run.span.1

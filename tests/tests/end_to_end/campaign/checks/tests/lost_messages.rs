@@ -409,3 +409,19 @@ fn a_gate_is_closed_at_a_standby_that_is_promoted_without_power() {
         assert_finds(&report, "lost");
     }
 }
+
+#[test]
+fn a_gateway_has_had_no_time_for_a_message_if_it_ends_just_after_the_batch_before_that() {
+    let with = |batch: u32| {
+        let added = [
+            (48, Event::Busy(RUN, batch * SECOND)),
+            (58, Event::Ended(RUN, Exit::Killed)),
+        ];
+        let is_missing = |second, event: &Event| {
+            *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+        };
+        report(is_missing, &added)
+    };
+    assert!(!with(9).contains("violation: lost"));
+    assert_finds(&with(7), "lost");
+}
