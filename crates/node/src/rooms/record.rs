@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
@@ -35,12 +36,20 @@ pub(super) enum MergeResult {
     Ended(Join),
 }
 
+#[derive(Clone, Copy)]
+struct EndedJoin {
+    stream: InstanceStreamId,
+    /// Its position in the log, if this node passes it on.
+    position: Option<NonZeroU64>,
+    /// See [`JoinRecord::accepted_moves`].
+    accepted_moves: u32,
+}
+
 #[derive(Default)]
 pub(super) struct JoinRecord {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
-    /// Each with its position in `log`, if this node passes it on.
-    ended: HashMap<JoinId, (InstanceStreamId, Option<u64>)>,
+    ended: HashMap<JoinId, EndedJoin>,
     ended_order: VecDeque<JoinId>,
     /// The [late ends](MAX_LATE_ENDS). An old file is full of them, and in `ended_order` they would
     /// push out all recent ends.
@@ -96,6 +105,11 @@ impl JoinRecord {
     /// Whether it has neither the join nor its end.
     pub(super) fn is_unknown(&self, id: JoinId) -> bool {
         !self.joins.contains_key(&id) && !self.ended.contains_key(&id)
+    }
+
+    /// How often the ended join `id` had moved, if the room had accepted it after that. Otherwise 0.
+    pub(super) fn accepted_moves(&self, id: JoinId) -> u32 {
+        self.ended.get(&id).map_or(0, |end| end.accepted_moves)
     }
 
     pub(super) fn find(&self, occupant: &Occupant) -> Option<&Join> {
@@ -219,7 +233,7 @@ impl JoinRecord {
     /// The changes after position `seen`, each with its position.
     pub(super) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
         self.log.range(seen + 1..).filter_map(|(position, id)| {
-            let ended = || Some(JoinChange::End(*id, self.ended.get(id)?.0));
+            let ended = || Some(JoinChange::End(*id, self.ended.get(id)?.stream));
             let put =
                 |join: &Join| JoinChange::Put(join.clone(), self.protection(&join.occupant.room));
             let change = self.get(*id).map(put).or_else(ended)?;
@@ -262,10 +276,10 @@ impl JoinRecord {
 
     fn put(&mut self, mut join: Join) -> MergeResult {
         self.latest = self.latest.max(join.id.time);
-        if let Some((stream, position)) = self.ended.get(&join.id).copied() {
+        if let Some(mut end) = self.ended.get(&join.id).copied() {
             // The sender has missed the end.
-            let position = position.unwrap_or_else(|| self.append(join.id));
-            self.ended.insert(join.id, (stream, Some(position)));
+            end.position = (end.position).or_else(|| NonZeroU64::new(self.append(join.id)));
+            self.ended.insert(join.id, end);
             return MergeResult::Unchanged;
         }
         let same = self
@@ -383,7 +397,13 @@ impl JoinRecord {
         let is_news =
             self.joins.contains_key(&id) || Some(id) > self.forgotten && !id.is_leave_in_transit();
         let position = is_news.then(|| self.append(id));
-        self.ended.insert(id, (stream, position));
+        let accepted = self.get(id).filter(|join| join.phase == JoinPhase::Joined);
+        let end = EndedJoin {
+            stream,
+            position: position.and_then(NonZeroU64::new),
+            accepted_moves: accepted.map_or(0, |join| join.location.moves),
+        };
+        self.ended.insert(id, end);
         let (order, limit) = match is_news {
             _ if id.is_leave_in_transit() => (&mut self.transit_order, MAX_TRANSIT_ENDS),
             true => (&mut self.ended_order, MIN_ENDED.max(self.most_joins)),
@@ -392,8 +412,9 @@ impl JoinRecord {
         order.push_back(id);
         if order.len() > limit
             && let Some(oldest) = order.pop_front()
-            && let Some((_, position)) = self.ended.remove(&oldest)
+            && let Some(end) = self.ended.remove(&oldest)
         {
+            let position = end.position.map(NonZeroU64::get);
             if let Some(position) = position {
                 self.log.remove(&position);
             }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use switchyard_tests::client::response;
 use switchyard_tests::os::{Instant, thread};
-use switchyard_tests::{Cluster, Component, Host, HostFailure, TIMEOUT};
+use switchyard_tests::{Cluster, Component, Host, HostFailure};
 
 use super::{
     ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes, wait_for_record,
@@ -191,6 +191,45 @@ fn contract_j7_a_join_that_crashes_a_gateway_without_an_uplink_waits_for_one() -
 }
 
 #[test]
+fn contract_j2_a_node_that_missed_an_acceptance_delivers_a_repeated_message() -> Result<()> {
+    crate::simulated(|| {
+        let host = Host::start("")?;
+        start_nodes(3, &host, "standby", 600_000)?.run(|cluster| {
+            let (holder, leader) = (crate::uplinks::holder(cluster)?, cluster.leader()?);
+            let late = (0..3).find(|node| ![holder, leader].contains(node));
+            let late = late.context("no third node")?;
+            let write = || host.send_message("amy@host.test/r", &format!("room@{ROOMS}"), "hello");
+            let mut gateway = connect(cluster, holder)?;
+            join(&host, &mut gateway, "amy", "room/amy")?;
+            gateway.close()?;
+            let crashing = connect(cluster, holder)?;
+            write()?;
+            thread::sleep(SECOND / 10);
+            crash_on(crashing, "amy")?;
+            thread::sleep(SECOND / 2);
+
+            // It knows that the message has left a gate, and next hears of the join's end.
+            cluster[late].pause()?;
+            let mut gateway = connect(cluster, holder)?;
+            let request = gateway.receive()?;
+            gateway.send(&notice(&request, "", ""))?;
+            host.receive()?;
+            gateway.receive_message("hello")?;
+            host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
+            gateway.receive()?;
+            cluster[late].resume()?;
+            wait_for_record(cluster, 0)?;
+
+            gateway.close()?;
+            let mut gateway = connect(cluster, late)?;
+            join(&host, &mut gateway, "amy", "room/amy")?;
+            write()?;
+            gateway.receive_message("hello").map(drop)
+        })
+    })
+}
+
+#[test]
 fn contract_j2_d2_waiting_messages_keep_their_order_when_the_next_gateway_crashes_too() -> Result<()>
 {
     simulate!();
@@ -216,28 +255,15 @@ fn contract_j2_d2_waiting_messages_keep_their_order_when_the_next_gateway_crashe
             let request = gateway.receive()?;
             thread::sleep(SECOND / 2);
             gateway.send(&notice(&request, "", ""))?;
-            let accepted = host.receive()?;
-            ensure!(accepted.name == "presence", "{accepted:?}");
+            host.receive()?;
             let mut bodies = String::new();
-            while bodies.len() < 4
-                && let Some(message) = gateway.receive_within(TIMEOUT)?
-            {
-                bodies += message.body();
+            while bodies.len() < 4 {
+                bodies += gateway.receive()?.body();
             }
-            ensure!(
-                bodies == "abca",
-                "nodes {second} and {third}: {bodies}, and to the user {:?}",
-                host.receive_within(SECOND)
-            );
-            // A node that has this later join has also heard that Amy's was accepted. Otherwise it
-            // would take the next round's identical messages for those of the ended join.
-            join(&host, &mut gateway, "bob", "other/bob")?;
-            wait_for_record(cluster, 2)?;
+            ensure!(bodies == "abca", "nodes {second} and {third}: {bodies}");
             // A new join starts without crashes.
-            for (user, occupant) in [("bob", "other/bob"), ("amy", "room/amy")] {
-                host.send(ROOMS, &presence(user, occupant, "type='unavailable'/>"))?;
-                gateway.receive()?;
-            }
+            host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
+            gateway.receive()?;
             join(&host, &mut gateway, "amy", "room/amy")?;
         }
         Ok(())

@@ -138,12 +138,8 @@ impl Gates {
         arrived
             .into_iter()
             .for_each(|delivery| self.refuse(delivery));
-        self.stranded.mark(
-            &join.occupant.domain,
-            order.checksums,
-            join.location.hold,
-            now,
-        );
+        let (domain, hold) = (&join.occupant.domain, join.location.hold);
+        self.stranded.mark(domain, (join.id, order), hold, now);
     }
 
     fn remove(&mut self, id: JoinId) -> impl Iterator<Item = Delivery> + use<> {

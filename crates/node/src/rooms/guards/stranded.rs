@@ -1,13 +1,15 @@
 //! Recognises the stanzas whose join has ended between two gates (contract J2). They can arrive at
 //! any node, and must bounce there, because no gate would restore their order.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use switchyard_listener::Domain;
 use tokio::time::Instant;
 
-use super::gate_order::checksum;
+use super::gate_order::{GateOrder, checksum};
+use crate::rooms::join::JoinId;
 
 /// How long they take to reach an instance once it gets traffic. After that, an identical stanza
 /// is one that its user has sent again.
@@ -18,34 +20,52 @@ pub(crate) struct Stranded(Vec<DomainMarks>);
 
 struct DomainMarks {
     domain: Domain,
+    orders: BTreeMap<JoinId, GateOrder>,
+    /// Those of all `orders`.
     checksums: BTreeSet<u32>,
     until: Instant,
 }
 
 impl Stranded {
-    /// The stanzas with these `checksums` can wait for the next instance for up to `hold`.
+    /// The stanzas in the `order` of the join `id` can wait for the next instance for up to `hold`.
     pub(super) fn mark(
         &mut self,
         domain: &Domain,
-        checksums: Vec<u32>,
+        (id, order): (JoinId, GateOrder),
         hold: Duration,
         now: Instant,
     ) {
-        if checksums.is_empty() {
+        if order.checksums.is_empty() {
             return;
         }
         self.expire(now);
         let until = now + hold + REROUTE_TIME;
         match self.0.iter_mut().find(|marks| marks.domain == *domain) {
             Some(marks) => {
-                marks.checksums.extend(checksums);
+                marks.checksums.extend(&order.checksums);
+                marks.orders.insert(id, order);
                 marks.until = until;
             }
             None => self.0.push(DomainMarks {
                 domain: domain.clone(),
-                checksums: BTreeSet::from_iter(checksums),
+                checksums: order.checksums.iter().copied().collect(),
+                orders: BTreeMap::from([(id, order)]),
                 until,
             }),
+        }
+    }
+
+    /// Another node knows that a room accepted the join `id` after so many `moves`, before it ended.
+    /// The stanzas of earlier gates have then arrived.
+    pub(crate) fn unmark(&mut self, id: JoinId, moves: u32) {
+        for marks in &mut self.0 {
+            if let Entry::Occupied(order) = marks.orders.entry(id)
+                && order.get().moves < moves
+            {
+                for checksum in order.remove().checksums {
+                    marks.checksums.remove(&checksum);
+                }
+            }
         }
     }
 
@@ -72,14 +92,29 @@ impl Stranded {
 
 #[cfg(test)]
 mod tests {
+    use switchyard_registry::NodeId;
+
     use super::*;
+
+    const fn id(time: u64) -> JoinId {
+        let node = NodeId(1);
+        JoinId { time, node }
+    }
+
+    /// The order of one `stanza`, which has left a gate after the first move of its join.
+    fn order(stanza: &[u8]) -> GateOrder {
+        GateOrder {
+            moves: 1,
+            checksums: vec![checksum(stanza)],
+        }
+    }
 
     /// Whether a stanza with a `hold` of 15 seconds still bounces after this traffic.
     fn bounces_after(traffic: &[(&str, u64)]) -> bool {
         let (mut stranded, start) = (Stranded::default(), Instant::now());
         let domain = |name: &str| Domain::prepare(name).unwrap();
         let hold = Duration::from_secs(15);
-        stranded.mark(&domain("a.test"), vec![checksum(b"old")], hold, start);
+        stranded.mark(&domain("a.test"), (id(1), order(b"old")), hold, start);
         for (name, second) in traffic {
             stranded.note_traffic(&[domain(name)], start + Duration::from_secs(*second));
         }
@@ -94,6 +129,18 @@ mod tests {
             ("a.test", 14),
             ("a.test", 16)
         ]));
+    }
+
+    #[test]
+    fn contract_j2_only_an_acceptance_after_a_later_move_removes_the_marks_of_its_join() {
+        let (mut stranded, domain) = (Stranded::default(), Domain::prepare("a.test").unwrap());
+        for marks in [(id(1), order(b"one")), (id(2), order(b"two"))] {
+            stranded.mark(&domain, marks, Duration::ZERO, Instant::now());
+        }
+        stranded.unmark(id(1), 1);
+        assert!(stranded.contains(b"one"));
+        stranded.unmark(id(1), 2);
+        assert!(!stranded.contains(b"one") && stranded.contains(b"two"));
     }
 
     #[test]

@@ -78,6 +78,7 @@ pub(in crate::rooms) fn encode(change: JoinChange) -> proto::Change {
         stream_high: stream.0,
         stream_low: stream.1,
         join,
+        accepted_moves: 0,
     }
 }
 

@@ -206,6 +206,9 @@ impl Replication {
                 bytes += join.text_len();
             }
             let mut change = encode(change);
+            if with_orders {
+                change.accepted_moves = rooms.record.accepted_moves(id_of(&change));
+            }
             if with_orders
                 && let Some(order) = rooms.gates.orders.get(&id_of(&change))
                 && let Some(join) = &mut change.join
@@ -226,6 +229,8 @@ impl Replication {
 impl Rejoin {
     fn merge_changes(&self, router: &dyn RoomRouter, changes: Vec<proto::Change>) {
         let orders: Vec<_> = changes.iter().filter_map(decode_order).collect();
+        let accepted = changes.iter().filter(|change| change.accepted_moves > 0);
+        let accepted = Vec::from_iter(accepted.map(|it| (id_of(it), it.accepted_moves)));
         self.with_rooms(router, |joins| {
             joins.rooms.merge_remote(
                 changes,
@@ -237,6 +242,9 @@ impl Rejoin {
             );
             for (id, order) in orders {
                 joins.rooms.merge_order(id, order);
+            }
+            for (id, moves) in accepted {
+                joins.rooms.gates.stranded.unmark(id, moves);
             }
         });
     }
