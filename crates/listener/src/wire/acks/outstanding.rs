@@ -30,6 +30,7 @@ struct ClosingLedger {
 pub(super) struct DetachedTcp {
     pub(super) sampler: TcpSampler,
     pub(super) offset: u64,
+    pub(super) was_silent: bool,
     /// `None` if no file descriptor was available.
     pub(super) socket: Option<DuplicateSocket>,
 }
@@ -62,6 +63,12 @@ impl Outstanding {
         self.0.as_ref().is_some_and(|it| it.counted.is_none())
     }
 
+    /// Whether the peer's host had stopped acknowledging when the writer ended.
+    pub(crate) fn is_host_silent(&self) -> bool {
+        let tcp = self.0.as_ref().and_then(|closing| closing.tcp.as_ref());
+        tcp.is_some_and(|tcp| tcp.was_silent)
+    }
+
     /// Waits until the peer has acknowledged everything by count. Its input must be read meanwhile.
     /// Cancel safe.
     pub(crate) async fn wait_for_count(&mut self) {
@@ -84,8 +91,8 @@ impl Outstanding {
         }
     }
 
-    /// Does so on `writing`, if there is no descriptor for [`Self::wait_for_tcp`] to use after the
-    /// close. Cancel safe.
+    /// Waits for TCP's acknowledgements on `writing`, if there is no descriptor for
+    /// [`Self::wait_for_tcp`] to use after the close. Cancel safe.
     pub(crate) async fn wait_without_descriptor(&mut self, writing: &WriteHalf) {
         while let Some(closing) = self.0.as_mut().filter(|it| it.socket().is_none())
             && closing.apply(with_tcp(writing, |tcp| tcp.info()).ok())
@@ -94,8 +101,8 @@ impl Outstanding {
         }
     }
 
-    /// Returns the stanzas to bounce. If TCP has left any, resets the connection so that the kernel
-    /// does not send them later. In that case, both halves of the stream must have been dropped.
+    /// Returns the stanzas to bounce. If TCP has left any, the connection is reset as soon as both
+    /// halves of the stream are dropped, so that the kernel does not send them later.
     #[must_use]
     pub(crate) fn finish(self) -> Vec<Delivery> {
         let Some(mut closing) = self.0 else {
