@@ -18,8 +18,8 @@ const UPLINK_HOLD: Duration = Duration::from_secs(30);
 const UNTIL_BEHIND: Duration = Duration::from_secs(2);
 /// A gateway whose TCP is silent gets stanzas for at most this long (contract B3).
 const DISCONNECTION: Duration = Duration::from_secs(5);
-/// When its connection can be closing.
-const CLOSING: Span = Span(Duration::from_secs(2), Duration::from_secs(10));
+/// The shortest time until a gateway without power is disconnected.
+const EARLIEST_DISCONNECTION: Duration = Duration::from_secs(2);
 
 pub(super) fn lost_message(
     timeline: &Timeline<'_>,
@@ -110,27 +110,6 @@ pub(super) fn lost_message(
                 Span(span.0, timeline.read_after(outage).min(span.1)),
             ) || left_node_unsuspected(outage.host))
     });
-    let was_closing = timeline.outages.iter().any(|outage| {
-        let lost = outage.span.0;
-        let closing = Span(span.0.max(lost + CLOSING.0), lost + CLOSING.1);
-        let lost_its_node = |copy: &Host| {
-            let mut nodes = carriers
-                .nodes(*copy, Span::before(lost, TRANSIT))
-                .into_iter()
-                .map(Host::Node);
-            nodes.any(|node| {
-                let is_silent = (outage.host, outage.fault) == (*copy, Fault::PoweredOff)
-                    || outage.separates(*copy, node) && outage.span.contains(closing.0);
-                // A node with a full disk still sends its bounces, if the others have a quorum.
-                let exits_alone = timeline.has(node, Fault::FullDisk, closing.0)
-                    && closing
-                        .steps()
-                        .all(|time| !timeline.quorum_reaches(&[], time));
-                is_silent && (exits_alone || timeline.crashed(closing, |host| host == node))
-            })
-        };
-        Span(lost, lost + DISCONNECTION).contains(span.0) && copies.iter().any(lost_its_node)
-    });
     let was_gated = timeline.runs.iter().any(|(id, run)| {
         let opened = gate_opening(timeline, message.session, *id);
         let closed = gate_closing(timeline, message.session, *id);
@@ -193,10 +172,6 @@ pub(super) fn lost_message(
         (
             was_unconfirmed,
             "D1: a hung gateway acknowledged it, and then its node was lost",
-        ),
-        (
-            was_closing,
-            "D1: its node crashed while it closed the connection of a dead gateway",
         ),
         (
             was_gated || was_gated_at_dead_standby(timeline, carriers, span),
@@ -285,7 +260,7 @@ fn gate_closing(timeline: &Timeline<'_>, session: Session, id: RunId) -> Duratio
             is_draining.then_some(*at)
         }
         Event::Ended(run, _) if timeline.has(timeline.runs[run].host, Fault::PoweredOff, *at) => {
-            Some(*at + CLOSING.0)
+            Some(*at + EARLIEST_DISCONNECTION)
         }
         Event::Started { .. } => Some(started),
         _ => None,
@@ -391,34 +366,7 @@ pub(super) fn lost_reply(
     let was_reset = has_ended_with("reset")
         && Span(run.connected, span.0).steps().any(is_hold_over)
         && timeline.end_of_backlog(span.0) + TRANSIT >= run.span.1;
-    // A holder whose disk fills closes its uplink. That can outlast its lease if the server is silent.
-    let failed_while_closing = timeline.uplinks.iter().any(|(uplink, open)| {
-        let holder = Host::Node(uplink.node);
-        let is_silent = |time| {
-            timeline.are_separated(holder, Host::Server, time)
-                || !timeline.is_healthy(Host::Server, time)
-        };
-        // The holder does not see the end of a server that loses power.
-        let held = match timeline.has(Host::Server, Fault::PoweredOff, open.1) {
-            true => Span(open.0, open.1 + FAILOVER),
-            false => *open,
-        };
-        timeline.outages.iter().any(|outage| {
-            let filled = outage.span.0;
-            (outage.host, outage.fault) == (holder, Fault::FullDisk)
-                && held.contains(span.0)
-                && held.contains(filled)
-                && span.0 < filled + FAILOVER
-                && Span(span.0 + TRANSIT, (filled + 5 * SECOND).max(span.0 + SECOND))
-                    .steps()
-                    .all(is_silent)
-        })
-    });
     vec![
-        (
-            failed_while_closing,
-            "D1, R8: its node failed while it closed a silent uplink",
-        ),
         (
             reply.is_in_room && carriers.failed(&[run.host, Host::Server], under_way),
             "C6: a room's message is dropped after a failure of its node",

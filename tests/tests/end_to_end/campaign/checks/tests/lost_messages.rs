@@ -307,7 +307,7 @@ fn a_message_behind_a_frozen_batch_can_bounce_on_a_dead_uplink() {
 }
 
 #[test]
-fn a_crash_loses_the_messages_for_a_dead_gateway_only_while_its_connection_closes() {
+fn a_crash_of_a_dead_gateways_node_excuses_no_loss() {
     let with = |node, crashes| {
         let added = [
             (2, Event::Attached { copy: 0, node: 1 }),
@@ -319,8 +319,7 @@ fn a_crash_loses_the_messages_for_a_dead_gateway_only_while_its_connection_close
             &added,
         )
     };
-    assert!(with(1, 53).contains("while it closed the connection"));
-    for report in [with(1, 50), with(1, 60), with(2, 53)] {
+    for report in [with(1, 50), with(1, 53), with(1, 60), with(2, 53)] {
         assert_finds(&report, "lost");
     }
 }
@@ -348,7 +347,7 @@ fn a_gate_is_closed_while_the_lease_of_a_copy_without_power_runs_out() {
 }
 
 #[test]
-fn a_full_disk_loses_the_messages_for_an_unreachable_gateway_only_without_a_quorum() {
+fn a_full_disk_on_an_unreachable_gateways_node_excuses_no_loss() {
     let added = [
         (2, Event::Attached { copy: 0, node: 1 }),
         (30, Event::Fault(Host::Node(2), Fault::Killed)),
@@ -359,12 +358,7 @@ fn a_full_disk_loses_the_messages_for_an_unreachable_gateway_only_without_a_quor
         ),
     ];
     let is_lost = |_, event: &Event| *event == Event::Arrived(message(50), GATEWAY);
-    assert!(report(is_lost, &added).contains("while it closed the connection"));
-    for missing in 1..added.len() {
-        let mut fewer = added.to_vec();
-        fewer.remove(missing);
-        assert_finds(&report(is_lost, &fewer), "lost");
-    }
+    assert_finds(&report(is_lost, &added), "lost");
 }
 
 #[test]

@@ -126,30 +126,26 @@ fn a_rooms_reply_after_the_servers_crash_is_excused_only_if_a_partition_hides_th
 }
 
 #[test]
-fn a_full_disk_excuses_only_the_replies_on_its_nodes_silent_uplink() {
+fn a_full_disk_excuses_no_reply_on_its_nodes_silent_uplink() {
     let reply = Message {
         is_in_room: false,
         is_reply: true,
         ..message(50)
     };
-    let with = |cut_off_node, full_node, fills| {
+    for fills in [37, 48, 52, 65] {
         let added = [
             (2, Event::Attached { copy: 0, node: 1 }),
             (
                 49,
-                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(cut_off_node))),
+                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(0))),
             ),
             (50, Event::Sent(reply, GATEWAY)),
-            (fills, Event::Fault(Host::Node(full_node), Fault::FullDisk)),
+            (fills, Event::Fault(Host::Node(0), Fault::FullDisk)),
             (62, Event::UplinkClosed(UPLINK)),
             (62, Event::UplinkOpened(Uplink { node: 1, port: 1 })),
         ];
-        report(|second, _| (45..100).contains(&second), &added)
-    };
-    assert!(!with(0, 0, 48).contains("violation: lost"));
-    assert!(!with(0, 0, 52).contains("violation: lost"));
-    for (cut_off_node, full_node, fills) in [(2, 0, 52), (0, 2, 52), (0, 0, 37), (0, 0, 65)] {
-        assert_finds(&with(cut_off_node, full_node, fills), "lost");
+        let report = report(|second, _| (45..100).contains(&second), &added);
+        assert_finds(&report, "lost");
     }
 }
 
