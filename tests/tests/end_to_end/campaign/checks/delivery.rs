@@ -163,7 +163,7 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
     let handled = freezes.fold(pinged, |end, Outage { span, .. }| {
         let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.1 >= arrival.at;
         match span.0 <= end && timeline.busy.iter().any(is_in_batch) {
-            true => end + span.length(),
+            true => timeline.end_of_backlog(end + span.length()),
             false if span.contains(end) => timeline.end_of_backlog(span.1),
             false => end,
         }

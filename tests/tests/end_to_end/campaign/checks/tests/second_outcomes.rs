@@ -173,6 +173,24 @@ fn a_freeze_during_a_batch_delays_the_confirmation_only_by_its_length() {
 }
 
 #[test]
+fn the_ping_after_a_frozen_batch_can_wait_for_the_next_batch() {
+    let with_batch_at = |second| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Busy(RUN, 10 * SECOND)),
+            (52, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (53, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (57, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (second, Event::Busy(RUN, 10 * SECOND)),
+            (70, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with_batch_at(65).contains("by B3, B6"));
+    assert_finds(&with_batch_at(68), "arrived and bounced");
+}
+
+#[test]
 fn a_thawed_node_excuses_a_second_outcome_only_if_no_quorum_could_replace_it() {
     let with = |other_returns, thaws| {
         let added = [
