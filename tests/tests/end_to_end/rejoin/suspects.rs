@@ -191,6 +191,31 @@ fn contract_j7_a_join_that_crashes_a_gateway_without_an_uplink_waits_for_one() -
 }
 
 #[test]
+fn contract_j7_a_suspect_that_is_accepted_after_its_timeout_gets_no_fourth_instance() -> Result<()>
+{
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let mut gateway = connect(cluster, 0)?;
+        request_join(&host, &mut gateway, "amy", "room/amy")?;
+        gateway.close()?;
+        crash_on(connect(cluster, 0)?, "amy")?;
+
+        let mut frozen = connect(cluster, 0)?;
+        let request = frozen.receive()?;
+        let removal = host.receive()?;
+        ensure!(is_removal(&removal, "amy"), "{removal:?}");
+        frozen.send(&notice(&request, "", ""))?;
+        thread::sleep(SECOND / 10);
+        frozen.close_and_receive_rest()?;
+
+        let replay = connect(cluster, 0)?.receive_within(5 * SECOND)?;
+        ensure!(replay.is_none(), "{replay:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_j2_a_node_that_missed_an_acceptance_delivers_a_repeated_message() -> Result<()> {
     crate::simulated(|| {
         let host = Host::start("")?;

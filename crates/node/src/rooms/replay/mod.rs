@@ -214,16 +214,13 @@ impl Rooms {
 
     /// Ends a replay that the room has not accepted in time.
     pub(super) fn time_out(&mut self, join: &Join, now: Instant) {
-        match self
-            .replays
-            .check_of(join.location.stream, &join.occupant.room)
-        {
-            // Nothing would check a later acceptance.
-            Some(check) if !check.is_kept() => {
-                self.inject_leave(join, now);
-                self.end_and_notify(join, now);
-            }
-            _ => self.give_up(join, now),
+        let check = (self.replays).check_of(join.location.stream, &join.occupant.room);
+        // A later acceptance would skip the room's check, or the suspect's probation.
+        if check.is_some_and(|check| !check.is_kept()) || join.location.crashes.is_suspect() {
+            self.inject_leave(join, now);
+            self.end_and_notify(join, now);
+        } else {
+            self.give_up(join, now);
         }
     }
 }
