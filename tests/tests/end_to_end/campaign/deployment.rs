@@ -161,7 +161,11 @@ impl Deployment {
             let is_gateway = matches!(host, Host::Copy(_)) && !self.plan.setup.has_connectors;
             // A node that is told to stop may already be shutting down after an error.
             let has_failed = |status: ExitStatus| host.is_node() && status.code() == Some(1);
-            if let Some(process) = self.services.remove(&host)
+            let ended = self.services.remove(&host);
+            if ended.is_some() && self.has(host, &[Fault::Stopped]) {
+                self.record.add(Event::HasStopped(host));
+            }
+            if let Some(process) = ended
                 && (!is_down && !is_gateway || process.status().is_some_and(has_failed))
             {
                 self.record.add(Event::Exited(host));

@@ -163,6 +163,8 @@ pub(super) enum Event {
     Reloaded,
     /// A node or connector exited although nobody had told it to, or a node exited with an error.
     Exited(Host),
+    /// The process of a host that was told to stop has ended.
+    HasStopped(Host),
     UplinkOpened(Uplink),
     UplinkClosed(Uplink),
     Sent(Message, Place),

@@ -430,14 +430,12 @@ impl<'a> Timeline<'a> {
             open.contains(outage.span.0)
                 && (is_down(outage) || outage.separates(node, Host::Server))
         });
-        // A frozen server does not notice a restart either.
-        let has_restarted = self.outages.iter().any(|outage| {
-            (outage.host, outage.fault) == (node, Fault::Stopped)
-                && open.contains(outage.span.0)
-                && outage.span.1 <= time
+        // A frozen server does not notice a graceful exit either.
+        let has_stopped = (self.entries.iter()).any(|(at, event)| {
+            Span(open.0, time).contains(*at) && *event == Event::HasStopped(node)
         });
         let was_silent =
-            was_silent || has_restarted || self.crashed(Span(open.0, time), |host| host == node);
+            was_silent || has_stopped || self.crashed(Span(open.0, time), |host| host == node);
         // A healthy node must keep its connection while no node reaches the server (contract U7).
         // A partition hides from the server that the node has closed it since.
         let cuts = self.outages.iter().filter(|outage| {

@@ -362,11 +362,11 @@ fn a_full_disk_on_an_unreachable_gateways_node_excuses_no_loss() {
 }
 
 #[test]
-fn an_uplink_is_dead_after_a_restart_of_its_holder_but_not_during_the_stop() {
-    let with = |node, restarts| {
+fn an_uplink_is_dead_after_the_exit_of_its_holder_but_not_during_the_stop() {
+    let with = |node, exits| {
         let added = [
             (44, Event::Fault(Host::Node(node), Fault::Stopped)),
-            (restarts, Event::Healed(Host::Node(node), Fault::Stopped)),
+            (exits, Event::HasStopped(Host::Node(node))),
             (51, Event::UplinkClosed(UPLINK)),
         ];
         report(
