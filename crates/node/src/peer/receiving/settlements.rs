@@ -34,6 +34,8 @@ struct State {
     stream: LinkStreamId,
     /// The registry has declared the sender dead.
     sender_gone: bool,
+    /// That happened while this node had its lease, so the sender has left the open batches to it.
+    is_inherited: bool,
     /// Batches that wait to be written, with their progress.
     open: BTreeMap<u64, Progress>,
     /// Batches written since the last report, in order of completion.
@@ -86,6 +88,7 @@ impl Settlements {
             state: Mutex::new(State {
                 stream,
                 sender_gone: false,
+                is_inherited: false,
                 open: BTreeMap::new(),
                 written: Vec::new(),
                 advanced: Vec::new(),
@@ -103,7 +106,7 @@ impl Settlements {
     pub(crate) fn reopen(&self, stream: LinkStreamId, rejects_seen: u64) {
         let mut state = self.state.lock();
         state.stream = stream;
-        state.sender_gone = false;
+        (state.sender_gone, state.is_inherited) = (false, false);
         state.confirm_rejects(rejects_seen);
         let previous = state.waker.take();
         drop(state);
@@ -237,7 +240,17 @@ impl Settlements {
     /// Records that the sender was declared dead. From now on this node bounces lost batches
     /// itself.
     pub(crate) fn sender_gone(&self) {
-        self.state.lock().sender_gone = true;
+        let is_alive = self.local.is_alive(self.incarnation);
+        let mut state = self.state.lock();
+        state.sender_gone = true;
+        state.is_inherited |= is_alive;
+    }
+
+    /// Whether the sender has ended before this node's lease, or has stopped before this node.
+    fn has_outlived_sender(&self) -> bool {
+        let is_last_to_stop = self.local.is_last_to_stop();
+        let state = self.state.lock();
+        state.is_inherited || state.sender_gone && is_last_to_stop
     }
 
     /// Changes the state, then wakes the stream.
@@ -257,10 +270,8 @@ impl ReceiptSink for Settlements {
     fn may_write(&self) -> bool {
         // Once this node's lease has expired, its peers may have declared it dead and bounced its
         // unconfirmed batches. The lease is the only timely evidence that a suspended process has.
-        // A sender that has stopped before this node has left its batches to it.
         !self.is_invalid.load(Ordering::Acquire)
-            && (self.local.is_alive(self.incarnation)
-                || self.local.is_last_to_stop() && self.state.lock().sender_gone)
+            && (self.local.is_alive(self.incarnation) || self.has_outlived_sender())
     }
 
     fn written(&self, seq: u64) {

@@ -398,6 +398,26 @@ async fn contract_d1_the_receiver_bounces_lost_batches_when_the_sender_is_gone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn contract_d1_a_receiver_without_a_lease_keeps_only_the_batches_of_a_sender_that_ended_first()
+ {
+    for has_sender_ended_first in [true, false] {
+        let (one, two, link) = pair().await;
+        two.ledger.stop_writing();
+        send(&link, batch(destination(0), 1, 100)).await;
+        until_held(&link, 1).await;
+        let receipt = two.ledger.take_unwritten().pop().expect("it has arrived");
+        one.peers.shutdown(Instant::now()).await;
+        two.ledger
+            .set_alive(has_sender_ended_first.then_some(Incarnation(20)));
+        two.peers.node_gone(one.id, Incarnation(10));
+        two.ledger.set_alive(None);
+        let may_write = receipt.sink().is_some_and(|sink| sink.may_write());
+        assert_eq!(may_write, has_sender_ended_first);
+        assert_eq!(receipt.lost(), !has_sender_ended_first);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn contract_d4_a_congested_destination_blocks_no_others() {
     let (_one, two, link) = pair().await;
     two.ledger
