@@ -102,8 +102,10 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
                     && outage.closes_at().is_some_and(|at| a_hold_ago.contains(at))
             }) || could_be_replaced(timeline, holder, a_hold_ago.1);
             let is_unnoticed = open.contains(gap.1)
-                && (timeline.has(Host::Server, Fault::Frozen, gap.1)
-                    || timeline.are_separated(holder, Host::Server, gap.1))
+                && timeline.any(Span(gap.1, gap.1), |outage| {
+                    (outage.host, outage.fault) == (Host::Server, Fault::Frozen)
+                        || outage.separates(holder, Host::Server)
+                })
                 && (has_closed || !timeline.is_healthy(holder, gap.1));
             open.1 <= gap.1 || is_unnoticed
         }) || gap.steps().any(|time| is_failing_over(timeline, time)));
