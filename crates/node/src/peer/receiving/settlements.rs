@@ -34,7 +34,7 @@ struct State {
     stream: LinkStreamId,
     /// The registry has declared the sender dead.
     sender_gone: bool,
-    /// That happened while this node had its lease, so the sender has left the open batches to it.
+    /// The sender has ended while this node had its lease, and so has left the open batches to it.
     is_inherited: bool,
     /// Batches that wait to be written, with their progress.
     open: BTreeMap<u64, Progress>,
