@@ -149,6 +149,10 @@ const _: () = {
 pub(crate) const LINK_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the peer gets to respond.
 pub(crate) const LINK_PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a peer's TCP gets to acknowledge data before the connection is replaced. TCP's next
+/// retransmission would come after more than 6 seconds, and delay the return of a quorum until then.
+/// A link's keepalive gives up no later than this.
+pub(crate) const PEER_ACK_TIMEOUT: Duration = LINK_PING_INTERVAL.saturating_add(LINK_PING_TIMEOUT);
 /// How long stanzas wait for a broken link before they bounce (contract D3).
 pub(crate) const LINK_GRACE: Duration = Duration::from_secs(3);
 /// A lease up to this long can expire before the link to its node times out.

@@ -7,7 +7,7 @@ use switchyard_listener::OutboxAccount;
 use switchyard_registry::{Dialer, NodeId, PeerGate};
 use tonic::transport::{Endpoint, Server};
 
-use crate::process::PlainDialer;
+use crate::process::PlainPeerDialer;
 use crate::telemetry::meters::Meters;
 use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, LINK_PING_TIMEOUT};
 
@@ -90,7 +90,7 @@ impl PeersConfig {
             outboxes: Arc::default(),
             frame_bytes: 256 * 1024,
             timings: LinkTimings::default(),
-            dialer: Arc::new(PlainDialer),
+            dialer: Arc::new(PlainPeerDialer),
             gate: None,
             meters: Arc::default(),
         }

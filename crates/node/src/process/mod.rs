@@ -21,7 +21,9 @@ use std::io;
 use sd_notify::NotifyState;
 use switchyard_listener::internal::system::simulator;
 
-pub(crate) use self::network::{PlainDialer, simulated_addresses, with_repeatable_date};
+pub(crate) use self::network::{
+    PlainDialer, PlainPeerDialer, connect_to_peer, simulated_addresses, with_repeatable_date,
+};
 pub(crate) use self::registry::open_registry;
 pub(crate) use self::runtime::{ProcessRuntime, run_on_own_thread, spawn_disk_job};
 pub(crate) use self::sharded_map::ShardedMap;

@@ -8,8 +8,10 @@ use axum::http::header::DATE;
 use axum::middleware::map_response;
 use axum::response::Response;
 use futures::future::BoxFuture;
-use switchyard_listener::internal::system::{TcpStream, simulator};
+use switchyard_listener::internal::system::{SocketOption, TcpStream, simulator};
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
+
+use crate::timers::PEER_ACK_TIMEOUT;
 
 /// Connects without TLS. The registry's own dialer knows only real sockets.
 #[derive(Debug)]
@@ -18,13 +20,32 @@ pub(crate) struct PlainDialer;
 impl Dialer for PlainDialer {
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
         let address = peer.address.clone();
-        Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
-            // Messages are small and latency-sensitive.
-            stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
-        })
+        Box::pin(async move { Ok(Box::new(connect(address).await?) as Box<dyn PeerStream>) })
     }
+}
+
+/// Connects to other nodes without TLS.
+#[derive(Debug)]
+pub(crate) struct PlainPeerDialer;
+
+impl Dialer for PlainPeerDialer {
+    fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
+        Box::pin(connect_to_peer(peer.address.clone()))
+    }
+}
+
+/// Opens a TCP connection to another node.
+pub(crate) async fn connect_to_peer(address: String) -> io::Result<Box<dyn PeerStream>> {
+    let stream = connect(address).await?;
+    stream.set(SocketOption::UserTimeout(PEER_ACK_TIMEOUT))?;
+    Ok(Box::new(stream))
+}
+
+async fn connect(address: String) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    // Messages are small and latency-sensitive.
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 /// The addresses of `host` in the simulated DNS, or `None` in a real process.

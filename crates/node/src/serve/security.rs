@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::api_access::ApiGate;
 use crate::config::NodeConfig;
-use crate::process::PlainDialer;
+use crate::process::PlainPeerDialer;
 use crate::tls::expiry::CertificateFiles;
 use crate::tls::{LivePortTls, PeerTls, PortTls, TlsDialer};
 
@@ -49,7 +49,7 @@ impl PortSecurity {
                 let (tls, port) = (peers.tls.subscribe(), peers.port.subscribe());
                 Arc::new(TlsDialer::new(tls, port))
             }
-            None => Arc::new(PlainDialer),
+            None => Arc::new(PlainPeerDialer),
         }
     }
 

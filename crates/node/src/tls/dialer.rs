@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use switchyard_listener::LogLimit;
-use switchyard_listener::internal::system::TcpStream;
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{LivePortTls, PeerTls, Revocable, explain_with};
+use crate::process::connect_to_peer;
 
 /// Connects to peers over TLS, and verifies that each is the expected node.
 #[derive(Clone)]
@@ -57,10 +57,8 @@ impl Dialer for TlsDialer {
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
         let (dialer, peer) = (self.clone(), peer.clone());
         Box::pin(async move {
-            let stream = TcpStream::connect(&peer.address).await?;
-            // Messages are small and latency-sensitive.
-            stream.set_nodelay(true)?;
-            dialer.speak(Box::new(stream), &peer).await
+            let stream = connect_to_peer(peer.address.clone()).await?;
+            dialer.speak(stream, &peer).await
         })
     }
 

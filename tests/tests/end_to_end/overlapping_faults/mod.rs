@@ -118,3 +118,28 @@ fn contract_r7_a_first_stanza_for_the_uplinks_server_needs_no_quorum() -> Result
         })
     })
 }
+
+/// After 3 seconds of loss, TCP would retransmit only after more than 6.
+#[test]
+fn a_reboot_restores_the_quorum_without_waiting_for_tcp_to_retransmit() -> Result<()> {
+    simulated_seeds(3, || {
+        Cluster::start(3)?.run(|cluster| {
+            let leader = cluster.leader()?;
+            let [first, second] = [1, 2].map(|offset| (leader + offset) % 3);
+            cluster[first].kill();
+            let (machine, since) = (Machine::named(cluster[second].name()), Instant::now());
+            machine.power_off();
+            cluster[second].kill();
+            // The leader's log is now the longer one, so the other node cannot win an election.
+            ensure!(cluster[leader].connect("early.test").is_err());
+            thread::sleep((SECOND * 38 / 10).saturating_sub(since.elapsed()));
+            machine.power_on();
+            cluster[second].start()?;
+            while cluster[leader].connect("bot.test").is_err() && since.elapsed() < 10 * SECOND {
+                thread::sleep(SECOND / 10);
+            }
+            ensure!(since.elapsed() < 6 * SECOND, "{:?}", since.elapsed());
+            Ok(())
+        })
+    })
+}
