@@ -64,8 +64,8 @@ pub(crate) enum CheckSender {
     InstanceNode,
 }
 
-/// The instance whose room has the user of `join`. Without one the check waits, because its bounce
-/// must find the user there.
+/// The instance whose room has the user of `join`, or may have accepted it on a connection that was
+/// lost. Without one the check waits, because its bounce must find the user there.
 pub(crate) fn checkable_at<'a>(
     join: &Join,
     members: &'a [RoomInstance],
@@ -73,7 +73,11 @@ pub(crate) fn checkable_at<'a>(
     let instance = members
         .iter()
         .find(|member| member.is_connected && member.is_at(&join.location));
-    instance.filter(|_| join.phase == JoinPhase::Joined)
+    instance.filter(|instance| match join.phase {
+        JoinPhase::Joined => true,
+        JoinPhase::Requested => instance.connection != join.location.connection,
+        JoinPhase::Replayed | JoinPhase::Refused => false,
+    })
 }
 
 impl SessionChecks {

@@ -93,6 +93,19 @@ fn contract_j3_a_starting_node_checks_the_joins_that_have_no_instance() {
 }
 
 #[test]
+fn contract_j3_a_join_is_checked_if_its_acceptance_may_have_been_lost_with_a_connection() {
+    for resumptions in [0, 1] {
+        let mut room = room_of(0);
+        room.user_sends(&join("amy", ""));
+        room.step();
+        room.resumptions = resumptions;
+        room.uplink = Some(uplink(0, 2, 2));
+        room.wait(10);
+        assert_eq!(take_checks(&mut room) as u64, resumptions);
+    }
+}
+
+#[test]
 fn contract_j3_session_checks_are_paced_and_bounded_while_the_uplink_flaps() {
     let mut room = room_of(500);
     let mut total = 0;
