@@ -82,6 +82,31 @@ impl Rejoin {
         }
     }
 
+    /// Bounces the stanzas of a queued `delivery` whose join has ended since they left its gate. The
+    /// next instance's node may have missed that end.
+    pub(crate) fn bounce_stranded(
+        &self,
+        router: &dyn RoomRouter,
+        domain: &Domain,
+        delivery: &mut Delivery,
+    ) {
+        // A gate takes the receipts of its stanzas.
+        if delivery.receipt.is_some() {
+            return;
+        }
+        let joins = self.state.lock();
+        let marks = &joins.rooms.gates.stranded;
+        // A newer stanza is one that its user has sent again.
+        if !marks.has_marks_within(domain, delivery.since.elapsed(), Instant::now()) {
+            return;
+        }
+        let stranded = take_requests(delivery, |_, _, stanza| marks.contains(stanza));
+        drop(joins);
+        if let Some(stranded) = stranded {
+            router.bounce(&stranded, Undeliverable::Away);
+        }
+    }
+
     /// Keeps newer stanzas from overtaking `delivery`, which an ended instance has returned. The node
     /// that has those does not wait for it.
     pub(crate) fn note_returned(&self, router: &dyn RoomRouter, delivery: &Delivery) {

@@ -130,6 +130,7 @@ impl Worker {
         }
         let rejoin = &self.dispatcher.rejoin;
         rejoin.remove_overtaken(&self.dispatcher, &envelope.to, &mut delivery);
+        rejoin.bounce_stranded(&self.dispatcher, &envelope.to, &mut delivery);
         if delivery.count == 0 {
             return Ok(());
         }

@@ -255,6 +255,44 @@ fn contract_j2_a_node_that_missed_an_acceptance_delivers_a_repeated_message() ->
 }
 
 #[test]
+fn contract_j2_the_messages_of_an_ended_join_bounce_although_the_next_node_was_down() -> Result<()>
+{
+    crate::simulated(|| {
+        let host = Host::start("")?;
+        start_nodes(3, &host, "standby", 600_000)?.run(|cluster| {
+            let holder = crate::uplinks::holder(cluster)?;
+            let next = (holder + 1) % 3;
+            ensure!(cluster[next].terminate()?.success());
+            let mut gateway = connect(cluster, holder)?;
+            join(&host, &mut gateway, "amy", "room/amy")?;
+            gateway.close()?;
+            let crashing = connect(cluster, holder)?;
+            let write = || host.send_message("amy@host.test/r", &format!("room@{ROOMS}"), "hello");
+            write()?;
+            thread::sleep(SECOND / 10);
+            crash_on(crashing, "amy")?;
+            thread::sleep(SECOND / 2);
+            host.send(ROOMS, &presence("amy", "room/amy", "type='unavailable'/>"))?;
+            thread::sleep(SECOND);
+            write()?;
+
+            cluster[next].start()?;
+            cluster[next].wait_ready()?;
+            let mut gateway = connect(cluster, next)?;
+            let first = gateway.receive()?;
+            ensure!(first.attribute("type") == "unavailable", "{first:?}");
+            let bounce = host.receive()?;
+            ensure!(
+                bounce.body() == "hello" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
+            // The identical message after the join's end is a new one.
+            gateway.receive_message("hello").map(drop)
+        })
+    })
+}
+
+#[test]
 fn contract_j2_d2_waiting_messages_keep_their_order_when_the_next_gateway_crashes_too() -> Result<()>
 {
     simulate!();

@@ -1,5 +1,5 @@
-//! Recognises the stanzas whose join has ended between two gates (contract J2). They can arrive at
-//! any node, and must bounce there, because no gate would restore their order.
+//! Recognises the stanzas whose join has ended between two gates (contract J2). They must bounce,
+//! because no gate would restore their order. They may wait in a queue, or be on their way to any node.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +23,7 @@ struct DomainMarks {
     orders: BTreeMap<JoinId, GateOrder>,
     /// Those of all `orders`.
     checksums: BTreeSet<u32>,
+    marked_at: Instant,
     until: Instant,
 }
 
@@ -44,12 +45,13 @@ impl Stranded {
             Some(marks) => {
                 marks.checksums.extend(&order.checksums);
                 marks.orders.insert(id, order);
-                marks.until = until;
+                (marks.marked_at, marks.until) = (now, until);
             }
             None => self.0.push(DomainMarks {
                 domain: domain.clone(),
                 checksums: order.checksums.iter().copied().collect(),
                 orders: BTreeMap::from([(id, order)]),
+                marked_at: now,
                 until,
             }),
         }
@@ -77,6 +79,13 @@ impl Stranded {
                 marks.until = marks.until.min(now + REROUTE_TIME);
             }
         }
+    }
+
+    /// Whether a join of `domain` has left stanzas behind in the last `period`.
+    pub(crate) fn has_marks_within(&self, domain: &Domain, period: Duration, now: Instant) -> bool {
+        self.0
+            .iter()
+            .any(|marks| marks.domain == *domain && now <= marks.marked_at + period)
     }
 
     pub(crate) fn contains(&self, stanza: &[u8]) -> bool {
