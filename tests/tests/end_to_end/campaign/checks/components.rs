@@ -201,13 +201,14 @@ fn has_outlived_poison(timeline: &Timeline<'_>, span: Span) -> bool {
     })
 }
 
-/// Whether the crash of `run` was not the last, and has removed a user who joined after the first.
+/// Whether the crash of `run` was not the last, and has removed a user whose join was still new at
+/// the first.
 fn has_dropped_newer_join(timeline: &Timeline<'_>, run: &Run) -> bool {
     let crashes = || timeline.poisonings().map(|run| run.span.1);
     let is_newer = |user| {
         timeline.entries.iter().any(|(at, event)| {
-            *event == Event::Believes(user, Belief::Joining)
-                && crashes().min() < Some(*at)
+            matches!(event, Event::Believes(it, Belief::Joining | Belief::Inside) if *it == user)
+                && crashes().min() < Some(*at + PROBATION)
                 && *at < run.span.0
         })
     };

@@ -181,8 +181,10 @@ fn a_newer_join_takes_the_blame_for_one_crash_only_after_an_uncounted_one() {
         ]);
         report(|_, _| false, &added)
     };
-    assert!(!with(&[30, 40, 50, 60, 70], 41).contains("violation: one input"));
-    assert_finds(&with(&[30, 40, 50, 60, 70], 25), "one input");
+    for joins in [29, 41] {
+        assert!(!with(&[30, 40, 50, 60, 70], joins).contains("violation: one input"));
+    }
+    assert_finds(&with(&[30, 40, 50, 60, 70], 28), "one input");
     assert_finds(&with(&[40, 50, 60, 70], 41), "one input");
     assert_finds(&with(&[30, 40, 50, 60, 70, 80], 41), "one input");
 }
