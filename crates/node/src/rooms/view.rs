@@ -22,7 +22,7 @@ pub(crate) struct DomainView<'a> {
     /// This node has a fault or no lease, or its file lacks the domain that the others declare. They
     /// may be serving the joins, so its timers must end none.
     pub(crate) is_impaired: bool,
-    /// The domain's uplinks, each `None` unless it is open.
+    /// The domain's uplinks, each `None` unless it is open on a node that this one reaches.
     pub(crate) uplinks: Vec<Option<OpenUplink>>,
     /// Whether the node that received a join is reachable, and has had its lease ever since.
     pub(crate) has_node_survived: &'a dyn Fn(&JoinLocation) -> bool,

@@ -254,6 +254,8 @@ impl RoomRouter for Arc<Dispatcher> {
             let rows = topology.lookup(uplink.name.domain.as_str())?;
             rows.iter()
                 .find(|row| UplinkRecord::is_open(row))
+                // After an election, a dead holder's row stays for another lease.
+                .filter(|row| topology.link(row).is_none_or(|link| !link.is_down()))
                 .map(|row| OpenUplink {
                     connection: (row.node, row.id),
                     epoch: UplinkRecord::epoch_of(row).map_or(0, Epoch::get),

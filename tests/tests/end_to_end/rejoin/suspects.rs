@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::client::response;
 use switchyard_tests::os::{Instant, thread};
-use switchyard_tests::{Cluster, Component, Host, HostFailure};
+use switchyard_tests::simulation::Machine;
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SecondConnection};
 
 use super::{
     ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes, wait_for_record,
@@ -187,6 +188,30 @@ fn contract_j7_a_join_that_crashes_a_gateway_without_an_uplink_waits_for_one() -
         ensure!(early.is_none(), "{early:?}");
         host.fail(HostFailure::None);
         crash_on(standby, "bad")
+    })
+}
+
+#[test]
+fn contract_j7_an_uplink_on_an_unreachable_node_is_not_open() -> Result<()> {
+    crate::simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start_nodes(3, &host, "standby", 600_000)?.run(|cluster| {
+            let holder = crate::uplinks::holder(cluster)?;
+            let [node, other] = [1, 2].map(|offset| (holder + offset) % 3);
+            let (mut active, mut standby) = (connect(cluster, node)?, connect(cluster, node)?);
+            request_join(&host, &mut active, "bad", "room/bad")?;
+            thread::sleep(SECOND);
+            // When the quorum returns, the holder's row stays for another lease.
+            Machine::named(cluster[holder].name()).power_off();
+            cluster[other].pause()?;
+            thread::sleep(8 * SECOND);
+            cluster[other].resume()?;
+            thread::sleep(3 * SECOND);
+            active.close()?;
+            let early = standby.receive_within(3 * SECOND)?;
+            ensure!(early.is_none(), "{early:?}");
+            crash_on(standby, "bad")
+        })
     })
 }
 
