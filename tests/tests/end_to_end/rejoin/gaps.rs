@@ -287,6 +287,39 @@ fn contract_j1_a_replaced_uplink_delivers_no_join_that_a_leave_may_have_overtake
 }
 
 #[test]
+fn contract_j1_a_link_does_not_resend_a_join_after_its_node_was_declared_dead() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let old = holder(cluster, 1)?;
+            let other = (old + 1) % 3;
+            let mut service = connect(cluster, other)?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            let [from, to] = [old, other].map(|node| Machine::named(cluster[node].name()));
+            simulation::network().cut(from.id(), to.id());
+            host.send(ROOMS, &super::join_request("left"))?;
+            host.send_message("amy@host.test/r", ROOMS, "late")?;
+            thread::sleep(Duration::from_millis(100));
+            cluster[old].pause()?;
+            eventually("a successor", 3 * TIMEOUT, || host.wait_for(ROOMS, 2))?;
+            host.send(
+                ROOMS,
+                &presence("left", "room/left", "type='unavailable'/>"),
+            )?;
+            service.receive()?;
+            simulation::network().heal_all();
+            cluster[old].resume()?;
+            let first = service.receive()?;
+            ensure!(first.body() == "late", "{first:?}");
+            let notice = host.receive()?;
+            ensure!(is_removal(&notice, "left"), "{notice:?}");
+            wait_for_record(cluster, 1)
+        })
+    })
+}
+
+#[test]
 fn contract_j1_a_join_that_only_an_isolated_node_has_is_not_replayed_after_its_leave() -> Result<()>
 {
     simulated(|| {

@@ -258,7 +258,7 @@ impl LinkDriver {
         let Some(Frame::Welcome(welcome)) = first.frame else {
             return Err(LinkError::Frame);
         };
-        self.welcome(&welcome)?;
+        self.welcome(&welcome, own.incarnation)?;
         Ok(LinkConnection {
             channel,
             responses,
@@ -266,12 +266,12 @@ impl LinkDriver {
         })
     }
 
-    fn welcome(&self, welcome: &Welcome) -> Result<(), LinkError> {
+    fn welcome(&self, welcome: &Welcome, own: Incarnation) -> Result<(), LinkError> {
         let peer = self.link.peer();
         if welcome.incarnation != peer.incarnation.0 {
             return Err(LinkError::PeerRejoined(Incarnation(welcome.incarnation)));
         }
-        self.link.on_welcome(welcome)?;
+        self.link.on_welcome(welcome, own)?;
         debug!(peer = peer.name, node = %peer.node, last_seq = welcome.last_seq, "Link is open");
         Ok(())
     }

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use strum::VariantArray;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Backlog, Delivery, Meter, Outbox, Timestamp};
-use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
+use switchyard_registry::{Incarnation, Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -357,8 +357,13 @@ impl PeerLink {
         self.update(|state| state.begin_stream(stream))
     }
 
-    pub(crate) fn on_welcome(&self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
-        let result = self.update_and_return(|state, returned| state.on_welcome(welcome, returned));
+    pub(crate) fn on_welcome(
+        &self,
+        welcome: &proto::Welcome,
+        own: Incarnation,
+    ) -> Result<(), SequenceViolation> {
+        let result =
+            self.update_and_return(|state, returned| state.on_welcome(welcome, own, returned));
         self.counters.opened.add(1);
         result
     }

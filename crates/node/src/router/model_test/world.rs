@@ -476,12 +476,12 @@ impl World {
         unwritten.sort_by_key(|it| it.first);
         let link = self.link(node);
         link.begin_stream(1);
-        link.on_welcome(&proto::Welcome {
+        let welcome = proto::Welcome {
             last_seq: self.peers[node as usize].1,
             unwritten,
             ..Default::default()
-        })
-        .unwrap();
+        };
+        link.on_welcome(&welcome, Incarnation(1)).unwrap();
     }
 
     /// A peer takes one frame from its link.
