@@ -199,3 +199,26 @@ fn contract_a9_a_login_that_waits_for_a_stalled_disk_is_no_instance() -> Result<
         expect(node, "ok", &[])
     })
 }
+
+#[test]
+fn contract_a9_an_ended_instance_keeps_its_symptom_while_its_row_stays() -> Result<()> {
+    crate::simulated(|| {
+        start(3, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+            let mut irc = log_in(cluster[0].config().spare, IRC, "own")?;
+            let mut users = cluster[1].connect("users.test")?;
+            users.send_message(IRC, "first")?;
+            let ping = irc.receive()?;
+            irc.send(&format!(
+                "<iq type='result' id='{}'/>",
+                ping.attribute("id")
+            ))?;
+            thread::sleep(Duration::from_secs(2));
+            users.send_message(IRC, "second")?;
+            expect(&cluster[1], "warning", &["does not respond to pings"])?;
+            let _disks = (cluster.iter().map(StalledDisk::of)).collect::<Result<Vec<_>>>()?;
+            drop(irc);
+            thread::sleep(Duration::from_secs(7));
+            expect(&cluster[1], "warning", &["does not respond to pings"])
+        })
+    })
+}

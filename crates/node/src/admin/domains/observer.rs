@@ -49,7 +49,7 @@ pub(super) struct Observer {
 #[derive(Default)]
 struct Memory {
     newest_resumable: u64,
-    /// By registration id, each with the time at which its instance was last seen.
+    /// By registration id, each with the time at which its instance or its row was last seen.
     instances: BTreeMap<u64, (InstanceSymptoms, Instant)>,
     /// The instances that have open requests or joins, and about which pings show nothing.
     quiet: HashMap<RegistrationId, Quiet>,
@@ -213,7 +213,14 @@ impl Observer {
         memory
             .quiet
             .retain(|id, _| self.switch.locals().by_registration(*id).is_some());
-        memory.instances.retain(|_, (_, seen)| now - *seen < LINGER);
+        let listed = LazyCell::new(|| self.listed_registrations());
+        memory.instances.retain(|id, (_, seen)| {
+            // A row stays for as long as the registry cannot be written.
+            if now - *seen >= LINGER && listed.contains(id) {
+                *seen = now;
+            }
+            now - *seen < LINGER
+        });
         let owes_join = LazyCell::new(|| self.switch.dispatcher.rejoin.owes_join_response());
         for instance in instances {
             let (id, meter) = (instance.registration, instance.outbox.meter());
@@ -262,6 +269,14 @@ impl Observer {
             domains: BTreeMap::new(),
             newest_resumable: memory.newest_resumable,
         }
+    }
+
+    /// The ids of this node's rows in the table.
+    fn listed_registrations(&self) -> BTreeSet<u64> {
+        let registry = self.switch.registry();
+        let rows = registry.routes().list().into_iter();
+        let own = rows.filter(|row| row.node == registry.node_id());
+        own.map(|row| row.id.0).collect()
     }
 
     /// The domains outside `scope` keep those of the last report.
