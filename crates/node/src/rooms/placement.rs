@@ -54,7 +54,8 @@ impl Rooms {
         let uplinks = (!view.is_impaired).then_some(&*view.uplinks);
         let is_start = state.sessions.is_starting() && uplinks.is_some();
         if state.sessions.observe(self.own, uplinks, now) {
-            state.sessions.request(state.joins.keys().copied(), now);
+            let joins = state.joins.keys().copied();
+            state.sessions.request_after_gap(joins, view.revision, now);
         } else if is_start {
             // These may still wait for their check after a gap, which a rolling restart would forget.
             let joins = state.joins.keys().filter_map(|id| self.record.get(*id));

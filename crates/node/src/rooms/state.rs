@@ -364,7 +364,7 @@ impl Rooms {
         if earlier.as_ref().map(place) != Some(place(&join)) {
             let domain = domain.or_default();
             if domain.joins.insert(id, now).is_none() {
-                domain.sessions.include(id);
+                domain.sessions.include(&join, now);
             }
             if let Some(earlier) = &earlier
                 && earlier.location.moves < join.location.moves

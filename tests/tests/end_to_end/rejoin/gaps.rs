@@ -287,6 +287,30 @@ fn contract_j1_a_replaced_uplink_delivers_no_join_that_a_leave_may_have_overtake
 }
 
 #[test]
+fn contract_j3_a_join_that_a_frozen_holder_reads_after_the_gap_is_checked() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "sender", 600_000)?.run(|cluster| {
+            let frozen = holder(cluster, 1)?;
+            let mut service = connect(cluster, frozen)?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            cluster[frozen].pause()?;
+            host.send(ROOMS, &super::join_request("late"))?;
+            let mut next = connect(cluster, (frozen + 1) % 3)?;
+            drop(service);
+            let replay = next.receive_within(3 * TIMEOUT)?.context("no replay")?;
+            next.send(&super::notice(&replay, "", ""))?;
+            expect_checks(&host, &["amy"])?;
+            cluster[frozen].resume()?;
+            let replay = next.receive()?;
+            next.send(&super::notice(&replay, "", ""))?;
+            expect_checks(&host, &["late"])
+        })
+    })
+}
+
+#[test]
 fn contract_j1_a_link_does_not_resend_a_join_after_its_node_was_declared_dead() -> Result<()> {
     simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;

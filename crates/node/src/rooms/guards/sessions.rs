@@ -5,6 +5,7 @@
 //! that they continue after a handover.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::iter;
 use std::time::Duration;
 
 use switchyard_registry::NodeId;
@@ -31,6 +32,8 @@ pub(crate) struct SessionChecks {
     after_start: Option<bool>,
     /// The unfinished pass is for all joins.
     follows_gap: bool,
+    /// The registry revision at the end of the last gap.
+    gap_revision: Option<u64>,
     sender: CheckSender,
     /// The joins that need a check, the longest waiting first.
     waiting: VecDeque<JoinId>,
@@ -147,11 +150,26 @@ impl SessionChecks {
         (self.next_step, self.is_new_pass) = (Some(now + pause.max(SETTLE_TIME)), true);
     }
 
-    /// Adds a new join to an unfinished pass. It can be from before the gap, and have waited for the
-    /// same instance as the pass.
-    pub(crate) fn include(&mut self, id: JoinId) {
-        let oldest = self.listed.first();
-        if oldest.is_some_and(|oldest| Some(*oldest) <= self.requested_until)
+    /// Schedules a check of all `joins` after a gap that has ended at `revision`.
+    pub(crate) fn request_after_gap(
+        &mut self,
+        joins: impl Iterator<Item = JoinId>,
+        revision: u64,
+        now: Instant,
+    ) {
+        self.gap_revision = Some(revision);
+        self.request(joins, now);
+    }
+
+    /// Schedules a check of a new `join` if it can be from before the last gap. Its node may have been
+    /// frozen, or it may have waited for the same instance as an unfinished pass.
+    pub(crate) fn include(&mut self, join: &Join, now: Instant) {
+        let (id, place, oldest) = (join.id, &join.location, self.listed.first());
+        // A move has replaced the revision at which it was recorded.
+        let may_precede = |gap: u64| place.revision < gap || place.moves > 0;
+        if join.phase != JoinPhase::Refused && self.gap_revision.is_some_and(may_precede) {
+            self.request(iter::once(id), now);
+        } else if oldest.is_some_and(|oldest| Some(*oldest) <= self.requested_until)
             && self.listed.insert(id)
         {
             self.waiting.push_back(id);
