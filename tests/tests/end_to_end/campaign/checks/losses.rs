@@ -339,7 +339,7 @@ pub(super) fn lost_reply(
     // A gateway that was frozen or busy has not read the end of its stream yet.
     let has_node_closed = timeline.outages.iter().any(|outage| {
         let has_closed = match outage.fault {
-            Fault::Stopped => outage.span.1 <= span.0,
+            Fault::Stopped => timeline.has_stopped(outage.host, Span(outage.span.0, span.0)),
             Fault::StalledDisk => {
                 outage.span.length() >= TOLERATED_STALL
                     && outage.span.0 + TOLERATED_STALL + PING_TIMEOUT < span.0

@@ -431,9 +431,7 @@ impl<'a> Timeline<'a> {
                 && (is_down(outage) || outage.separates(node, Host::Server))
         });
         // A frozen server does not notice a graceful exit either.
-        let has_stopped = (self.entries.iter()).any(|(at, event)| {
-            Span(open.0, time).contains(*at) && *event == Event::HasStopped(node)
-        });
+        let has_stopped = self.has_stopped(node, Span(open.0, time));
         let was_silent =
             was_silent || has_stopped || self.crashed(Span(open.0, time), |host| host == node);
         // A healthy node must keep its connection while no node reaches the server (contract U7).
@@ -455,6 +453,12 @@ impl<'a> Timeline<'a> {
                 && open.contains(outage.span.0)
         });
         was_silent && (may_end || has_ended)
+    }
+
+    /// Whether the process of `host` exited gracefully during `span`.
+    pub(super) fn has_stopped(&self, host: Host, span: Span) -> bool {
+        (self.entries.iter())
+            .any(|(at, event)| span.contains(*at) && *event == Event::HasStopped(host))
     }
 
     /// Whether a selected host crashed during `span`.

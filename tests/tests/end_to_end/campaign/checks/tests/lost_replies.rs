@@ -12,7 +12,8 @@ fn the_restart_of_a_node_excuses_only_the_replies_written_to_its_closed_connecti
         let added = [
             (4, Event::Connected { run: RUN, node }),
             (second, Event::Fault(Host::Node(1), Fault::Stopped)),
-            (second + 5, Event::Healed(Host::Node(1), Fault::Stopped)),
+            (second + 5, Event::HasStopped(Host::Node(1))),
+            (second + 20, Event::Healed(Host::Node(1), Fault::Stopped)),
         ];
         report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
     };
