@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use super::hello::LinkPeer;
 use super::proto::link_server::LinkServer;
 use super::receiving::{LinkReceivers, LinkService};
-use super::sending::{LinkDriver, LinkEvents, LinkStatus, Links, PeerLink};
+use super::sending::{LinkDriver, LinkEvents, LinkStatus, Links, PeerLink, responds};
 use super::{LinkCounters, LocalDelivery, LocalIncarnation, PeersConfig, ReturnSink};
 use crate::telemetry::meters::ConnectionKind;
 
@@ -235,6 +235,12 @@ impl Peers {
         let links: Vec<_> = self.links.read().values().cloned().collect();
         let closing = links.into_iter().map(|link| async move {
             let _may_time_out = timeout_at(deadline, link.flushed()).await;
+            // A peer that has died in the last few seconds still looks connected.
+            if link.status().held_batches > 0
+                && timeout_at(deadline, responds(&self.config, &link)).await != Ok(true)
+            {
+                link.on_disconnect(Duration::ZERO);
+            }
             let is_stuck = link.is_stuck();
             if is_stuck {
                 link.close();

@@ -67,10 +67,10 @@ fn expect_bounce(host: &Host, id: &str, timeout: Duration) -> Result<()> {
 }
 
 /// A server that does not share its machine with the test's components.
-fn start_host_on(machine: Machine) -> Result<Host> {
+fn start_host_on(machine: Machine, second: SecondConnection) -> Result<Host> {
     let (started, host) = mpsc::channel();
     machine.spawn("server", move || {
-        let _ = started.send(Host::start(""));
+        let _ = started.send(Host::start_with("", second));
         loop {
             thread::sleep(3600 * SECOND);
         }

@@ -46,7 +46,7 @@ fn contract_u7_the_last_node_bounces_what_it_has_written_to_a_silent_server() ->
     simulated(|| {
         for silence in [1, 2, 4, 5, 6, 20] {
             let server = Machine::named("server");
-            let host = start_host_on(server)?;
+            let host = start_host_on(server, SecondConnection::Refuse)?;
             start(1, &host)?.run(|cluster| {
                 let mut gateway = Resumable::connect(cluster[0].config().spare, GATEWAY)?;
                 let message = |id| [format!("<message from='{GATEWAY}' to='{USER}' id='{id}'/>")];
@@ -114,7 +114,10 @@ fn contract_a9_a_silent_uplink_is_not_ok_when_its_holder_cannot_remove_the_row()
 fn contract_u14_a_node_with_a_revoked_secret_does_not_displace_a_cut_off_holder() -> Result<()> {
     simulated_seeds(2, || {
         let server = Machine::named("server");
-        let (host, mut cluster) = (start_host_on(server)?, Cluster::prepare(3)?);
+        let (host, mut cluster) = (
+            start_host_on(server, SecondConnection::Refuse)?,
+            Cluster::prepare(3)?,
+        );
         for (node, secret) in cluster.iter().zip([SECRET, SECRET, "an old secret"]) {
             let table = format!(
                 "\n[[component]]\ndomain = '{GATEWAY}'\npassword = '{secret}'\nserver = '{}'\n\

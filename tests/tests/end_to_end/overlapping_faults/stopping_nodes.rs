@@ -38,6 +38,30 @@ fn contract_d1_a_stopping_node_bounces_what_it_has_sent_to_a_dead_one() -> Resul
 }
 
 #[test]
+fn contract_d1_a_stopping_node_leaves_no_stanza_to_a_peer_that_has_just_died() -> Result<()> {
+    simulated(|| {
+        let host = start_host_on(Machine::named("server"), SecondConnection::KickOld)?;
+        start(3, &host)?.run(|cluster| {
+            let stopping = holder(cluster)?;
+            let peer = &cluster[(stopping + 1) % 3];
+            let mut gateway = peer.connect(GATEWAY)?;
+            host.send_message(USER, GATEWAY, "first")?;
+            gateway.receive_message("first")?;
+            let machine = Machine::named(peer.name());
+            simulation::network().cut(machine.id(), Machine::current().id());
+            host.send_message(USER, GATEWAY, "second")?;
+            thread::sleep(SECOND / 2);
+            cluster[stopping].signal(Signal::TERM)?;
+            thread::sleep(2 * SECOND);
+            machine.power_off();
+            ensure!(cluster[stopping].wait_exit()?.success());
+            cluster[stopping].start()?;
+            expect_bounce(&host, "second", 30 * SECOND)
+        })
+    })
+}
+
+#[test]
 fn contract_c4_bounces_outlast_a_node_that_exits_before_their_recipient_is_back() -> Result<()> {
     simulated_seeds(3, || {
         let host = Host::start("")?;
@@ -139,7 +163,7 @@ fn contract_d1_waiting_stanzas_bounce_if_all_nodes_stop_but_one_that_cannot_serv
 #[test]
 fn contract_s12_the_last_holder_waits_for_the_bounces_of_a_node_that_stops_slowly() -> Result<()> {
     simulated_seeds(3, || {
-        let host = start_host_on(Machine::named("server"))?;
+        let host = start_host_on(Machine::named("server"), SecondConnection::Refuse)?;
         start(3, &host)?.run(|cluster| {
             let first = holder(cluster)?;
             let mut gateway = Resumable::connect(cluster[first].config().spare, GATEWAY)?;

@@ -62,7 +62,7 @@ impl LinkDriver {
             () = retired.cancelled() => {}
             () = self.keep_connected() => {}
         }
-        *self.link.relayed.lock() = None;
+        *self.link.channel.lock() = None;
     }
 
     async fn keep_connected(&mut self) {
@@ -83,12 +83,12 @@ impl LinkDriver {
             let (error, was_open) = match self.connect_within_grace(via.clone()).await {
                 Ok(connection) => {
                     self.note_contact(None);
-                    *self.link.relayed.lock() = via.as_ref().map(|_| connection.channel.clone());
+                    *self.link.channel.lock() = Some((connection.channel.clone(), via.is_some()));
                     (self.serve(connection, via.as_deref()).await, true)
                 }
                 Err(error) => (error, false),
             };
-            *self.link.relayed.lock() = None;
+            *self.link.channel.lock() = None;
             // A keepalive timeout looks like a reset. The next attempt tells them apart.
             if was_open {
                 let (interval, timeout) = timings.keepalive;

@@ -57,7 +57,8 @@ pub(crate) struct PeerLink {
     /// Also counts the traffic that arrives from this peer.
     meter: Arc<Meter>,
     tls: Option<&'static str>,
-    pub(super) relayed: Mutex<Option<Channel>>,
+    /// The current connection, and whether it goes through a relay.
+    pub(super) channel: Mutex<Option<(Channel, bool)>>,
 }
 
 /// Why a link refused a batch. Contains the batch.
@@ -110,7 +111,7 @@ impl PeerLink {
         let mut state = LinkState::new(config.window, until, grace);
         state.window.charge_to(Arc::clone(&config.outboxes));
         Self {
-            relayed: Mutex::default(),
+            channel: Mutex::default(),
             peer,
             address: Mutex::new(address),
             state: Mutex::new(state),
@@ -185,7 +186,8 @@ impl PeerLink {
 
     /// The link's connection while it goes through a relay. A direct call would not arrive then.
     pub(crate) fn relayed_channel(&self) -> Option<Channel> {
-        self.relayed.lock().clone()
+        let (channel, is_relayed) = self.channel.lock().clone()?;
+        is_relayed.then_some(channel)
     }
 
     /// Whether the link has ended, or has been disconnected for longer than the grace period.

@@ -13,3 +13,4 @@ pub(crate) use driver::LinkDriver;
 pub(crate) use link::{LinkCounters, LinkEvents, LinkStatus, Links, PeerLink, SendError};
 #[cfg(test)]
 pub(crate) use link_state::{LinkPhase, LinkState};
+pub(crate) use relay::responds;

@@ -1,6 +1,6 @@
-//! Reaches a peer through a third node (the `Detour` call), and probes for the direct path to
-//! recover.
+//! Reaches a peer through a third node (the `Detour` call), and probes a path with that call.
 
+use std::error::Error;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use switchyard_registry::{Connector, Dialer, NodeId, PeerAddress, PeerStream};
 use tokio::io::{AsyncWriteExt, DuplexStream, WriteHalf, duplex, split};
 use tokio::time::{sleep, timeout};
 use tokio_util::io::ReaderStream;
-use tonic::Streaming;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use super::link::PeerLink;
 use crate::peer::proto::link_client::LinkClient;
@@ -118,16 +118,31 @@ async fn is_directly_reachable(config: &PeersConfig, link: &PeerLink) -> bool {
         return false;
     };
     let connector = Connector::new(Arc::clone(&config.dialer), peer);
-    let probe = async {
+    let attempt = async {
         let channel = endpoint.connect_with_connector(connector).await.ok()?;
-        let request = DetourRequest {
-            from: config.node.0,
-            to: link.peer().node.0,
-            ..DetourRequest::default()
-        };
-        let mut client = LinkClient::new(channel);
-        client.detour(tokio_stream::once(request)).await.ok()
+        probe(config, link, channel).await.ok()
     };
-    let response = timeout(timings.connect + timings.handshake, probe).await;
+    let response = timeout(timings.connect + timings.handshake, attempt).await;
     response.is_ok_and(|response| response.is_some())
+}
+
+/// Whether the peer of `link` responds on the current connection, even if only with an error.
+pub(crate) async fn responds(config: &PeersConfig, link: &PeerLink) -> bool {
+    let Some((channel, _)) = link.channel.lock().clone() else {
+        return false;
+    };
+    let failure = probe(config, link, channel).await.err();
+    // Only a failure of the transport has a source.
+    failure.is_none_or(|status| status.source().is_none())
+}
+
+/// A relay to the peer itself only confirms that it is reachable.
+async fn probe(config: &PeersConfig, link: &PeerLink, channel: Channel) -> Result<(), Status> {
+    let request = DetourRequest {
+        from: config.node.0,
+        to: link.peer().node.0,
+        ..DetourRequest::default()
+    };
+    let mut client = LinkClient::new(channel);
+    client.detour(tokio_stream::once(request)).await.map(drop)
 }
