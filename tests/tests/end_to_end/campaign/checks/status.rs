@@ -217,6 +217,7 @@ fn has_server_returned(timeline: &Timeline<'_>, at: Duration) -> bool {
 }
 
 /// Whether the last holder has just thawed, and lost the server meanwhile, less than 20 seconds ago.
+/// For a single node it can be longer ago, because nobody else was there to notice.
 fn has_holder_missed_silence(timeline: &Timeline<'_>, at: Duration) -> bool {
     let last = timeline.uplinks.iter().rfind(|(_, open)| open.0 <= at);
     let holder = last.map(|(uplink, _)| Host::Node(uplink.node));
@@ -225,10 +226,14 @@ fn has_holder_missed_silence(timeline: &Timeline<'_>, at: Duration) -> bool {
             !timeline.is_healthy(Host::Server, time)
                 || timeline.are_separated(freeze.host, Host::Server, time)
         };
+        let since = match timeline.plan.setup.nodes {
+            1 => freeze.span.0,
+            _ => freeze.span.0.max(at.saturating_sub(OUTAGE)),
+        };
         (Some(freeze.host), freeze.fault) == (holder, Fault::Frozen)
             && Span::before(at, DETECTION).contains(freeze.span.1)
             && is_silent(freeze.span.1)
-            && !is_silent(freeze.span.0.max(at.saturating_sub(OUTAGE)))
+            && !Span(since, freeze.span.1).steps().all(is_silent)
     })
 }
 

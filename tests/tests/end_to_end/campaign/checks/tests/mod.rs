@@ -77,8 +77,16 @@ fn flawless() -> Vec<(u32, Event)> {
 
 /// The report on the flawless record without the `removed` events, and with the `added` ones.
 fn report(removed: impl Fn(u32, &Event) -> bool, added: &[(u32, Event)]) -> String {
+    report_with_nodes(3, removed, added)
+}
+
+fn report_with_nodes(
+    nodes: usize,
+    removed: impl Fn(u32, &Event) -> bool,
+    added: &[(u32, Event)],
+) -> String {
     let mut plan = Plan::from_seed(0);
-    (plan.setup.nodes, plan.setup.has_connectors) = (3, true);
+    (plan.setup.nodes, plan.setup.has_connectors) = (nodes, true);
     (plan.setup.key, plan.setup.stale) = ("", None);
     (plan.gateway.behaviour, plan.traffic.end) = (Behaviour::Prompt, 100 * SECOND);
     (plan.setup.copies, plan.traffic.burst) = (2, Some(52 * SECOND));

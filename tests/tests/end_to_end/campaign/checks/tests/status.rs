@@ -322,3 +322,21 @@ fn a_thawed_holder_gets_a_moment_to_notice_a_newly_silent_server() {
         assert_finds(&report, "status is ok");
     }
 }
+
+#[test]
+fn a_single_node_gets_a_moment_to_notice_a_silence_that_began_while_it_was_frozen() {
+    let with = |silent, thaws| {
+        let cut = Fault::CutFrom(Host::Server);
+        let added = [
+            (25, Event::Fault(Host::Node(0), cut)),
+            (30, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (35.min(silent), Event::Healed(Host::Node(0), cut)),
+            (silent, Event::Fault(Host::Node(0), cut)),
+            (thaws, Event::Healed(Host::Node(0), Fault::Frozen)),
+        ];
+        report_with_nodes(1, is_missing_in_outage, &added)
+    };
+    assert!(with(40, 60).contains("during a freeze of the holder"));
+    assert_finds(&with(28, 60), "status is ok");
+    assert_finds(&with(40, 55), "status is ok");
+}
