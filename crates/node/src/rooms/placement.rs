@@ -53,6 +53,7 @@ impl Rooms {
         };
         let uplinks = (!view.is_impaired).then_some(&*view.uplinks);
         let is_start = state.sessions.is_starting() && uplinks.is_some();
+        let is_new = state.sessions.is_new();
         if state.sessions.observe(self.own, uplinks, now) {
             let joins = state.joins.keys().copied();
             state.sessions.request_after_gap(joins, view.revision, now);
@@ -61,6 +62,11 @@ impl Rooms {
             let joins = state.joins.keys().filter_map(|id| self.record.get(*id));
             let waiting = joins.filter(|join| checkable_at(join, &view.members).is_none());
             state.sessions.request(waiting.map(|join| join.id), now);
+        } else if is_new {
+            let joins = state.joins.keys().filter_map(|id| self.record.get(*id));
+            state
+                .sessions
+                .assume_gap(self.own, joins, view.revision, now);
         }
         state.has_shares = view.policy != Policy::Standby;
         let was_impaired = state.impaired_until.is_some();

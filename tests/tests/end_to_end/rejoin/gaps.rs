@@ -311,6 +311,27 @@ fn contract_j3_a_join_that_a_frozen_holder_reads_after_the_gap_is_checked() -> R
 }
 
 #[test]
+fn contract_j3_a_late_join_is_checked_if_it_is_the_only_one_of_its_domain() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "sender", 600_000)?.run(|cluster| {
+            let frozen = holder(cluster, 1)?;
+            let service = connect(cluster, frozen)?;
+            cluster[frozen].pause()?;
+            host.send(ROOMS, &super::join_request("late"))?;
+            let mut next = connect(cluster, (frozen + 1) % 3)?;
+            drop(service);
+            eventually("a successor", 3 * TIMEOUT, || host.wait_for(ROOMS, 2))?;
+            thread::sleep(TIMEOUT);
+            cluster[frozen].resume()?;
+            let replay = next.receive()?;
+            next.send(&super::notice(&replay, "", ""))?;
+            expect_checks(&host, &["late"])
+        })
+    })
+}
+
+#[test]
 fn contract_j1_a_link_does_not_resend_a_join_after_its_node_was_declared_dead() -> Result<()> {
     simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;

@@ -99,6 +99,11 @@ impl SessionChecks {
         self.after_start.is_some()
     }
 
+    /// Whether [`Self::observe`] has yet to see an uplink. A domain without joins follows none.
+    pub(crate) fn is_new(&self) -> bool {
+        self.seen.is_empty()
+    }
+
     /// True if all joins need a check. `uplinks` is `None` while the table may be out of date.
     pub(crate) fn observe(
         &mut self,
@@ -159,6 +164,20 @@ impl SessionChecks {
     ) {
         self.gap_revision = Some(revision);
         self.request(joins, now);
+    }
+
+    /// Lets a holder assume that a gap has ended at `revision`, because it may not have seen one.
+    pub(crate) fn assume_gap<'a>(
+        &mut self,
+        own: NodeId,
+        joins: impl Iterator<Item = &'a Join>,
+        revision: u64,
+        now: Instant,
+    ) {
+        if self.sender == CheckSender::Holder(own) {
+            self.gap_revision = Some(revision);
+            joins.for_each(|join| self.include(join, now));
+        }
     }
 
     /// Schedules a check of a new `join` if it can be from before the last gap. Its node may have been
