@@ -1,5 +1,5 @@
-//! Stops the stanzas for rooms that a node would deliver late, after a freeze or a partition. Their
-//! users' leaves and newer messages may have overtaken them (contract J1, D2).
+//! Stops the stanzas for rooms that a node would deliver late: after a freeze or a partition, or after
+//! their join has ended. Their users' leaves and newer messages may have overtaken them (contract J1, D2).
 
 use std::sync::Arc;
 use std::time::Duration;

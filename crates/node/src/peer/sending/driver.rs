@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, warn};
 
-use super::link::{Links, PeerLink};
+use super::link::{Links, OpenChannel, PeerLink};
 use super::relay::{RelayDialer, until_direct};
 use super::window::SequenceViolation;
 use crate::peer::proto::link_client::LinkClient;
@@ -62,7 +62,7 @@ impl LinkDriver {
             () = retired.cancelled() => {}
             () = self.keep_connected() => {}
         }
-        *self.link.channel.lock() = None;
+        *self.link.current.lock() = None;
     }
 
     async fn keep_connected(&mut self) {
@@ -83,12 +83,15 @@ impl LinkDriver {
             let (error, was_open) = match self.connect_within_grace(via.clone()).await {
                 Ok(connection) => {
                     self.note_contact(None);
-                    *self.link.channel.lock() = Some((connection.channel.clone(), via.is_some()));
+                    *self.link.current.lock() = Some(OpenChannel {
+                        channel: connection.channel.clone(),
+                        is_relayed: via.is_some(),
+                    });
                     (self.serve(connection, via.as_deref()).await, true)
                 }
                 Err(error) => (error, false),
             };
-            *self.link.channel.lock() = None;
+            *self.link.current.lock() = None;
             // A keepalive timeout looks like a reset. The next attempt tells them apart.
             if was_open {
                 let (interval, timeout) = timings.keepalive;

@@ -57,8 +57,14 @@ pub(crate) struct PeerLink {
     /// Also counts the traffic that arrives from this peer.
     meter: Arc<Meter>,
     tls: Option<&'static str>,
-    /// The current connection, and whether it goes through a relay.
-    pub(super) channel: Mutex<Option<(Channel, bool)>>,
+    pub(super) current: Mutex<Option<OpenChannel>>,
+}
+
+/// The connection of an open link.
+#[derive(Debug, Clone)]
+pub(super) struct OpenChannel {
+    pub(super) channel: Channel,
+    pub(super) is_relayed: bool,
 }
 
 /// Why a link refused a batch. Contains the batch.
@@ -111,7 +117,7 @@ impl PeerLink {
         let mut state = LinkState::new(config.window, until, grace);
         state.window.charge_to(Arc::clone(&config.outboxes));
         Self {
-            channel: Mutex::default(),
+            current: Mutex::default(),
             peer,
             address: Mutex::new(address),
             state: Mutex::new(state),
@@ -186,8 +192,8 @@ impl PeerLink {
 
     /// The link's connection while it goes through a relay. A direct call would not arrive then.
     pub(crate) fn relayed_channel(&self) -> Option<Channel> {
-        let (channel, is_relayed) = self.channel.lock().clone()?;
-        is_relayed.then_some(channel)
+        let current = self.current.lock().clone()?;
+        current.is_relayed.then_some(current.channel)
     }
 
     /// Whether the link has ended, or has been disconnected for longer than the grace period.

@@ -128,10 +128,10 @@ async fn is_directly_reachable(config: &PeersConfig, link: &PeerLink) -> bool {
 
 /// Whether the peer of `link` responds on the current connection, even if only with an error.
 pub(crate) async fn responds(config: &PeersConfig, link: &PeerLink) -> bool {
-    let Some((channel, _)) = link.channel.lock().clone() else {
+    let Some(current) = link.current.lock().clone() else {
         return false;
     };
-    let failure = probe(config, link, channel).await.err();
+    let failure = probe(config, link, current.channel).await.err();
     // Only a failure of the transport has a source.
     failure.is_none_or(|status| status.source().is_none())
 }

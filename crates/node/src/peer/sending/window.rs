@@ -333,6 +333,7 @@ impl SendWindow {
     }
 
     /// Removes the unsent batches of the senders that can also reach their recipients through another node.
+    /// Those have no open outbox here: servers, and components that have left.
     pub(crate) fn drain_overtakable(&mut self) -> Vec<LinkBatch> {
         self.drain_unsent_if(|batch, _| {
             let origin = batch.delivery.origin.as_ref();
