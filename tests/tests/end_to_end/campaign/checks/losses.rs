@@ -46,11 +46,19 @@ pub(super) fn lost_message(
         true => Span(span.0, span.1.max(timeline.lease_expiry(span.0))),
         false => span,
     };
+    // A frozen holder reads it only when it thaws.
+    let read = timeline
+        .active(span.0)
+        .find(|outage| (outage.host, outage.fault) == (Host::Node(uplink.node), Fault::Frozen))
+        .map_or(span.0, |freeze| freeze.span.1);
     let is_frozen_over_it = |outage: &Outage| {
-        let is_in_batch = |busy: &Span| busy.contains(span.0) && busy.contains(outage.span.0);
+        let is_unhandled = |at| {
+            let is_in_batch = |busy: &Span| busy.contains(at) && busy.contains(outage.span.0);
+            outage.span.contains(at) || timeline.busy.iter().any(is_in_batch)
+        };
         outage.fault == Fault::Frozen
             && copies.contains(&outage.host)
-            && (outage.span.contains(span.0) || timeline.busy.iter().any(is_in_batch))
+            && (is_unhandled(span.0) || is_unhandled(read))
     };
     let could_bounce = met_failed_node
         || timeline.outages.iter().any(is_frozen_over_it)

@@ -215,7 +215,7 @@ impl<'a> Timeline<'a> {
             .any(|outage| outage.effect().overlaps(span) && select(outage))
     }
 
-    fn active(&self, time: Duration) -> impl Iterator<Item = &Outage> {
+    pub(super) fn active(&self, time: Duration) -> impl Iterator<Item = &Outage> {
         self.outages
             .iter()
             .filter(move |outage| outage.span.contains(time))

@@ -39,6 +39,16 @@ fn the_crash_of_a_gateways_node_excuses_only_what_waited_there() {
     assert!(with(&poisoning(1)).contains("by J2"));
     assert_finds(&with(&freeze(53)), "lost");
     assert_finds(&with(&[]), "lost");
+    let with_holder_frozen_until = |thaws| {
+        let holder = Host::Node(UPLINK.node);
+        let pause = [
+            (49, Event::Fault(holder, Fault::Frozen)),
+            (thaws, Event::Healed(holder, Fault::Frozen)),
+        ];
+        with(&[&pause[..], &freeze(52)].concat())
+    };
+    assert!(!with_holder_frozen_until(53).contains("violation: lost"));
+    assert_finds(&with_holder_frozen_until(51), "lost");
 }
 
 #[test]
