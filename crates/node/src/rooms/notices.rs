@@ -118,11 +118,10 @@ impl Notices {
     }
 
     /// Whether the responses that `join` gets can be those to its user's previous join and leave.
+    /// Those may have moved to its stream, although another node's entry says otherwise.
     pub(super) fn follows_unanswered(&self, join: &Join) -> bool {
         let ended = self.ended.get(&join.occupant);
-        ended.is_some_and(|ended| {
-            ended.is_unanswered && ended.location.stream == join.location.stream
-        })
+        ended.is_some_and(|ended| ended.is_unanswered)
     }
 
     pub(super) fn has_just_ended(&self, occupant: &Occupant, now: Instant) -> bool {

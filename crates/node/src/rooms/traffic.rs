@@ -60,12 +60,18 @@ impl Rooms {
 
     /// Ends a join whose presence has bounced before a room has accepted it. It may also have arrived,
     /// or have been replayed, so its instance gets `unavailable`.
-    pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
-        if let Some(join) = self.record.find(occupant)
+    ///
+    /// If the presence `is_fenced`, its user has had the bounce already. This can be the next join, so
+    /// the user is told again.
+    pub(crate) fn join_bounced(&mut self, occupant: &Occupant, is_fenced: bool, now: Instant) {
+        if let Some(join) = self.record.find(occupant).cloned()
             && (join.phase == JoinPhase::Requested
                 || join.phase == JoinPhase::Replayed && !self.record.is_confirmed(join.id))
         {
             self.merge(JoinChange::End(join.id, NO_STREAM), now);
+            if is_fenced {
+                self.join_dropped(join.occupant, &join.presence, now);
+            }
         }
     }
 

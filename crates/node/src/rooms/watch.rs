@@ -200,7 +200,9 @@ impl Rejoin {
             let rooms = || MutexGuard::map(self.state.lock(), |it| &mut it.rooms);
             match (notice, request.flatten()) {
                 (Some(it), _) => removals.extend(rooms().replace_lost_notice(it, rejoins, now)),
-                (_, Some((user, UserRequest::Join(_)))) => rooms().join_bounced(&user, now),
+                (_, Some((user, UserRequest::Join(_)))) => {
+                    rooms().join_bounced(&user, delivery.is_fenced(), now)
+                }
                 (_, Some((user, UserRequest::Leave))) => {
                     let leave = BouncedLeave {
                         time: JoinId::time_before(delivery.since.elapsed()),

@@ -38,6 +38,15 @@ fn bounced_check(user: &str, condition: &str) -> String {
     )
 }
 
+/// Cuts one of three nodes off from the others.
+fn isolate(cluster: &Cluster, node: usize) {
+    for other in [(node + 1) % 3, (node + 2) % 3] {
+        let [from, to] = [node, other].map(|node| Machine::named(cluster[node].name()));
+        simulation::network().cut(from.id(), to.id());
+        simulation::network().cut(to.id(), from.id());
+    }
+}
+
 /// The node that has opened the uplink for the `times`th time.
 pub(super) fn holder(cluster: &Cluster, times: usize) -> Result<usize> {
     let opened = events::expect(&cluster[0], "uplink_up", &vec!["is open"; times])?;
@@ -332,6 +341,35 @@ fn contract_j3_a_late_join_is_checked_if_it_is_the_only_one_of_its_domain() -> R
 }
 
 #[test]
+fn contract_j3_a_user_is_told_if_the_return_of_a_bounced_join_ends_the_next() -> Result<()> {
+    simulated(|| {
+        let host = Host::start_with("", SecondConnection::KickOld)?;
+        start(&host, "standby", 600_000)?.run(|cluster| {
+            let isolated = holder(cluster, 1)?;
+            let mut service = connect(cluster, (isolated + 1) % 3)?;
+            join(&host, &mut service, "amy", "room/amy")?;
+            wait_for_record(cluster, 1)?;
+            isolate(cluster, isolated);
+            host.send(ROOMS, &super::join_request("bob"))?;
+            eventually("a successor", 3 * TIMEOUT, || host.wait_for(ROOMS, 2))?;
+            ensure!(host.receive()?.stanza_error().is_some());
+            host.send(ROOMS, &super::join_request("bob"))?;
+            service.receive()?;
+            // It learns of the second join before the link that had the first has reconnected.
+            simulation::network().heal_all();
+            let [from, to] =
+                [isolated, (isolated + 1) % 3].map(|node| Machine::named(cluster[node].name()));
+            simulation::network().cut(from.id(), to.id());
+            if let Some(leave) = service.receive_within(3 * TIMEOUT)? {
+                let notice = host.receive()?;
+                ensure!(is_removal(&notice, "bob"), "{leave:?}, {notice:?}");
+            }
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn contract_j1_a_link_does_not_resend_a_join_after_its_node_was_declared_dead() -> Result<()> {
     simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;
@@ -373,11 +411,7 @@ fn contract_j1_a_join_that_only_an_isolated_node_has_is_not_replayed_after_its_l
             let isolated = holder(cluster, 1)?;
             let others = [(isolated + 1) % 3, (isolated + 2) % 3];
             let mut service = Resumable::connect(cluster[isolated].config().spare, ROOMS)?;
-            for other in others {
-                let [from, to] = [isolated, other].map(|node| Machine::named(cluster[node].name()));
-                simulation::network().cut(from.id(), to.id());
-                simulation::network().cut(to.id(), from.id());
-            }
+            isolate(cluster, isolated);
             host.send(ROOMS, &super::join_request("left"))?;
             let request = service.receive()?;
             service.send(&[super::notice(&request, "", "")])?;

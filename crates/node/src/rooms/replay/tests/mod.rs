@@ -11,7 +11,8 @@ use switchyard_registry::{NodeId, RegistrationId};
 
 use self::fixture::{Network, ROOM, Takeover, error, join, message, present, uplink};
 use crate::instances::InstanceStreamId;
-use crate::rooms::{JoinChange, JoinLocation, RoomNotice, UserRequest};
+use crate::rooms::join::{Exposure, NO_STREAM};
+use crate::rooms::{JoinChange, JoinLocation, JoinPhase, RoomNotice, UserRequest};
 use crate::stanzas::stanzas_in;
 
 #[test]
@@ -358,7 +359,7 @@ fn contract_j1_a_join_that_bounces_after_its_delivery_is_followed_by_a_leave() {
     takeover.user_sends(&xml);
     takeover.step();
     let (amy, _) = UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
-    takeover.rooms.join_bounced(&amy, takeover.now);
+    takeover.rooms.join_bounced(&amy, false, takeover.now);
     takeover.step();
     assert_eq!(takeover.rooms.len(), 0);
     assert!(takeover.inbox.last().unwrap().contains("unavailable"));
@@ -423,4 +424,27 @@ fn contract_j1_a_join_outlasts_a_slow_rooms_responses_to_an_earlier_join_and_lea
         room.replace();
         assert_eq!(room.inbox.concat().contains("<presence"), is_accepted);
     }
+}
+
+/// The node of the first instance bounces a join that the second has taken, and keeps a leave.
+#[test]
+fn contract_j1_a_join_outlasts_the_responses_to_a_replay_that_has_bounced_elsewhere() {
+    let mut room = Takeover::of(&[], "").started();
+    room.user_sends(&join("amy", ""));
+    let Some((_, JoinChange::Put(mut leave, protection))) = room.rooms.since(0).last() else {
+        panic!("no join");
+    };
+    room.replace();
+    (room.rooms).merge(JoinChange::End(leave.id, NO_STREAM), room.now);
+    leave.id = leave.id.of_unsent_leave();
+    (leave.phase, leave.exposure) = (JoinPhase::Refused, Exposure::Unsent);
+    (room.rooms).merge(JoinChange::Put(leave, protection), room.now);
+    room.wait(1);
+    room.user_sends(&join("amy", ""));
+    let absent = present("amy", "").replace("<presence", "<presence type='unavailable'");
+    for response in [present("amy", ""), absent, present("amy", "")] {
+        room.room_sends(&response);
+    }
+    room.replace();
+    assert!(room.inbox.concat().contains("<presence"));
 }

@@ -218,7 +218,7 @@ fn contract_j1_a_bounce_ends_a_replayed_join_unless_a_room_has_accepted_it() {
         room.replace();
         let occupant = room.rooms.record.in_room(ROOM).next();
         let occupant = Arc::clone(&occupant.unwrap().occupant);
-        room.rooms.join_bounced(&occupant, room.now);
+        room.rooms.join_bounced(&occupant, false, room.now);
         assert_eq!(room.rooms.len(), usize::from(is_accepted));
     }
 }
