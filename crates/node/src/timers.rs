@@ -29,7 +29,7 @@ pub(crate) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the router's own replies wait for their recipient. They cannot be bounced, so this
 /// exceeds a usual `hold`.
 pub(crate) const REPLY_HOLD: Duration = UPLINK_HOLD.saturating_mul(2);
-/// How long replies wait for an uplink that the table lists but this node cannot use, as without a
+/// How long replies wait for an uplink that this node cannot use, or that no node can open without a
 /// quorum. They include the bounces that came too late for its last connection (contract U13).
 pub(crate) const UPLINK_REPLY_HOLD: Duration = Duration::from_secs(900);
 

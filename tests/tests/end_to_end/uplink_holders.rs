@@ -8,8 +8,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use switchyard_listener::internal::system::{self, SocketOption};
 use switchyard_tests::os::TcpListener;
+use switchyard_tests::os::thread::sleep;
 use switchyard_tests::{
-    Cluster, Component, Cut, Host, Node, SECRET, SecondConnection, TIMEOUT, eventually,
+    Cluster, Component, Cut, Host, HostFailure, Node, SECRET, SecondConnection, TIMEOUT, eventually,
 };
 
 use crate::dead_hosts::relay::deafen;
@@ -132,6 +133,33 @@ fn contract_u13_waiting_messages_bounce_when_a_reload_removes_the_uplink() -> Re
             ids,
             &["remote-server-timeout", "remote-server-not-found"],
         )
+    })
+}
+
+#[test]
+fn contract_u13_a_bounce_outlasts_the_uplinks_hold_without_a_quorum() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    let mut cluster = Cluster::prepare(3)?;
+    for node in cluster.iter() {
+        node.edit(|text| text.replace("hold = 2000", "hold = 10000") + &host.uplink(GATEWAY))?;
+    }
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let survivor = holder(cluster)?;
+        let others = [1, 2].map(|step| (survivor + step) % 3);
+        cluster[survivor].connect(GATEWAY)?.close()?;
+        let ids = send(&host, "waiting")?;
+        host.wait_for_probes()?;
+        host.fail(HostFailure::Down);
+        host.hang_up()?;
+        eventually("the gap", TIMEOUT, || down_since(&cluster[survivor]))?;
+        sleep(Duration::from_secs(1));
+        others.iter().try_for_each(|node| cluster[*node].pause())?;
+        host.fail(HostFailure::None);
+        sleep(Duration::from_secs(45));
+        others.iter().try_for_each(|node| cluster[*node].resume())?;
+        receive_bounces(&host, ids, &["remote-server-timeout"])
     })
 }
 

@@ -138,9 +138,7 @@ impl Resolver {
             }
         }
         match exit {
-            Ok(Exit::Uplinks(group)) => {
-                outbound::through_uplinks(&self.domains, &group, &queue.ended, now)
-            }
+            Ok(Exit::Uplinks(group)) => outbound::through_uplinks(&self.domains, &group, request),
             Ok(Exit::S2s(route)) => route,
             Err(why) => Route::Bounce(why),
         }

@@ -6,17 +6,20 @@ use std::time::Duration;
 use switchyard_listener::{Domain, Sender};
 use switchyard_registry::Registration;
 use switchyard_registry::internal::UplinkRecord;
-use tokio::time::Instant;
 
+use super::RouteRequest;
 use super::domains::Domains;
-use crate::peer::{ConnectionRef, PeerLink};
+use crate::peer::PeerLink;
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, RouteTarget, Targets, Wait};
+use crate::timers::UPLINK_REPLY_HOLD;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
 /// How long stanzas wait for an s2s stream.
 const S2S_HOLD: Duration = Duration::from_secs(30);
+/// No route need change when a node's loss of contact is long enough ago.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a batch leaves the cluster.
 pub(super) enum Exit {
@@ -92,10 +95,9 @@ fn trusted_uplinks(
 pub(super) fn through_uplinks(
     domains: &Domains,
     group: &UplinkGroup,
-    ended: &[ConnectionRef],
-    now: Instant,
+    request: &RouteRequest<'_>,
 ) -> Route {
-    let topology = &domains.cluster.topology;
+    let (topology, ended, now) = (&domains.cluster.topology, &request.queue.ended, request.now);
     let connection = |row: &Registration| (row.incarnation, row.id);
     let listed = |uplink: &Arc<Uplink>| {
         let rows = topology.lookup(uplink.name.domain.as_str())?;
@@ -108,9 +110,14 @@ pub(super) fn through_uplinks(
     let left_at = |uplink: &Arc<Uplink>| topology.left_at(uplink.name.domain.as_str());
     if open.is_empty() {
         let holds = group.all.iter().map(|uplink| left_at(uplink) + uplink.hold);
-        let until = holds
+        let mut until = holds
             .max()
             .max(group.outage.lock().waits_until(group.hold(), now));
+        // No node can open an uplink without a quorum, and nothing replaces a lost bounce (contract U13).
+        if request.sender.is_none() && topology.was_out_of_contact(group.hold()) {
+            let limit = group.all.iter().map(|it| left_at(it) + UPLINK_REPLY_HOLD);
+            until = until.max(limit.max().min(Some(now + RECHECK_INTERVAL)));
+        }
         return match until.filter(|until| now < *until) {
             Some(until) => Route::Queue(Wait::Absent(until)),
             None => Route::Bounce(Undeliverable::UplinkDown),
