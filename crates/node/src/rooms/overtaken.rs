@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::{Delivery, DeliveryPart, Domain, Origin, Progress, Stanza};
+use switchyard_listener::{Delivery, Domain, Origin, Stanza};
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
 use super::join::JoinId;
 use super::presence::{Occupant, Presence, UserRequest};
 use super::rejoin::{Rejoin, RoomRouter};
-use crate::stanzas::stanzas_in;
+use crate::stanzas::take_stanzas;
 use crate::undeliverable::Undeliverable;
 
 const REASON: &str = "the user may have left the room since";
@@ -145,24 +145,15 @@ impl Rejoin {
     }
 }
 
-/// Takes the stanzas that `is_meant` selects out of `delivery`, if there are any.
+/// Like [`take_stanzas`], for the stanzas that can be for a room.
 fn take_requests(
     delivery: &mut Delivery,
     mut is_meant: impl FnMut(Arc<Occupant>, UserRequest, &[u8]) -> bool,
 ) -> Option<Delivery> {
-    let part_of = |stanza: Stanza| {
-        let (occupant, request) = UserRequest::parse(&delivery.bytes, &stanza)?;
-        let bytes = stanza.span.of(&delivery.bytes);
-        is_meant(occupant, request, bytes).then_some(DeliveryPart {
-            offset: stanza.span.start as usize,
-            size: Progress {
-                stanzas: 1,
-                bytes: bytes.len(),
-            },
-        })
-    };
-    let parts = Vec::from_iter(stanzas_in(&delivery.bytes).into_iter().filter_map(part_of));
-    (!parts.is_empty()).then(|| delivery.take_out(&parts))
+    take_stanzas(delivery, |bytes, stanza| {
+        UserRequest::parse(bytes, stanza)
+            .is_some_and(|(occupant, request)| is_meant(occupant, request, stanza.span.of(bytes)))
+    })
 }
 
 /// Whether the stanzas of `occupant` go to a link, with or without a lease.

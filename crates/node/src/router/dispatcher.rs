@@ -332,7 +332,7 @@ impl Dispatcher {
             .record(&delivery.bytes, delivery.count, returned);
         match delivery.receipt.take().map(Receipt::lost) {
             // The sending node still has them.
-            Some(true) => return,
+            Some(true) => return self.note_handed_back(&delivery, outbox),
             Some(false) => self.adopt(&mut delivery),
             None => {}
         }
@@ -341,6 +341,16 @@ impl Dispatcher {
             if let Some(instance) = outbox.and_then(|it| locals.leaving_with(to.as_str(), it)) {
                 let state = instance.state.lock();
                 state.retag(&mut batch.delivery, to, Instant::now());
+                let overtaking = self
+                    .is_adopted(&batch.delivery)
+                    .then(|| state.take_overtaking(&mut batch.delivery));
+                drop(state);
+                if let Some(overtaking) = overtaking.flatten() {
+                    self.bounce(&overtaking, ReturnReason::Lost.into());
+                }
+            }
+            if batch.delivery.count == 0 {
+                continue;
             }
             if batch.delivery.is_reply() {
                 batch.envelope.stream = outbox.and_then(InstanceStreamId::of_resumable);
@@ -353,6 +363,21 @@ impl Dispatcher {
                 }
                 self.take_back(batch, None);
             }
+        }
+    }
+
+    /// An instance with `rejoin` can also have newer stanzas of these conversations that this node has
+    /// [adopted](Self::adopt), because they came in one batch with a stanza for a gate.
+    fn note_handed_back(&self, delivery: &Delivery, outbox: Option<&Outbox>) {
+        let Some(outbox) = outbox.filter(|it| it.instance_options().rejoin) else {
+            return;
+        };
+        let stanzas = stanzas_in(&delivery.bytes);
+        let to = stanzas.first().map(|it| it.recipient_in(&delivery.bytes));
+        if let Some(Ok(to)) = to.map(jid::prepared_domain)
+            && let Some(instance) = self.cluster.locals.leaving_with(to.as_str(), outbox)
+        {
+            instance.state.lock().note_handed_back(&delivery.bytes);
         }
     }
 

@@ -90,3 +90,42 @@ fn contract_d2_j2_messages_keep_their_order_if_the_gateway_crashes_on_the_first(
         Ok(())
     })
 }
+
+/// The instance's node takes over a whole batch if one of its stanzas must wait at a gate.
+#[test]
+fn contract_d2_j2_a_message_beside_a_gated_one_does_not_overtake_its_conversation() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(&host, "standby", 15_000)?.run(|cluster| {
+        let healthy = holder(cluster, 1)?;
+        let node = (healthy + 1) % 3;
+        let (gateway, _) = gate_message(cluster, &host, healthy, node)?;
+        let mut standby = connect(cluster, node)?;
+        let message = |user: &str, id: usize, size: usize| {
+            let addresses = format!("from='{user}@host.test/r' to='bob@{ROOMS}'");
+            let body = "x".repeat(size);
+            format!("<message id='{id:03}' {addresses}><body>{body}</body></message>")
+        };
+        // More than the socket takes, but too little for backpressure.
+        let last = 16;
+        for id in 0..last {
+            host.send(ROOMS, &message("carol", id, 16 * 1024))?;
+            sleep(PAUSE / 10);
+        }
+        host.send(ROOMS, &(message("carol", last, 0) + &message("amy", 0, 0)))?;
+        sleep(PAUSE);
+        drop(gateway);
+        let mut ids = Vec::new();
+        while let Some(stanza) = standby.receive_within(TIMEOUT)? {
+            if stanza.attribute("from").starts_with("carol") {
+                ids.push(stanza.attribute("id").parse::<usize>()?);
+            }
+        }
+        ensure!(!ids.is_empty() && ids.is_sorted(), "{ids:?}");
+        while let Some(bounce) = host.receive_within(PAUSE) {
+            ids.extend(bounce.attribute("id").parse::<usize>());
+        }
+        ensure!(ids.contains(&last), "{ids:?}");
+        Ok(())
+    })
+}
