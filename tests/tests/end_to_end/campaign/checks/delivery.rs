@@ -270,9 +270,12 @@ fn has_stream_end(timeline: &Timeline<'_>, span: Span) -> bool {
                 )
                 .contains(span.1)
         });
+        let freezes_first = timeline.any(Span(span.1, late), |outage| {
+            (outage.host, outage.fault) == (run.host, Fault::Frozen)
+        });
         run.connected <= span.1
             && (Span(span.0, late + 2 * SECOND).contains(run.span.1)
-                || timeline.has(run.host, Fault::Frozen, span.1)
+                || freezes_first
                 || is_still_silent && run.exit.is_some() && run.span.contains(span.1))
     })
 }

@@ -296,3 +296,17 @@ fn a_further_bounce_needs_one_that_arrives_with_the_close_of_a_silent_uplink() {
     assert_finds(&with_bounces(45, &[71, 72]), "bounced twice");
     assert_finds(&with_bounces(45, &[70, 71, 72]), "bounced twice");
 }
+
+#[test]
+fn a_gateway_that_freezes_within_its_batch_may_have_missed_the_end_of_its_stream() {
+    let with_freeze = |second| {
+        let added = [
+            (50, Event::Busy(RUN, 10 * SECOND)),
+            (55, Event::Bounced(message(50), String::new())),
+            (second, Event::Fault(Host::Copy(0), Fault::Frozen)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(!with_freeze(58).contains("violation: arrived and bounced"));
+    assert_finds(&with_freeze(62), "arrived and bounced");
+}
