@@ -54,8 +54,6 @@ struct EndedJoin {
     checksum: Option<u32>,
     /// The other occupants may still list it.
     is_listed: bool,
-    /// Its instance can still accept it, and then respond to its leave.
-    is_unanswered: bool,
     /// The stream whose room had accepted it, and announces its leave.
     stream: Option<InstanceStreamId>,
 }
@@ -71,7 +69,6 @@ impl Notices {
             checksum: (join.phase != JoinPhase::Refused)
                 .then(|| crc32fast::hash(join.presence.bytes())),
             is_listed: was_listed,
-            is_unanswered: join.phase != JoinPhase::Joined,
             stream: (join.phase != JoinPhase::Replayed).then_some(join.location.stream),
         };
         self.ended.insert(Arc::clone(&join.occupant), ended);
@@ -115,13 +112,6 @@ impl Notices {
                 false => self.unanswered.push_back((reached, occupant)),
             }
         }
-    }
-
-    /// Whether the responses that `join` gets can be those to its user's previous join and leave.
-    /// Those may have moved to its stream, although another node's entry says otherwise.
-    pub(super) fn follows_unanswered(&self, join: &Join) -> bool {
-        let ended = self.ended.get(&join.occupant);
-        ended.is_some_and(|ended| ended.is_unanswered)
     }
 
     pub(super) fn has_just_ended(&self, occupant: &Occupant, now: Instant) -> bool {

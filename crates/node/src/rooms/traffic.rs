@@ -21,6 +21,8 @@ use crate::stanzas::stanzas_in;
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this
 /// time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+/// How far apart a room's responses to consecutive stanzas of one user can be.
+const RESPONSE_BACKLOG: Duration = Duration::from_secs(120);
 /// A private message looks at so many of its user's joins. The others move when the table says so.
 const MAX_LOGIN_JOINS: usize = 64;
 const MAX_EARLY_LEAVES: usize = 4096;
@@ -402,7 +404,9 @@ impl Rooms {
             RoomNoticeKind::Fault if join.phase == JoinPhase::Replayed => return false,
             // A second notice waits with the first.
             _ if self.update_progress(join.id, |it| it.withheld.is_some()) => return false,
-            RoomNoticeKind::Absent if self.notices.follows_unanswered(&join) => {
+            // A slow room can still be responding to an earlier join and leave, which this node
+            // need not have seen. Its acceptance of this join then follows.
+            RoomNoticeKind::Absent if self.age_of_phase(&join, now) <= RESPONSE_BACKLOG => {
                 self.set(join, JoinPhase::Refused, None, now);
             }
             _ if join.phase == JoinPhase::Joined => self.end(&join, now),

@@ -441,10 +441,24 @@ fn contract_j1_a_join_outlasts_the_responses_to_a_replay_that_has_bounced_elsewh
     (room.rooms).merge(JoinChange::Put(leave, protection), room.now);
     room.wait(1);
     room.user_sends(&join("amy", ""));
-    let absent = present("amy", "").replace("<presence", "<presence type='unavailable'");
-    for response in [present("amy", ""), absent, present("amy", "")] {
-        room.room_sends(&response);
+    room.room_sends(&present("amy", ""));
+    assert!(outlasts_a_late_response_to_a_leave(room));
+}
+
+#[test]
+fn contract_j1_a_join_outlasts_the_response_to_a_leave_that_its_node_has_not_seen() {
+    for (seconds, is_kept) in [(10, true), (130, false)] {
+        let mut room = Takeover::of(&[], "").started();
+        room.user_sends(&join("amy", ""));
+        room.room_sends(&present("amy", ""));
+        room.wait(seconds);
+        assert_eq!(outlasts_a_late_response_to_a_leave(room), is_kept);
     }
+}
+
+fn outlasts_a_late_response_to_a_leave(mut room: Takeover) -> bool {
+    room.room_sends(&present("amy", "").replace("<presence", "<presence type='unavailable'"));
+    room.room_sends(&present("amy", ""));
     room.replace();
-    assert!(room.inbox.concat().contains("<presence"));
+    room.inbox.concat().contains("<presence")
 }
