@@ -111,8 +111,16 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
             report.judge(Anomaly::new("delivered to another team", *at, sender), &[]);
         }
     }
-    let sent = journeys.values().map(|journey| journey.sent.at);
-    let servable = sent.filter(|at| timeline.can_serve(*at)).count();
+    // No node sees what is written to a dead uplink, which can be a whole burst.
+    let is_servable = |journey: &Journey| {
+        let at = journey.sent.at;
+        timeline.can_serve(at)
+            && !matches!(journey.sent.origin, Place::Server(Some(uplink)) if timeline.was_dead(uplink, at))
+    };
+    let servable = journeys
+        .values()
+        .filter(|journey| is_servable(journey))
+        .count();
     report.verified("messages", verified, (servable / 2).max(50));
 }
 

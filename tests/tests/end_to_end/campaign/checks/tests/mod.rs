@@ -216,6 +216,21 @@ fn only_messages_that_could_not_be_served_may_stay_unverified() {
 }
 
 #[test]
+fn a_burst_that_is_written_to_a_dead_uplink_may_stay_unverified() {
+    for is_dead in [true, false] {
+        let burst = (100..350).map(|number| Message {
+            number,
+            ..message(0)
+        });
+        let mut added = Vec::from_iter(burst.map(|message| (101, Event::Sent(message, SERVER))));
+        added.push((108, Event::UplinkClosed(UPLINK)));
+        added.extend(is_dead.then_some((100, Event::Fault(Host::Node(0), Fault::Frozen))));
+        let report = report(|_, _| false, &added);
+        assert_eq!(report.contains("checked too little"), !is_dead, "{report}");
+    }
+}
+
+#[test]
 fn a_gateway_that_freezes_before_its_first_step_is_frozen() {
     let is_frozen = |has_connectors, starts| {
         let (mut plan, copy) = (Plan::from_seed(0), Host::Copy(0));
