@@ -7,7 +7,7 @@ use super::carriers::Carriers;
 use super::report::{Anomaly, Report};
 use super::timeline::{NEVER, Outage, STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
-use crate::campaign::record::{Event, Fault, Host, Message};
+use crate::campaign::record::{Belief, Event, Fault, Host, Message};
 
 /// `status` must show an outage after this time.
 const OUTAGE: Duration = Duration::from_secs(20);
@@ -101,6 +101,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         has_outage_changed_cause(timeline, *at),
                         "A9: the gateway is back, and its uplink has only just fallen silent",
                     ),
+                    (
+                        lets_users_back_in(timeline, *at),
+                        "A9: the outage is over, and users are joining their rooms again",
+                    ),
                 ],
             ),
             "down" | "" if works => report.judge(
@@ -129,6 +133,13 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether a room accepts a user just after `at`. Users who are out of their rooms write only after that.
+fn lets_users_back_in(timeline: &Timeline<'_>, at: Duration) -> bool {
+    timeline.entries.iter().any(|(time, event)| {
+        matches!(event, Event::Believes(_, Belief::Inside)) && Span(at, at + PAUSE).contains(*time)
+    })
 }
 
 /// Whether a gateway has only just frozen, or did so while its node was frozen, which has just thawed.

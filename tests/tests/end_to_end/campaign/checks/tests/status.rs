@@ -340,3 +340,21 @@ fn a_single_node_gets_a_moment_to_notice_a_silence_that_began_while_it_was_froze
     assert_finds(&with(28, 60), "status is ok");
     assert_finds(&with(40, 55), "status is ok");
 }
+
+#[test]
+fn a_join_ends_an_outage_only_for_the_reports_just_before_it() {
+    let with_join_at = |second| {
+        report(
+            |second, event| match event {
+                Event::Arrived(..) => (50..80).contains(&second),
+                Event::Status { .. } => second > 50 && second != 75,
+                _ => false,
+            },
+            &[(second, Event::Believes(USER, Belief::Inside))],
+        )
+    };
+    assert!(!with_join_at(77).contains("violation: status"));
+    for second in [70, 79] {
+        assert_finds(&with_join_at(second), "status is ok");
+    }
+}
