@@ -132,19 +132,22 @@ impl JoinId {
     }
 
     /// The id for the [unsent leave](Join::is_unsent_leave) of this join. It precedes the user's next
-    /// join, and no join has it, because node ids have 48 bits.
-    pub(super) const fn of_unsent_leave(self) -> Self {
-        Self {
-            time: self.time,
-            node: NodeId(self.node.0 | 1 << 63),
-        }
+    /// join, and no join has it. It includes the join's `moves`, because nodes that were cut off from
+    /// each other can each keep a leave for another instance.
+    pub(super) fn of_unsent_leave(self, moves: u32) -> Self {
+        self.tagged(1 << 15 | u64::from(moves.min(u8::MAX.into())))
     }
 
     /// The id for the leave of this join while that is on its way. It precedes the unsent leave.
     pub(super) const fn of_leave_in_transit(self) -> Self {
+        self.tagged(1 << 14)
+    }
+
+    /// Node ids have 48 bits, which leaves 16 for `tag`.
+    const fn tagged(self, tag: u64) -> Self {
         Self {
             time: self.time,
-            node: NodeId(self.node.0 & !(1 << 63) | 1 << 62),
+            node: NodeId(self.node.0 & ((1 << 48) - 1) | tag << 48),
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase};
+use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase};
 use super::presence::{Occupant, Presence, RoomNotice, RoomNoticeKind};
 use super::state::Rooms;
 use super::view::DomainView;
@@ -23,9 +23,12 @@ impl Rooms {
         let Some(join) = self.record.find(occupant).cloned() else {
             return;
         };
+        let domain = self.domains.get(&occupant.domain);
+        // Its share can move to another node while the leave waits here.
+        let has_shares = domain.is_some_and(|domain| domain.has_shares);
         self.leave(occupant, now);
         let ends_with_node = join.location.is_plain() && join.location.connection.0 == self.own;
-        if join.phase != JoinPhase::Refused && !ends_with_node {
+        if join.phase != JoinPhase::Refused && (has_shares || !ends_with_node) {
             let leave = Join {
                 id: join.id.of_leave_in_transit(),
                 occupant: join.occupant,
@@ -54,9 +57,26 @@ impl Rooms {
         let is_only_here = self
             .leave_in_transit(occupant, location.stream)
             .is_some_and(|leave| leave.edit.1 == self.own && !location.is_plain());
-        if !is_only_here {
+        if let Some(id) = self.transit_to_unknown_instance(occupant, location.stream) {
+            // An end that names another stream makes that instance's node send a leave.
+            self.merge(JoinChange::End(id, location.stream), now);
+        } else if !is_only_here {
             self.end_transit(occupant, now);
         }
+    }
+
+    /// The leave in transit of `occupant`, if it is meant neither for `stream` nor for the instance that
+    /// last had the join here. This node has then missed the join or its move.
+    fn transit_to_unknown_instance(
+        &self,
+        occupant: &Occupant,
+        stream: InstanceStreamId,
+    ) -> Option<JoinId> {
+        let entry = self.record.entry_of(occupant)?;
+        let last = self.notices.last_join(occupant);
+        let known = [Some(stream), last.map(|(_, location)| location.stream)];
+        (entry.id.is_leave_in_transit() && !known.contains(&Some(entry.location.stream)))
+            .then_some(entry.id)
     }
 
     /// Ends the transit of a leave if `notice`, which the instance with `stream` has sent, confirms it.

@@ -58,7 +58,7 @@ impl Rooms {
         {
             let addresses_only = Presence::stored(Bytes::copy_from_slice(leave)).leave();
             let unsent = Join {
-                id: id.of_unsent_leave(),
+                id: id.of_unsent_leave(location.moves),
                 occupant,
                 edit: (0, self.own),
                 phase: JoinPhase::Refused,

@@ -41,6 +41,9 @@ pub(super) struct Takeover {
     pub(super) is_local: bool,
     pub(super) is_active: bool,
     pub(super) runs_command: bool,
+    /// The instance has no connector.
+    pub(super) is_plain: bool,
+    pub(super) policy: Policy,
     /// What the instance's node knows about each crash.
     pub(super) failure: Failure,
     pub(super) uplink: Option<OpenUplink>,
@@ -104,6 +107,8 @@ impl Takeover {
             is_local: true,
             is_active: true,
             runs_command: false,
+            is_plain: false,
+            policy: Policy::Standby,
             failure: Failure::Presumed,
             uplink: Some(uplink(0, 1, 1)),
             is_impaired: false,
@@ -155,7 +160,10 @@ impl Takeover {
         let id = self.stream.unwrap();
         JoinLocation {
             moves: 0,
-            stream: InstanceStreamId(id, 0),
+            stream: match self.is_plain {
+                true => InstanceStreamId(self.resumptions, id),
+                false => InstanceStreamId(id, 0),
+            },
             connection: (NodeId(self.resumptions), RegistrationId(id)),
             revision: id,
             hold: HOLD,
@@ -210,7 +218,7 @@ impl Takeover {
         });
         let view = DomainView {
             members: Vec::from_iter(member),
-            policy: Policy::Standby,
+            policy: self.policy,
             serving: &|_| Some(0),
             revision: self.stream.unwrap_or(1),
             is_settled: true,

@@ -6,13 +6,15 @@ mod outages;
 mod protection;
 mod scale;
 
+use std::sync::Arc;
+
 use switchyard_listener::Tree;
-use switchyard_registry::{NodeId, RegistrationId};
+use switchyard_registry::{NodeId, Policy, RegistrationId};
 
 use self::fixture::{Network, ROOM, Takeover, error, join, message, present, uplink};
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Exposure, NO_STREAM};
-use crate::rooms::{JoinChange, JoinLocation, JoinPhase, RoomNotice, UserRequest};
+use crate::rooms::{JoinChange, JoinLocation, JoinPhase, RoomNotice, Rooms, UserRequest};
 use crate::stanzas::stanzas_in;
 
 #[test]
@@ -436,7 +438,7 @@ fn contract_j1_a_join_outlasts_the_responses_to_a_replay_that_has_bounced_elsewh
     };
     room.replace();
     (room.rooms).merge(JoinChange::End(leave.id, NO_STREAM), room.now);
-    leave.id = leave.id.of_unsent_leave();
+    leave.id = leave.id.of_unsent_leave(0);
     (leave.phase, leave.exposure) = (JoinPhase::Refused, Exposure::Unsent);
     (room.rooms).merge(JoinChange::Put(leave, protection), room.now);
     room.wait(1);
@@ -461,4 +463,52 @@ fn outlasts_a_late_response_to_a_leave(mut room: Takeover) -> bool {
     room.room_sends(&present("amy", ""));
     room.replace();
     room.inbox.concat().contains("<presence")
+}
+
+/// A node that was cut off has moved the join, and keeps a leave for the new instance.
+#[test]
+fn contract_j1_an_unsent_leave_is_sent_although_the_one_for_an_earlier_instance_has_ended() {
+    let mut room = Takeover::of(&["amy"], "");
+    let mut isolated = Takeover::of(&["amy"], "").started();
+    let join = room.rooms.record.in_room(ROOM).next().unwrap().clone();
+    for node in [&mut room, &mut isolated] {
+        let leave = join.presence.leave();
+        node.rooms.leave(&join.occupant, node.now);
+        (node.rooms).keep_leave(Arc::clone(&join.occupant), &leave, node.now);
+    }
+    let mut room = room.started();
+    assert_eq!((room.rooms.len(), room.inbox.len()), (0, 0));
+    for (_, change) in isolated.rooms.since(0) {
+        room.rooms.merge(change, room.now);
+    }
+    room.step();
+    assert!(room.inbox.concat().contains("unavailable"));
+}
+
+/// The leave waits on the node that has read it, while its share moves to a node that has missed the join.
+#[test]
+fn contract_j1_an_instance_gets_a_leave_that_goes_to_a_node_which_has_missed_the_join() {
+    for (stream, needs_another) in [(2, false), (3, true)] {
+        let mut room = Takeover::of(&[], "").started();
+        room.is_plain = true;
+        room.policy = Policy::Recipient;
+        room.user_sends(&join("amy", ""));
+        room.room_sends(&present("amy", ""));
+        room.step();
+        let join = room.rooms.record.in_room(ROOM).next().unwrap().clone();
+        room.rooms.start_transit(&join.occupant, 2, room.now);
+        room.step();
+        let mut other = Rooms::new(NodeId(7));
+        for (_, change) in room.rooms.since(0) {
+            other.merge(change, room.now);
+        }
+        let mut location = join.location;
+        location.stream.1 = stream;
+        other.delivered(location, (join.occupant, UserRequest::Leave), (room.now, 0));
+        for (_, change) in other.since(0) {
+            room.rooms.merge(change, room.now);
+        }
+        room.step();
+        assert_eq!(room.inbox.concat().contains("unavailable"), needs_another);
+    }
 }
