@@ -139,10 +139,12 @@ impl Rejoin {
             let mut gates = requests
                 .iter()
                 .map(|(user, request)| rooms.gate_for(user, request, stream));
-            // A closed outbox returns its stanzas, which then follow their joins.
             let has_moved = requests.iter().any(|(user, request)| {
                 matches!(request, UserRequest::Other) && rooms.has_moved_from(user, stream)
-            }) && outbox.close_reason().is_none();
+            }) || (delivery.stanzas().iter())
+                .any(|stanza| misses_its_gate(router, rooms, (&delivery.bytes, stanza), stream));
+            // A closed outbox returns its stanzas, which then follow their joins.
+            let has_moved = has_moved && outbox.close_reason().is_none();
             // Replayed joins can fill the outbox, which must not make other stanzas bounce.
             let is_diverted = has_discards
                 || has_moved
@@ -209,6 +211,28 @@ fn catch_up(
             }
         }
     });
+}
+
+/// Whether `stanza` is a private message that has left a gate, and comes back to `stream` just after its
+/// user's join has moved away. No gate would restore its order there.
+fn misses_its_gate(
+    router: &dyn RoomRouter,
+    rooms: &Rooms,
+    (bytes, stanza): (&[u8], &Stanza),
+    stream: InstanceStreamId,
+) -> bool {
+    let mut misses = false;
+    if !rooms.gates.orders.is_empty()
+        && let Some((addresses, request @ UserRequest::Private)) = UserRequest::parse(bytes, stanza)
+        && rooms.has_returned_without_join(&addresses, stanza.span.of(bytes), stream)
+        && rooms.gate_for(&addresses, &request, stream).is_none()
+    {
+        // Under `recipient`, it does not follow the join.
+        router.view(&addresses.domain, &mut |view| {
+            misses = view.policy != Policy::Recipient;
+        });
+    }
+    misses
 }
 
 /// Whether the join of `occupant` was at another instance than `stream`, which gets its leave. That
@@ -315,7 +339,9 @@ fn hold(
         (
             gate_of(stanza),
             is_inconclusive_check(&bytes, stanza),
-            has_moved(stanza) || rooms.gates.stranded.contains(stanza.span.of(&bytes)),
+            has_moved(stanza)
+                || misses_its_gate(router, rooms, (&bytes, stanza), stream)
+                || rooms.gates.stranded.contains(stanza.span.of(&bytes)),
         )
     });
     for ((gate, is_discarded, is_refused), mut delivery) in parts {

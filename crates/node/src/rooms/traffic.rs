@@ -161,6 +161,21 @@ impl Rooms {
         orders.any(|order| order.contains(stanza))
     }
 
+    /// Whether the private `message` has waited for a join that has just moved away from `stream`.
+    pub(super) fn has_returned_without_join(
+        &self,
+        addresses: &Occupant,
+        message: &[u8],
+        stream: InstanceStreamId,
+    ) -> bool {
+        let mut logins = self.record.of_user(addresses).take(MAX_LOGIN_JOINS);
+        logins.any(|join| {
+            let order = self.gates.orders.get(&join.id);
+            order.is_some_and(|order| order.contains(message))
+                && self.has_moved_from(&join.occupant, stream)
+        })
+    }
+
     /// Tells all nodes to put `stanzas`, which are routed again, ahead of newer ones at the next gates.
     pub(super) fn note_rerouted(&mut self, stanzas: &Bytes) {
         for stanza in stanzas_in(stanzas) {
