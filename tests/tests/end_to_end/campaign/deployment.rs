@@ -197,8 +197,16 @@ impl Deployment {
 
     /// The nodes that an operator can query.
     pub(super) fn responsive_nodes(&self) -> Vec<usize> {
-        let responds =
-            |host| self.is_running(host) && !self.has(host, &[Fault::Frozen, Fault::Stopped]);
+        // A node opens no port while it waits for its disk at the start.
+        let is_starting = |host| {
+            self.has(host, &[Fault::StalledDisk])
+                && !self.services[&host].stderr().contains("Listening")
+        };
+        let responds = |host| {
+            self.is_running(host)
+                && !self.has(host, &[Fault::Frozen, Fault::Stopped])
+                && !is_starting(host)
+        };
         (0..self.plan.setup.nodes)
             .filter(|node| responds(Host::Node(*node)))
             .collect()
