@@ -37,7 +37,11 @@ fn with_remedy(error: OpenError) -> anyhow::Error {
 }
 
 /// Opens the registry on another thread, so that a node can be stopped while its disk stalls.
-pub(super) async fn open(config: Config) -> anyhow::Result<(Registry, PeerServices)> {
+/// Calls `on_stall` with each warning about that.
+pub(super) async fn open(
+    config: Config,
+    mut on_stall: impl FnMut(),
+) -> anyhow::Result<(Registry, PeerServices)> {
     let data_dir = config.data_dir.display().to_string();
     let mut opening = open_registry(config);
     loop {
@@ -45,5 +49,6 @@ pub(super) async fn open(config: Config) -> anyhow::Result<(Registry, PeerServic
             Ok(opened) => return opened?.map_err(with_remedy),
             Err(_) => tracing::warn!(event = "waiting_for_disk", data_dir, "Waiting for the disk"),
         }
+        on_stall();
     }
 }

@@ -64,14 +64,17 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
         logging,
         mut signals,
     } = start;
-    let ports = BoundPorts::bind(&config)?;
+    let mut ports = Some(BoundPorts::bind(&config)?);
     let security = PortSecurity::new(&config);
     let secret = fresh_secret()?;
     let settings = settings::registry(&config, security.dialer(), secret);
+    // A port that accepts and never responds would keep clients from trying another node (contract R8).
+    let close_ports = || ports = None;
     let (registry, peer_services) = tokio::select! {
-        opened = data_dir::open(settings) => opened?,
+        opened = data_dir::open(settings, close_ports) => opened?,
         () = signals.stop.wait_and_log() => return Ok(()),
     };
+    let ports = ports.map_or_else(|| BoundPorts::bind(&config), Ok)?;
     ports.log();
     let (mut node, mut reloader) = RunningNode::start(
         config,

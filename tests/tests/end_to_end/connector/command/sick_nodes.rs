@@ -211,6 +211,23 @@ fn contract_r8_a_node_that_waits_for_its_disk_causes_little_traffic() -> Result<
     })
 }
 
+#[test]
+fn contract_r8_a_node_that_starts_on_a_stalled_disk_refuses_connections() -> Result<()> {
+    crate::simulated_seeds(1, || {
+        Cluster::start(3)?.run(|cluster| {
+            cluster[0].terminate()?;
+            let disk = StalledDisk::of(&cluster[0])?;
+            cluster[0].start()?;
+            thread::sleep(Duration::from_secs(11));
+            let error = cluster[0].connect(BOT).err().context("it has started")?;
+            ensure!(format!("{error:#}").contains("refused"), "{error:#}");
+            drop(disk);
+            cluster[0].wait_ready()?;
+            cluster[0].connect(BOT).map(drop)
+        })
+    })
+}
+
 /// Stalls the disks of all `nodes` until one write has outlasted the leases of nodes and commands.
 fn stall_all(nodes: usize) -> Result<()> {
     start(nodes, &recommended())?.run(|cluster| {
