@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::carriers::Carriers;
 use super::report::{Anomaly, Exemption, Report};
 use super::timeline::{FAILOVER, NEVER, Run, STEP, Span, Timeline};
-use crate::campaign::plan::{SECOND, TRAFFIC_START};
+use crate::campaign::plan::{SECOND, SERVICE_LIMIT, TRAFFIC_START};
 use crate::campaign::record::{Belief, Event, Exit, Fault, Host};
 
 /// A command's lease outlasts a shorter loss of the quorum, including the election after it.
@@ -164,7 +165,7 @@ fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
         let is_uncounted = timeline.any(around, |outage| {
             !matches!(outage.host, Host::Copy(_))
                 && (around.contains(outage.span.0) || !timeline.can_serve(run.span.1))
-        });
+        }) || is_lost_with_its_node(timeline, run);
         // An uplink is not open yet while its new holder waits for one with a fault.
         let is_handing_over = timeline.uplinks.iter().any(|(uplink, open)| {
             Span::before(run.span.1, HANDOVER_WAIT).contains(open.1)
@@ -191,6 +192,20 @@ fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
             );
         }
     }
+}
+
+/// Whether a partition hid the end of `run` from its node, which then crashed before it had to notice.
+fn is_lost_with_its_node(timeline: &Timeline<'_>, run: &Run) -> bool {
+    let end = run.span.1;
+    let nodes = Carriers::new(timeline).nodes(run.host, Span(end, end));
+    nodes.into_iter().map(Host::Node).any(|node| {
+        timeline.outages.iter().any(|cut| {
+            let hidden = Span(end, cut.span.1.min(end + SERVICE_LIMIT));
+            cut.separates(run.host, node)
+                && cut.span.contains(end)
+                && timeline.crashed(hidden, |host| host == node)
+        })
+    })
 }
 
 /// Whether a gateway accepted the crashing join during `span`, and a freeze then delayed its crash.

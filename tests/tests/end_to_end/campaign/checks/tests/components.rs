@@ -205,3 +205,21 @@ fn a_cut_off_holder_may_close_its_uplink_only_while_others_reach_the_server() {
         assert_finds(&report, "a working gateway");
     }
 }
+
+#[test]
+fn a_crash_behind_a_partition_does_not_count_only_if_its_node_is_lost_first() {
+    let with = |killed, second| {
+        let mut added = [30, 32, 40, 80].map(poisoning).concat();
+        let cut = Fault::CutFrom(Host::Node(1));
+        added.extend([
+            (20, Event::Attached { copy: 1, node: 1 }),
+            (39, Event::Fault(Host::Copy(1), cut)),
+            (55, Event::Healed(Host::Copy(1), cut)),
+            (second, Event::Fault(Host::Node(killed), Fault::Killed)),
+        ]);
+        report(|_, _| false, &added)
+    };
+    assert!(!with(1, 50).contains("violation: one input"));
+    assert_finds(&with(2, 50), "one input");
+    assert_finds(&with(1, 57), "one input");
+}
