@@ -138,7 +138,9 @@ impl Resolver {
             }
         }
         match exit {
-            Ok(Exit::Uplinks(group)) => outbound::through_uplinks(&self.domains, &group, request),
+            Ok(Exit::Uplinks(group)) => {
+                outbound::through_uplinks(&self.domains, &group, sender, &queue.ended, now)
+            }
             Ok(Exit::S2s(route)) => route,
             Err(why) => Route::Bounce(why),
         }

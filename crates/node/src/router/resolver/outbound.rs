@@ -6,10 +6,10 @@ use std::time::Duration;
 use switchyard_listener::{Domain, Sender};
 use switchyard_registry::Registration;
 use switchyard_registry::internal::UplinkRecord;
+use tokio::time::Instant;
 
-use super::RouteRequest;
 use super::domains::Domains;
-use crate::peer::PeerLink;
+use crate::peer::{ConnectionRef, PeerLink};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, RouteTarget, Targets, Wait};
 use crate::timers::UPLINK_REPLY_HOLD;
@@ -95,9 +95,11 @@ fn trusted_uplinks(
 pub(super) fn through_uplinks(
     domains: &Domains,
     group: &UplinkGroup,
-    request: &RouteRequest<'_>,
+    sender: Option<&Sender>,
+    ended: &[ConnectionRef],
+    now: Instant,
 ) -> Route {
-    let (topology, ended, now) = (&domains.cluster.topology, &request.queue.ended, request.now);
+    let topology = &domains.cluster.topology;
     let connection = |row: &Registration| (row.incarnation, row.id);
     let listed = |uplink: &Arc<Uplink>| {
         let rows = topology.lookup(uplink.name.domain.as_str())?;
@@ -114,7 +116,7 @@ pub(super) fn through_uplinks(
             .max()
             .max(group.outage.lock().waits_until(group.hold(), now));
         // No node can open an uplink without a quorum, and nothing replaces a lost bounce (contract U13).
-        if request.sender.is_none() && topology.was_out_of_contact(group.hold()) {
+        if sender.is_none() && topology.was_out_of_contact(group.hold()) {
             let limit = group.all.iter().map(|it| left_at(it) + UPLINK_REPLY_HOLD);
             until = until.max(limit.max().min(Some(now + RECHECK_INTERVAL)));
         }
