@@ -9,6 +9,8 @@ use crate::campaign::record::{Event, Fault, Host};
 const UNNOTICED: Duration = Duration::from_secs(1);
 /// The time for an election and a new lease.
 const RECOVERY: Duration = Duration::from_secs(2);
+/// A connector can leave a node for this long after the node's last report of its isolation.
+const REPORT_EXPIRY: Duration = Duration::from_millis(1200);
 
 /// A node, while the server or a copy takes itself for connected to it.
 #[derive(Clone, Copy)]
@@ -95,7 +97,15 @@ impl<'a> Carriers<'a> {
             });
             let is_isolated = |time| self.timeline.is_isolated(carrier.node, time);
             let recent = Span(used.0.saturating_sub(UNNOTICED + RECOVERY), used.1);
-            let mut times = recent.steps().chain([used.1]);
+            let has_moved = self.timeline.entries.iter().any(|(at, event)| {
+                matches!(event, Event::Attached { copy, .. } if Host::Copy(*copy) == carrier.client)
+                    && *at == carrier.span.1
+                    && *at <= used.1 + STEP
+            });
+            let reported = recent
+                .0
+                .saturating_sub(REPORT_EXPIRY * u32::from(has_moved));
+            let mut times = Span(reported, used.1).steps().chain([used.1]);
             // The quorum that a thawed node completes needs an election first.
             let awaits_election = self.timeline.any(recent, |outage| {
                 (outage.host, outage.fault) == (node, Fault::Frozen)

@@ -310,3 +310,26 @@ fn a_gateway_that_freezes_within_its_batch_may_have_missed_the_end_of_its_stream
     assert!(!with_freeze(58).contains("violation: arrived and bounced"));
     assert_finds(&with_freeze(62), "arrived and bounced");
 }
+
+#[test]
+fn a_connector_may_leave_a_node_only_shortly_after_its_quorum_has_returned() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with = |returns, moves| {
+        let mut added = vec![
+            (2, Event::Attached { copy: 0, node: 0 }),
+            (moves, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Bounced(reply, String::new())),
+        ];
+        for node in [1, 2].map(Host::Node) {
+            added.push((30, Event::Fault(node, Fault::Killed)));
+            added.push((returns, Event::Healed(node, Fault::Killed)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(!with(47, 50).contains("violation: arrived and bounced"));
+    assert_finds(&with(47, 60), "arrived and bounced");
+    assert_finds(&with(45, 50), "arrived and bounced");
+}
