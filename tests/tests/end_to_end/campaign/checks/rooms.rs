@@ -156,6 +156,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                             "J1, U13: only an isolated node knows of the leave",
                         ),
                         (
+                            matches!(belief, Belief::Left(Some(uplink)) if exits_without_saving(timeline, uplink.node, period.0)),
+                            "J4, R8: an isolated node exited, and could not save the leave",
+                        ),
+                        (
                             belief == Belief::Offline && occupant.is_unrecorded(timeline),
                             "J4: only a lost node had the join of a session that has ended",
                         ),
@@ -238,6 +242,21 @@ pub(super) fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
             && !timeline.time_without_quorum(&[], soon).is_zero()
         || nodes.all(|node| timeline.crashed(saving, |host| host == node))
         || crashed_in_isolation(timeline, changed)
+}
+
+/// Whether `node` had a full disk and no working link to a peer, from `since` until it exited.
+fn exits_without_saving(timeline: &Timeline<'_>, node: usize, since: Duration) -> bool {
+    let host = Host::Node(node);
+    let mut exits = timeline.entries.iter();
+    let exit = exits.find(|(at, event)| *at >= since && *event == Event::Exited(host));
+    let exit = exit.filter(|_| timeline.plan.setup.nodes > 1);
+    exit.is_some_and(|(at, _)| {
+        Span(since, *at).steps().all(|time| {
+            let mut peers = (0..timeline.plan.setup.nodes).map(Host::Node);
+            timeline.has(host, Fault::FullDisk, time)
+                && peers.all(|peer| peer == host || timeline.are_separated(host, peer, time))
+        })
+    })
 }
 
 /// Whether the holder that read a change crashed before it could reach a peer or lose its lease.

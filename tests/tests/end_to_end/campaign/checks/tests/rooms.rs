@@ -173,3 +173,26 @@ fn a_partition_delays_the_notice_for_a_discarded_message_only_while_no_node_reac
     assert_finds(&with(3, 63), "discarded by the room");
     assert_finds(&with(2, 61), "discarded by the room");
 }
+
+#[test]
+fn an_exit_loses_a_leave_only_if_the_node_could_neither_save_nor_send_it() {
+    let user = Session { user: 5, login: 0 };
+    let with = |fills, peers: &[usize]| {
+        let node = Host::Node(UPLINK.node);
+        let mut added = vec![
+            (40, Event::Believes(user, Belief::Left(Some(UPLINK)))),
+            (41, Event::UplinkClosed(UPLINK)),
+            (47, Event::Exited(node)),
+        ];
+        let cuts = peers.iter().map(|peer| Fault::CutFrom(Host::Node(*peer)));
+        for (second, fault) in cuts.map(|cut| (38, cut)).chain([(fills, Fault::FullDisk)]) {
+            added.push((second, Event::Fault(node, fault)));
+            added.push((60, Event::Healed(node, fault)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(with(38, &[1, 2]).contains("could not save the leave"));
+    for report in [with(44, &[1, 2]), with(38, &[1])] {
+        assert!(!report.contains("could not save the leave"), "{report}");
+    }
+}
