@@ -168,21 +168,24 @@ fn is_newly_frozen(timeline: &Timeline<'_>, at: Duration) -> bool {
     })
 }
 
-/// Whether a copy was cut off within the last 20 seconds, while no traffic could show that.
+/// Whether a copy has only just been cut off, or within the last 20 seconds while no traffic could show that.
 fn was_lost_unnoticed(timeline: &Timeline<'_>, at: Duration) -> bool {
     timeline.runs.values().any(|run| {
         timeline.outages.iter().any(|outage| {
             let cut = outage.span.0;
+            let had_no_traffic = || {
+                !timeline.quorum_reaches(&[Host::Server], cut)
+                    && Span(cut.max(at.saturating_sub(DETECTION)), at)
+                        .steps()
+                        .chain([at])
+                        .any(|time| timeline.quorum_reaches(&[Host::Server], time))
+            };
             run.node
                 .is_some_and(|node| outage.separates(run.host, Host::Node(node)))
                 && run.span.contains(cut)
                 && Span::before(at, OUTAGE).contains(cut)
                 && outage.effect().contains(at)
-                && !timeline.quorum_reaches(&[Host::Server], cut)
-                && Span(cut.max(at.saturating_sub(DETECTION)), at)
-                    .steps()
-                    .chain([at])
-                    .any(|time| timeline.quorum_reaches(&[Host::Server], time))
+                && (Span::before(at, DETECTION).contains(cut) || had_no_traffic())
         })
     })
 }

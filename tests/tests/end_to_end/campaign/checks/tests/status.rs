@@ -358,3 +358,28 @@ fn a_join_ends_an_outage_only_for_the_reports_just_before_it() {
         assert_finds(&with_join_at(second), "status is ok");
     }
 }
+
+#[test]
+fn a_copy_that_is_cut_off_as_an_outage_ends_excuses_status_only_briefly() {
+    let with_cut_at = |second| {
+        let run = RunId(2);
+        let node = Some(0);
+        let added = [
+            (50, Event::Ended(RUN, Exit::Terminated)),
+            (60, Event::Started { run, copy: 1 }),
+            (60, Event::Connected { run, node }),
+            (
+                second,
+                Event::Fault(Host::Copy(1), Fault::CutFrom(Host::Node(0))),
+            ),
+        ];
+        let is_removed = |second, event: &Event| match event {
+            Event::Arrived(..) => second >= 50,
+            Event::Status { .. } => second > 50 && second != 75,
+            _ => false,
+        };
+        report(is_removed, &added)
+    };
+    assert!(!with_cut_at(70).contains("violation: status"));
+    assert_finds(&with_cut_at(65), "status is ok");
+}
