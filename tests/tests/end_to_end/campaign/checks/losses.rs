@@ -83,6 +83,10 @@ pub(super) fn lost_message(
                 && timeline.crashed(Span::before(open.1, TRANSIT), |host| host == Host::Server)
                 && Span(until_bounce.1, open.1).steps().all(is_silent)
         });
+    // After a partition, TCP's next retransmission decides when the holder gets it.
+    let retransmitted = (timeline.active(span.0))
+        .filter(|outage| outage.separates(Host::Server, Host::Node(uplink.node)))
+        .fold(span.0, |at, cut| at.max(cut.effect().1));
     // The messages of a hung gateway must bounce (contract B6).
     let was_unread = runs().any(|run| {
         // A gateway that has started and is not busy reads its input at once.
@@ -92,6 +96,7 @@ pub(super) fn lost_message(
         );
         let had_time = reading.contains(span.0)
             && reading.contains(timeline.end_of_backlog(span.0))
+            && reading.contains(retransmitted)
             && !timeline.busy.iter().any(|busy| busy.contains(run.span.1));
         !had_time
             && !went_to_other_copy(timeline, carriers, message, span.0, run)
