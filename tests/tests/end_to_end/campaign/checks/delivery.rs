@@ -9,7 +9,7 @@ use super::carriers::Carriers;
 use super::journeys::{Conversations, Journey, gateway, outcomes};
 use super::losses::{gate_opening, lost_message, lost_reply};
 use super::report::{Anomaly, Report};
-use super::timeline::{NEVER, Outage, Span, TRANSIT, Timeline};
+use super::timeline::{FAILOVER, NEVER, Outage, Span, TRANSIT, Timeline};
 use crate::campaign::plan::SECOND;
 use crate::campaign::record::{Event, Fault, Host, Message, Place, Uplink};
 
@@ -178,7 +178,7 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
     });
     let bounced = journey.bounces[0];
     let unconfirmed = Span(journey.sent.at, bounced.min(handled));
-    let has_waited = |node| {
+    let has_waited = |node, bounced: Duration| {
         [PING_TIMEOUT, LAST_REPLY]
             .iter()
             .any(|wait| !timeline.is_healthy(Host::Node(node), bounced.saturating_sub(*wait)))
@@ -192,12 +192,28 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
                 .steps()
                 .any(|time| timeline.is_isolated(node, time))
     };
+    let nodes = carriers.nodes(copy, unconfirmed);
     carriers.were_silent(&[copy], unconfirmed)
         || bounced <= handled + TRANSIT
-            && carriers
-                .nodes(copy, unconfirmed)
-                .into_iter()
-                .any(|node| has_waited(node) || was_left_in_election(node))
+            && (nodes.iter()).any(|node| has_waited(*node, bounced) || was_left_in_election(*node))
+        || moves_without_server(timeline, copy, bounced)
+            .any(|at| at <= handled + TRANSIT && nodes.iter().any(|node| has_waited(*node, at)))
+}
+
+/// When `copy` moved during an outage of the server that has delayed a bounce until `bounced`.
+fn moves_without_server(
+    timeline: &Timeline<'_>,
+    copy: Host,
+    bounced: Duration,
+) -> impl Iterator<Item = Duration> {
+    let moves = timeline.entries.iter().filter(move |(at, event)| {
+        matches!(event, Event::Attached { copy: index, .. } if Host::Copy(*index) == copy)
+            && timeline.active(*at).any(|outage| {
+                outage.host == Host::Server
+                    && Span::before(bounced, FAILOVER).contains(outage.span.1)
+            })
+    });
+    moves.map(|(at, _)| *at)
 }
 
 /// Whether the node can have closed `uplink` by the end of `span`, and the server learnt that later.

@@ -333,3 +333,22 @@ fn a_connector_may_leave_a_node_only_shortly_after_its_quorum_has_returned() {
     assert_finds(&with(47, 60), "arrived and bounced");
     assert_finds(&with(45, 50), "arrived and bounced");
 }
+
+#[test]
+fn the_bounce_of_a_batch_may_come_late_only_after_an_outage_of_the_server() {
+    let with = |fails| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Busy(RUN, 15 * SECOND)),
+            (51, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (63, Event::Attached { copy: 0, node: 2 }),
+            (66, Event::Healed(Host::Node(1), Fault::Stopped)),
+            (fails, Event::Fault(Host::Server, Fault::Frozen)),
+            (80, Event::Healed(Host::Server, Fault::Frozen)),
+            (81, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(55).contains("by B3, B6"));
+    assert_finds(&with(70), "arrived and bounced");
+}
