@@ -19,6 +19,8 @@ const STOP_TIME: Duration = Duration::from_secs(60);
 pub(super) const TOLERATED_STALL: Duration = Duration::from_secs(10);
 /// The interval at which conditions are sampled.
 pub(super) const STEP: Duration = Duration::from_millis(250);
+/// How long a node waits for the handshake of a server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A period, including both ends.
 #[derive(Debug, Clone, Copy)]
@@ -452,7 +454,29 @@ impl<'a> Timeline<'a> {
                 && (outage.is_crash() || outage.fault == Fault::Stopped)
                 && open.contains(outage.span.0)
         });
-        was_silent && (may_end || has_ended)
+        was_silent && (may_end || has_ended) || self.was_open_for_server_only(uplink, open, time)
+    }
+
+    /// Whether the node has never got the server's handshake, or has closed the connection without a
+    /// quorum while the server was frozen. The server writes to it at `time` all the same.
+    fn was_open_for_server_only(&self, uplink: Uplink, open: Span, time: Duration) -> bool {
+        let mut outages = self
+            .outages
+            .iter()
+            .filter(|outage| outage.host == Host::Server);
+        outages.any(|outage| match outage.fault {
+            Fault::CutFrom(peer) => {
+                peer == Host::Node(uplink.node)
+                    && outage.span.contains(open.0)
+                    && outage.span.contains(open.0 + CONNECT_TIMEOUT)
+            }
+            Fault::Frozen => {
+                Span(outage.span.1, outage.span.1 + STEP).contains(open.1)
+                    && time >= outage.span.1
+                    && !self.is_in_quorum(uplink.node, time)
+            }
+            _ => false,
+        })
     }
 
     /// Whether the process of `host` exited gracefully during `span`.

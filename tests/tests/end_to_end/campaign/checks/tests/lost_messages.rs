@@ -447,3 +447,21 @@ fn a_message_that_a_partition_delays_is_unread_only_if_its_gateway_ends_soon_aft
     assert!(!with_end_at(55).contains("violation: lost"));
     assert_finds(&with_end_at(65), "lost");
 }
+
+#[test]
+fn an_uplink_is_dead_from_its_start_only_if_the_handshake_times_out() {
+    let with_cut_until = |heals| {
+        let (cut, uplink) = (Fault::CutFrom(Host::Node(0)), Uplink { node: 0, port: 2 });
+        let added = [
+            (47, Event::UplinkClosed(UPLINK)),
+            (48, Event::Fault(Host::Server, cut)),
+            (49, Event::UplinkOpened(uplink)),
+            (50, Event::Sent(message(50), Place::Server(Some(uplink)))),
+            (heals, Event::Healed(Host::Server, cut)),
+            (70, Event::UplinkClosed(uplink)),
+        ];
+        report(|second, _| second >= 47, &added)
+    };
+    assert!(with_cut_until(60).contains("wrote it to a dead uplink"));
+    assert_finds(&with_cut_until(55), "lost");
+}

@@ -196,3 +196,23 @@ fn an_exit_loses_a_leave_only_if_the_node_could_neither_save_nor_send_it() {
         assert!(!report.contains("could not save the leave"), "{report}");
     }
 }
+
+#[test]
+fn a_server_that_thaws_loses_a_leave_only_if_an_isolated_node_has_closed_the_uplink() {
+    let user = Session { user: 5, login: 0 };
+    let with_cut_from = |peers: &[usize]| {
+        let mut added = vec![
+            (44, Event::Fault(Host::Server, Fault::Frozen)),
+            (52, Event::Healed(Host::Server, Fault::Frozen)),
+            (52, Event::Believes(user, Belief::Left(Some(UPLINK)))),
+            (52, Event::UplinkClosed(UPLINK)),
+        ];
+        for cut in peers.iter().map(|peer| Fault::CutFrom(Host::Node(*peer))) {
+            added.push((38, Event::Fault(Host::Node(UPLINK.node), cut)));
+            added.push((60, Event::Healed(Host::Node(UPLINK.node), cut)));
+        }
+        report(|_, _| false, &added)
+    };
+    assert!(with_cut_from(&[1, 2]).contains("the leave was lost in a gap"));
+    assert_finds(&with_cut_from(&[1]), "in the room without knowing");
+}
