@@ -281,7 +281,7 @@ impl Rooms {
             && self.record.is_unknown(join.id)
         {
             if self.precedes_last_join(join) {
-                change = JoinChange::End(join.id, join.location.stream);
+                change = self.end_outdated(join, now);
             } else if join.phase != JoinPhase::Refused && self.bounced_leaves.has_ended(join) {
                 change = JoinChange::End(join.id, NO_STREAM);
             }

@@ -179,6 +179,20 @@ impl Rooms {
         }
     }
 
+    /// The end for a `join` that this node learns of after its user's next one. Its stream needs a leave,
+    /// unless it has that one too.
+    pub(super) fn end_outdated(&mut self, join: &Join, now: Instant) -> JoinChange {
+        let current = self.record.find(&join.occupant).map(|it| it.location);
+        let later = current.or_else(|| Some(self.notices.last_join(&join.occupant)?.1));
+        let later = later.filter(|_| join.phase != JoinPhase::Refused);
+        let stream = later.unwrap_or(join.location).stream;
+        if stream != join.location.stream {
+            self.inject_leave(join, now);
+            self.note_moved_join(join, now);
+        }
+        JoinChange::End(join.id, stream)
+    }
+
     /// The stream of `join` needs `unavailable`, because the join has moved away or was replaced.
     /// Every node notes that, as the stream can resume on any.
     pub(super) fn note_moved_join(&mut self, join: &Join, now: Instant) {

@@ -512,3 +512,32 @@ fn contract_j1_an_instance_gets_a_leave_that_goes_to_a_node_which_has_missed_the
         assert_eq!(room.inbox.concat().contains("unavailable"), needs_another);
     }
 }
+
+/// Only a node that was cut off had the user's first join, at the instance that is now here.
+#[test]
+fn contract_j1_an_instance_gets_a_leave_for_a_join_that_a_later_one_elsewhere_has_outdated() {
+    for (later_stream, needs_leave) in [(2, false), (3, true)] {
+        let mut isolated = Takeover::of(&[], "").started();
+        isolated.user_sends(&join("amy", ""));
+        let mut room = Takeover::of(&[], "").started();
+        room.user_sends(&join("bob", ""));
+        room.step();
+        let (amy, request) = {
+            let xml = join("amy", "");
+            UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap()
+        };
+        let mut location = room.location();
+        location.stream.0 = later_stream;
+        for request in [request, UserRequest::Leave] {
+            (room.rooms).delivered(location, (Arc::clone(&amy), request), (room.now, 9));
+        }
+        for (_, mut change) in isolated.rooms.since(0) {
+            if let JoinChange::Put(join, _) = &mut change {
+                join.id.node = NodeId(7);
+            }
+            room.rooms.merge(change, room.now);
+        }
+        room.step();
+        assert_eq!(room.inbox.concat().contains("unavailable"), needs_leave);
+    }
+}
