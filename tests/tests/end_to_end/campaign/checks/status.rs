@@ -102,6 +102,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9: the gateway is back, and its uplink has only just fallen silent",
                     ),
                     (
+                        is_between_outages(timeline, *at),
+                        "A9: one outage has just ended, and the next has yet to begin",
+                    ),
+                    (
                         lets_users_back_in(timeline, *at),
                         "A9: the outage is over, and users are joining their rooms again",
                     ),
@@ -133,6 +137,21 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether the uplink or a gateway connected just before `at`, and a machine failed just afterwards. No
+/// user need have written in between.
+fn is_between_outages(timeline: &Timeline<'_>, at: Duration) -> bool {
+    let uplinks = timeline.uplinks.iter().map(|(_, open)| *open);
+    let runs = timeline
+        .runs
+        .values()
+        .map(|run| Span(run.connected, run.span.1));
+    let is_new = |open: Span| Span::before(at, PAUSE).contains(open.0) && open.contains(at);
+    uplinks.chain(runs).any(is_new)
+        && timeline.outages.iter().any(|outage| {
+            outage.is_failure_of(|_| true) && Span(at, at + PAUSE).contains(outage.span.0)
+        })
 }
 
 /// Whether a room accepts a user just after `at`. Users who are out of their rooms write only after that.

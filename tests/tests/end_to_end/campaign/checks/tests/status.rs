@@ -383,3 +383,24 @@ fn a_copy_that_is_cut_off_as_an_outage_ends_excuses_status_only_briefly() {
     assert!(!with_cut_at(70).contains("violation: status"));
     assert_finds(&with_cut_at(65), "status is ok");
 }
+
+#[test]
+fn status_may_be_ok_between_two_outages_that_users_take_for_one() {
+    let with = |opens, fails| {
+        let added = [
+            (50, Event::UplinkClosed(UPLINK)),
+            (opens, Event::UplinkOpened(Uplink { node: 1, port: 2 })),
+            (fails, Event::Fault(Host::Node(2), Fault::PoweredOff)),
+        ];
+        let is_removed = |second, event: &Event| match event {
+            Event::Arrived(..) => second >= 50,
+            Event::Status { .. } => second > 50 && second != 75,
+            _ => false,
+        };
+        report(is_removed, &added)
+    };
+    assert!(!with(74, 76).contains("violation: status"));
+    for report in [with(70, 76), with(74, 80)] {
+        assert_finds(&report, "status is ok");
+    }
+}
