@@ -88,7 +88,11 @@ pub(crate) async fn send_hello(core: &Core, peer: PeerAddress) -> HelloResult {
 }
 
 async fn hello_once(core: &Core, peer: PeerAddress) -> HelloResult {
-    call_hello(core, core.client(peer)).await
+    match call_hello(core, core.client(peer.clone())).await {
+        // A machine that has rebooted resets the old connection too, but not a new one.
+        Err(reason) if reason == PROTOCOL_MISMATCH => call_hello(core, core.client(peer)).await,
+        result => result,
+    }
 }
 
 /// Sends `Hello` over an unpooled connection, for an address that is not verified yet.

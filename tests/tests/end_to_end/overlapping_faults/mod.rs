@@ -143,3 +143,32 @@ fn a_reboot_restores_the_quorum_without_waiting_for_tcp_to_retransmit() -> Resul
         })
     })
 }
+
+/// The rebooted machine resets the old connections, as a peer with TLS resets a plaintext one.
+#[test]
+fn a_quick_reboot_is_not_reported_as_a_protocol_mismatch() -> Result<()> {
+    simulated_seeds(3, || {
+        Cluster::start(3)?.run(|cluster| {
+            // A node probes its peers when it doubts its quorum.
+            let leader = cluster.leader()?;
+            cluster[(leader + 2) % 3].kill();
+            for tenths in (6..30).step_by(2) {
+                let node = (leader + 1) % 3;
+                let machine = Machine::named(cluster[node].name());
+                machine.power_off();
+                cluster[node].kill();
+                thread::sleep(SECOND * tenths / 10);
+                machine.power_on();
+                cluster[node].start()?;
+                cluster[node].wait_ready()?;
+                thread::sleep(3 * SECOND);
+            }
+            ensure!(
+                !cluster
+                    .iter()
+                    .any(|node| node.log().contains("protocol mismatch"))
+            );
+            Ok(())
+        })
+    })
+}
