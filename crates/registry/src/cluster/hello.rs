@@ -161,10 +161,15 @@ mod tests {
         };
         let hello = send_hello(&registry.core, peer.clone());
         let reset = async {
-            let (stream, _) = listener.accept().await.unwrap();
-            stream.set_zero_linger().unwrap();
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                stream.set_zero_linger().unwrap();
+            }
         };
-        let (result, ()) = tokio::join!(hello, reset);
+        let result = tokio::select! {
+            result = hello => result,
+            result = reset => result,
+        };
         assert_eq!(result.unwrap_err(), PROTOCOL_MISMATCH);
         drop(listener);
         let result = send_hello(&registry.core, peer).await.unwrap_err();
