@@ -252,6 +252,9 @@ pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(500);
 pub const TERM_MARGIN: Duration = sum(&[URGENT_GRACE, KILL_MARGIN]);
 /// How long a process may take to exit after SIGKILL, and the pause before the next attempt.
 pub const KILL_RETRY: Duration = Duration::from_secs(1);
+/// How long a command may run without news from a node. A standby waits this long for a connector
+/// that is cut off.
+pub const COMMAND_LEASE: Duration = Duration::from_secs(10);
 /// A command does not start on a shorter lease.
 pub const MIN_COMMAND_LEASE: Duration = sum(&[TERM_MARGIN, Duration::from_secs(1)]);
 /// How often to read the clock while a command runs under a lease.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use switchyard_listener::ListenerConfig;
+pub(crate) use switchyard_listener::internal::timers::COMMAND_LEASE;
 use switchyard_listener::internal::timers::{self as listener, fits, sum};
 use switchyard_registry::internal::timers::{self as registry, DEFAULT_TIMINGS};
 
@@ -100,9 +101,6 @@ const _: () = {
 
 // === A command's lease ===
 
-/// How long a command may run without news from a node. A standby waits this long for a connector
-/// that is cut off.
-pub(crate) const COMMAND_LEASE: Duration = Duration::from_secs(10);
 /// The shortest hold of an instance with a lease. When its node fails, only the hold keeps its
 /// rows, so that must also cover the time since the node's last renewal.
 pub(crate) const MIN_COMMAND_HOLD: Duration = sum(&[COMMAND_LEASE, Duration::from_secs(5)]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::timers::NODE_SILENCE;
+use crate::timers::{COMMAND_LEASE, NODE_SILENCE};
 
 /// The two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 1000;
@@ -19,6 +19,19 @@ pub(in crate::connector) enum CommandLease {
 }
 
 impl CommandLease {
+    /// The lease that is in force once this one has followed `previous`.
+    ///
+    /// A node that has just thawed can promise less than the last one has, which stays valid. Only the
+    /// extra time for a move is given up, because a node of 0.2.0 does not allow for that.
+    pub(super) fn following(self, previous: Option<Self>, now: Instant) -> Self {
+        match (self, previous) {
+            (Self::Until(end), Some(Self::Until(promised))) => {
+                Self::Until(end.max(promised.min(now + COMMAND_LEASE)))
+            }
+            _ => self,
+        }
+    }
+
     /// The lease after a suspend, during which the node's clock ran and this machine's did not.
     pub(in crate::connector) fn after_suspend(self, suspended: Duration) -> Self {
         match self {

@@ -174,8 +174,8 @@ impl ConnectorSession {
                 }
             }
         });
-        if let Some(command) = &mut self.command {
-            command.lease = link.lease.or(command.lease);
+        if let (Some(command), Some(lease)) = (&mut self.command, link.lease) {
+            command.lease = Some(lease.following(command.lease, now));
         }
         if let Some(cookie) = link.cookie.take() {
             self.cookie = cookie;

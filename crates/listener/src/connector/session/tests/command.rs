@@ -109,3 +109,17 @@ fn waiting_stanzas_are_acknowledged_and_bounce_if_the_command_never_connects() {
         "{sent}"
     );
 }
+
+#[test]
+fn contract_c7_a_node_that_has_just_thawed_does_not_cut_the_running_lease_short() {
+    for (granted, kept) in [(10_000, 7000), (25_000, 10_000), (4000, 2300)] {
+        let mut it = registered();
+        it.node_writes(&format!("<run xmlns='{RS}' at='0' lease='{granted}'/>"));
+        it.now += Duration::from_secs(3);
+        it.lose_node();
+        it.resume();
+        it.node_writes(&format!("<run xmlns='{RS}' at='0' lease='2300'/>"));
+        let end = it.now + Duration::from_millis(kept);
+        assert_eq!(it.session.lease(), lease_until(end));
+    }
+}
