@@ -108,7 +108,8 @@ pub(super) fn lost_message(
     let lost_node_of = |copy: Host, during: Span| {
         carriers.nodes(copy, during).into_iter().any(|node| {
             timeline.crashed(during, |host| host == Host::Node(node))
-                || carriers.were_silent(&[copy], during) && timeline.never_returns(node, during.1)
+                || carriers.were_silent(&[copy], during)
+                    && misses_its_users(timeline, node, during.1)
         })
     };
     let left_node_unsuspected = |copy: Host| {
@@ -155,7 +156,7 @@ pub(super) fn lost_message(
         *other == uplink
             && until_bounce.contains(open.1)
             && has_no_route
-            && timeline.never_returns(uplink.node, open.1)
+            && misses_its_users(timeline, uplink.node, open.1)
     });
     vec![
         (
@@ -201,6 +202,19 @@ pub(super) fn lost_message(
     ]
 }
 
+/// Whether `node` stays cut off from `time` until its process ends, or until the server has crashed with
+/// the sessions that its bounces are for.
+fn misses_its_users(timeline: &Timeline<'_>, node: usize, time: Duration) -> bool {
+    timeline.never_returns(node, time)
+        || timeline.outages.iter().any(|outage| {
+            let mut until_crash = Span(time, outage.span.0).steps();
+            outage.host == Host::Server
+                && outage.is_crash()
+                && time <= outage.span.0
+                && until_crash.all(|time| timeline.is_cut_off(node, time))
+        })
+}
+
 /// Whether a message went to a standby that was promoted after its machine had failed, and the node of
 /// that standby was lost before any gateway connected. Such an instance gets the joins, but has no run.
 fn was_gated_at_dead_standby(timeline: &Timeline<'_>, carriers: &Carriers<'_>, span: Span) -> bool {
@@ -220,7 +234,7 @@ fn was_gated_at_dead_standby(timeline: &Timeline<'_>, carriers: &Carriers<'_>, s
                 && runs.any(|run| run.host != copy && Span(failed, span.0).contains(run.span.1))
                 && nodes.any(|node| {
                     timeline.crashed(Span(span.0, served), |host| host == Host::Node(node))
-                        || timeline.never_returns(node, served)
+                        || misses_its_users(timeline, node, served)
                 })
         })
 }

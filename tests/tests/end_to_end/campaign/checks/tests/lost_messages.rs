@@ -465,3 +465,32 @@ fn an_uplink_is_dead_from_its_start_only_if_the_handshake_times_out() {
     assert!(with_cut_until(60).contains("wrote it to a dead uplink"));
     assert_finds(&with_cut_until(55), "lost");
 }
+
+#[test]
+fn a_message_on_an_isolated_node_has_no_bounce_only_if_the_server_crashes_first() {
+    let with = |heals| {
+        let mut added = vec![
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (56, Event::Attached { copy: 0, node: 0 }),
+            (58, Event::Admitted(USER, RUN)),
+            (80, Event::Fault(Host::Server, Fault::PoweredOff)),
+            (80, Event::UplinkClosed(UPLINK)),
+        ];
+        added.extend(poisoning(1));
+        for peer in [Host::Node(0), Host::Node(2)] {
+            let cut = Fault::CutFrom(Host::Node(1));
+            added.extend([
+                (53, Event::Fault(peer, cut)),
+                (heals, Event::Healed(peer, cut)),
+            ]);
+        }
+        let is_missing = |second, event: &Event| {
+            *event == Event::Admitted(USER, RUN)
+                || *event == Event::Arrived(message(50), GATEWAY)
+                || (51..60).contains(&second)
+        };
+        report(is_missing, &added)
+    };
+    assert!(with(85).contains("it waited for a join on a node that was lost"));
+    assert_finds(&with(75), "lost");
+}
