@@ -54,10 +54,16 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     Place::Gateway(run) => lost_reply(timeline, &carriers, message, run, span),
                 },
                 ledger::Anomaly::Duplicated => Vec::new(),
-                ledger::Anomaly::OutOfOrder => vec![(
-                    carriers.were_cut_off(&clients, span),
-                    "C5: a frozen or partitioned node delivered it late",
-                )],
+                ledger::Anomaly::OutOfOrder => vec![
+                    (
+                        carriers.were_cut_off(&clients, span),
+                        "C5: a frozen or partitioned node delivered it late",
+                    ),
+                    (
+                        crossed_close_without_quorum(timeline, journey),
+                        "U13, D2: it crossed the closing tag, and waited while another connection opened",
+                    ),
+                ],
                 ledger::Anomaly::ArrivedAfterBounce(..)
                 | ledger::Anomaly::BouncedAfterArrival(..) => vec![
                     (
@@ -214,6 +220,15 @@ fn moves_without_server(
             })
     });
     moves.map(|(at, _)| *at)
+}
+
+/// Whether the server wrote `journey` just as a node without a quorum closed its uplink.
+fn crossed_close_without_quorum(timeline: &Timeline<'_>, journey: &Journey) -> bool {
+    timeline.uplinks.iter().any(|(uplink, open)| {
+        journey.sent.origin == Place::Server(Some(*uplink))
+            && Span::before(open.1, TRANSIT / 10).contains(journey.sent.at)
+            && timeline.is_isolated(uplink.node, open.1)
+    })
 }
 
 /// Whether the node can have closed `uplink` by the end of `span`, and the server learnt that later.

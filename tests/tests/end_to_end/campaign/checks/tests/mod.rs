@@ -246,3 +246,17 @@ fn a_gateway_that_freezes_before_its_first_step_is_frozen() {
     assert!(is_frozen(false, 70));
     assert!(!is_frozen(false, 41) && !is_frozen(true, 70));
 }
+
+#[test]
+fn a_message_may_be_overtaken_only_if_it_crossed_a_close_without_a_quorum() {
+    let with = |closes, killed: &[usize]| {
+        let late = Event::Arrived(message(50), GATEWAY);
+        let mut added = vec![(closes, Event::UplinkClosed(UPLINK)), (60, late.clone())];
+        let kill = |node: &usize| (45, Event::Fault(Host::Node(*node), Fault::Killed));
+        added.extend(killed.iter().map(kill));
+        report(|_, event| *event == late, &added)
+    };
+    assert!(with(50, &[1, 2]).contains("it crossed the closing tag"));
+    assert_finds(&with(51, &[1, 2]), "out of order");
+    assert_finds(&with(50, &[1]), "out of order");
+}
