@@ -86,6 +86,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     (
                         is_in_new_batch
                             || is_newly_frozen(timeline, *at)
+                            || has_just_lost_power(timeline, *at)
                             || was_lost_unnoticed(timeline, *at),
                         "A9: the gateway has been silent for less than 20 seconds",
                     ),
@@ -184,6 +185,15 @@ fn is_newly_frozen(timeline: &Timeline<'_>, at: Duration) -> bool {
         matches!(copy.host, Host::Copy(_))
             && copy.span.contains(at)
             && (recent.contains(copy.span.0) || freezes().any(is_hiding))
+    })
+}
+
+/// Whether a connected gateway has only just lost its power, which is as silent as a freeze.
+fn has_just_lost_power(timeline: &Timeline<'_>, at: Duration) -> bool {
+    timeline.runs.values().any(|run| {
+        run.connected < NEVER
+            && Span::before(at, DETECTION).contains(run.span.1)
+            && timeline.has(run.host, Fault::PoweredOff, run.span.1)
     })
 }
 

@@ -404,3 +404,22 @@ fn status_may_be_ok_between_two_outages_that_users_take_for_one() {
         assert_finds(&report, "status is ok");
     }
 }
+
+#[test]
+fn a_copy_that_loses_its_power_during_an_outage_excuses_status_only_briefly() {
+    let with = |fault, second| {
+        let added = [
+            (second, Event::Fault(Host::Copy(0), fault)),
+            (second, Event::Ended(RUN, Exit::Killed)),
+        ];
+        let is_removed = |second, event: &Event| match event {
+            Event::Arrived(..) => second >= 50,
+            Event::Status { .. } => second > 50 && second != 75,
+            _ => false,
+        };
+        report(is_removed, &added)
+    };
+    assert!(!with(Fault::PoweredOff, 70).contains("violation: status"));
+    assert_finds(&with(Fault::PoweredOff, 65), "status is ok");
+    assert_finds(&with(Fault::Killed, 70), "status is ok");
+}
