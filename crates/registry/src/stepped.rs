@@ -249,7 +249,9 @@ impl SteppedLeader {
         let nodes = table.nodes();
         let joined = nodes.filter_map(|(id, row)| Some((id, row.incarnation?)));
         let expired = self.leases.tick(&joined.collect::<Vec<_>>(), period, now);
-        let (holds, mut due) = (self.holds.tick(table, last_heard, now), Vec::new());
+        let renewals = self.leases.renewals();
+        let holds = self.holds.tick(table, last_heard, &renewals, now);
+        let mut due = Vec::new();
         if has_quorum && !expired.is_empty() {
             self.leases.prove(now);
             for (node, incarnation) in self.leases.mark_expiring(expired, now) {

@@ -7,6 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::lease::Renewals;
+use super::liveness::LeaseManager;
 use super::observed_holds::ObservedHolds;
 use crate::cluster::Core;
 use crate::pb::peer::RunningHold;
@@ -19,7 +21,11 @@ const MAX_EXPIRIES_PER_ENTRY: usize = 512;
 const MAX_TRANSFERRED: usize = 32 * 1024;
 
 /// Times the holds, and expires them while this node leads. Never returns.
-pub(crate) async fn expire_holds(core: Core, holds: Arc<Mutex<LeaderHolds>>) {
+pub(crate) async fn expire_holds(
+    core: Core,
+    liveness: LeaseManager,
+    holds: Arc<Mutex<LeaderHolds>>,
+) {
     let timings = core.config.timings;
     loop {
         core.tasks.next_tick(HOLD_TICK).await;
@@ -29,12 +35,16 @@ pub(crate) async fn expire_holds(core: Core, holds: Arc<Mutex<LeaderHolds>>) {
             false => core.peers.last_response(node.0),
         };
         let contact = core.quorum.leader_contact();
+        // Before the table: `expire_leases` locks that while it holds the leases.
+        let renewals = liveness.renewals();
         let due = core.replica.read(|state| {
             let (mut holds, table) = (holds.lock(), &state.table);
             let max_gap = longest_election(timings.election_max);
             holds.observed.observe(table, contact, max_gap, now);
             let clock = holds.clock(period, timings.election_max, now);
-            clock.map_or_else(Vec::new, |clock| clock.tick(table, last_heard, now))
+            clock.map_or_else(Vec::new, |clock| {
+                clock.tick(table, last_heard, &renewals, now)
+            })
         });
         if !due.is_empty()
             && let Err(error) = core
@@ -139,6 +149,7 @@ impl HoldClock {
         &mut self,
         table: &RegistryTable,
         last_heard: impl Fn(NodeId) -> Option<Instant>,
+        renewals: &Renewals,
         now: Instant,
     ) -> Vec<HoldExpiry> {
         let (known, mut due) = (std::mem::take(&mut self.deadlines), Vec::new());
@@ -169,6 +180,10 @@ impl HoldClock {
                 self.silences.insert((node, incarnation), (heard, now));
             }
         }
+        // C7: a node that renews its lease, for example after a freeze, also renews those of commands.
+        for (key, (began, _)) in &mut self.silences {
+            *began = renewals.get(key).map_or(*began, |at| (*at).max(*began));
+        }
         due
     }
 }
@@ -176,6 +191,7 @@ impl HoldClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::leader::LeaseTable;
     use crate::table::succession_test::{World, plain};
     use crate::{Hold, Policy, Succession};
 
@@ -199,7 +215,9 @@ mod tests {
                     now
                 })
             };
-            !clock.tick(&world.table, heard, now).is_empty()
+            !clock
+                .tick(&world.table, heard, &Renewals::new(), now)
+                .is_empty()
         })
     }
 
@@ -211,7 +229,8 @@ mod tests {
         let is_due = |holds: &mut LeaderHolds, period, second: u32| {
             let now = start + SECOND * second;
             let clock = holds.clock(period, SECOND, now);
-            clock.is_some_and(|it| !it.tick(&world.table, |_| Some(now), now).is_empty())
+            let none = Renewals::new();
+            clock.is_some_and(|it| !it.tick(&world.table, |_| Some(now), &none, now).is_empty())
         };
         let (mut old, transferred) = (LeaderHolds::default(), start + 10 * SECOND);
         assert!(!is_due(&mut old, Some(1), 0));
@@ -222,6 +241,35 @@ mod tests {
             new.inherit(2, &old.running(Some(1), transferred), transferred);
             let end = (10..60).find(|&it| is_due(&mut new, (it != gap).then_some(period), it));
             assert_eq!(end, Some(expected), "{period} {gap}");
+        }
+    }
+
+    #[test]
+    fn contract_c7_a_hold_never_counts_from_before_the_last_renewal_of_the_node() {
+        // Node 0 is silent from 5 s on, renews its lease at 12 s, and has restarted at 14 s.
+        for responds_again in [true, false] {
+            let (mut world, start) = (World::new(Policy::Standby), Instant::now());
+            let (node, _) = world.connect(0, plain(1, Succession::Any)).unwrap();
+            let (_, row) = world.table.nodes().find(|(id, _)| *id == node).unwrap();
+            let incarnation = row.incarnation.unwrap();
+            let (mut clock, mut leases) =
+                (HoldClock::new(SECOND, start), LeaseTable::new(10 * SECOND));
+            let end = (0..60).find(|&second| {
+                let now = start + SECOND * second;
+                match second {
+                    5 | 12 => assert!(leases.renew(node, incarnation, now)),
+                    14 => world.restart(0),
+                    _ => {}
+                }
+                let is_silent = second > 5 && !(responds_again && second >= 12);
+                let heard = |id| match id == node && is_silent {
+                    true => Some(start + 5 * SECOND),
+                    false => Some(now),
+                };
+                let due = clock.tick(&world.table, heard, &leases.renewals(), now);
+                !due.is_empty()
+            });
+            assert_eq!(end, Some(27), "{responds_again}");
         }
     }
 

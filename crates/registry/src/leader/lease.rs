@@ -8,6 +8,9 @@ use tokio::time::Instant;
 use crate::timers::{MAX_TICK_DELAY, max_proof_gap, overdue_margin};
 use crate::{Incarnation, NodeId};
 
+/// When each incarnation last renewed its lease.
+pub(crate) type Renewals = BTreeMap<(NodeId, Incarnation), Instant>;
+
 /// The leases of the joined nodes, kept only in the leader's memory.
 ///
 /// A new leader knows no earlier renewals, and grants every node a full lease. That is safe because
@@ -32,6 +35,8 @@ pub(crate) struct LeaseTable {
 struct NodeLease {
     incarnation: Incarnation,
     until: Instant,
+    /// `None` if the lease was only granted.
+    renewed_at: Option<Instant>,
     /// The expiry is being committed, so renewals are refused.
     is_expiring: bool,
 }
@@ -82,6 +87,7 @@ impl LeaseTable {
         let new = NodeLease {
             incarnation,
             until: now + self.lease,
+            renewed_at: Some(now),
             is_expiring: false,
         };
         let lease = self.leases.entry(node).or_insert(new);
@@ -89,6 +95,7 @@ impl LeaseTable {
             *lease = new;
         } else if incarnation == lease.incarnation && !lease.is_expiring {
             lease.until = lease.until.max(new.until);
+            lease.renewed_at = new.renewed_at;
         }
         !lease.is_expiring
     }
@@ -128,6 +135,7 @@ impl LeaseTable {
             self.leases.entry(*node).or_insert(NodeLease {
                 incarnation: *incarnation,
                 until: first,
+                renewed_at: None,
                 is_expiring: false,
             });
         }
@@ -149,6 +157,14 @@ impl LeaseTable {
         self.leases
             .get(&node)
             .is_some_and(|lease| lease.until > now + overdue_margin(self.lease))
+    }
+
+    /// The last renewal of each incarnation that has renewed its lease in this term.
+    pub(crate) fn renewals(&self) -> Renewals {
+        let leases = self.leases.iter();
+        leases
+            .filter_map(|(node, lease)| Some(((*node, lease.incarnation), lease.renewed_at?)))
+            .collect()
     }
 
     fn compensate_stall(&mut self, period: Duration, now: Instant) {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::lease::LeaseTable;
+use super::lease::{LeaseTable, Renewals};
 use crate::cluster::{Core, not_the_leader};
 use crate::pb::peer as pb;
 use crate::table::{CommandBatch, TableCommand};
@@ -55,6 +55,10 @@ impl LeaseManager {
     /// True if the last renewal of `node` is not overdue.
     pub(crate) fn renews_on_time(&self, node: NodeId) -> bool {
         self.leases.lock().renews_on_time(node, Instant::now())
+    }
+
+    pub(crate) fn renewals(&self) -> Renewals {
+        self.leases.lock().renewals()
     }
 
     /// True if `node` reported itself as drained in its last renewal here.
