@@ -203,6 +203,11 @@ fn moved_unconfirmed(timeline: &Timeline<'_>, carriers: &Carriers<'_>, journey: 
         || bounced <= handled + TRANSIT
             && (nodes.iter()).any(|node| has_waited(*node, bounced) || was_left_in_election(*node))
         || moves_without_server(timeline, copy, bounced)
+            .chain(
+                gap_before(timeline, bounced)
+                    .into_iter()
+                    .flat_map(Span::steps),
+            )
             .any(|at| at <= handled + TRANSIT && nodes.iter().any(|node| has_waited(*node, at)))
 }
 
@@ -220,6 +225,15 @@ fn moves_without_server(
             })
     });
     moves.map(|(at, _)| *at)
+}
+
+/// The time without an uplink that ended just before `bounced`. The bounce can be from any moment of it.
+fn gap_before(timeline: &Timeline<'_>, bounced: Duration) -> Option<Span> {
+    let spans = || timeline.uplinks.iter().map(|(_, open)| *open);
+    let next = spans().find(|open| Span::before(bounced, SECOND).contains(open.0))?;
+    let earlier = spans().filter(|open| open.0 < next.0);
+    let closed = earlier.map(|open| open.1).max()?;
+    (closed < next.0).then_some(Span(closed, next.0))
 }
 
 /// Whether the server wrote `journey` just as a node without a quorum closed its uplink.

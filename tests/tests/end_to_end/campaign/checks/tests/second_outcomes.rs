@@ -335,7 +335,7 @@ fn a_connector_may_leave_a_node_only_shortly_after_its_quorum_has_returned() {
 }
 
 #[test]
-fn the_bounce_of_a_batch_may_come_late_only_after_an_outage_of_the_server() {
+fn the_bounce_of_a_batch_may_come_late_after_an_outage_of_the_server() {
     let with = |fails| {
         let added = [
             (2, Event::Attached { copy: 0, node: 1 }),
@@ -351,4 +351,23 @@ fn the_bounce_of_a_batch_may_come_late_only_after_an_outage_of_the_server() {
     };
     assert!(with(55).contains("by B3, B6"));
     assert_finds(&with(70), "arrived and bounced");
+}
+
+#[test]
+fn the_bounce_of_a_batch_may_come_late_after_a_gap_of_the_uplink() {
+    let with = |closes, bounces| {
+        let added = [
+            (2, Event::Attached { copy: 0, node: 1 }),
+            (50, Event::Busy(RUN, 15 * SECOND)),
+            (51, Event::Fault(Host::Node(1), Fault::Stopped)),
+            (closes, Event::UplinkClosed(UPLINK)),
+            (75, Event::Healed(Host::Node(1), Fault::Stopped)),
+            (80, Event::UplinkOpened(Uplink { port: 2, ..UPLINK })),
+            (bounces, Event::Bounced(message(50), String::new())),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(55, 80).contains("by B3, B6"));
+    assert_finds(&with(70, 80), "arrived and bounced");
+    assert_finds(&with(55, 85), "arrived and bounced");
 }
