@@ -205,7 +205,8 @@ fn unanswered_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
     burst.count() as u32 * u32::from(is_gateway)
 }
 
-/// The same for a gateway that froze in a batch, wherever those messages had waited.
+/// The same for a gateway that froze in a batch, wherever those messages had waited. A burst that
+/// waits behind the batch adds to it.
 fn waited_for_batch(timeline: &Timeline<'_>, span: Span) -> bool {
     timeline.any(span, |outage| {
         let froze = outage.span.0;
@@ -218,7 +219,8 @@ fn waited_for_batch(timeline: &Timeline<'_>, span: Span) -> bool {
             recently.contains(*at)
                 && matches!(event, Event::Arrived(_, Place::Gateway(run)) if timeline.runs[run].host == outage.host)
         });
-        let granted = outage.span.length().min(SECOND * arrivals.count() as u32);
+        let stanzas = arrivals.count() as u32 + unread_burst(timeline, outage);
+        let granted = outage.span.length().min(SECOND * stanzas);
         timeline.time_not_busy(span) <= SERVICE_LIMIT + granted
     })
 }

@@ -210,3 +210,19 @@ fn a_command_that_freezes_is_undetectable_only_before_its_first_read() {
     assert!(with_freeze(3).contains("has never replied to a ping"));
     assert_finds(&with_freeze(6), "not served");
 }
+
+#[test]
+fn a_burst_behind_the_batch_in_which_a_gateway_froze_adds_to_it() {
+    let with = |batch: u32, unread| {
+        let mut added = vec![(20, Event::Fault(Host::Copy(0), Fault::Frozen))];
+        added.extend((batch > 0).then_some((19, Event::Busy(RUN, batch * SECOND))));
+        added.push((20, Event::Unread(RUN, unread)));
+        report(
+            |second, event| (20..70).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(!with(2, 18).contains("violation: not served"));
+    assert_finds(&with(0, 18), "not served");
+    assert_finds(&with(2, 9), "not served");
+}
