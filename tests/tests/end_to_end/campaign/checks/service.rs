@@ -9,7 +9,7 @@ use super::carriers::Carriers;
 use super::delivery::PING_TIMEOUT;
 use super::report::{Anomaly, Report};
 use super::rooms::is_unsaved;
-use super::timeline::{Outage, STEP, Span, TRANSIT, Timeline};
+use super::timeline::{Outage, Run, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
 use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
 
@@ -163,29 +163,38 @@ pub(super) fn waited_for_unread(timeline: &Timeline<'_>, span: Span) -> bool {
 
 /// The stanzas that came in the first moment of `freeze`, or at once before its timeout had passed.
 fn unread_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
-    let inputs = timeline
-        .entries
-        .iter()
-        .filter_map(|(at, event)| match event {
-            Event::Unread(run, stanzas) if freeze.span.contains(*at) => {
-                let host = timeline.runs.get(run)?.host;
-                ((host, Fault::Frozen) == (freeze.host, freeze.fault)).then_some((*at, *stanzas))
+    let (mut unread, mut joins) = (Vec::new(), Vec::new());
+    let entries = timeline.entries.iter();
+    for (at, event) in entries.filter(|(at, _)| freeze.span.contains(*at)) {
+        let is_frozen = |run: &Run| (run.host, Fault::Frozen) == (freeze.host, freeze.fault);
+        let has_uplink = || timeline.uplinks.iter().any(|(_, open)| open.contains(*at));
+        match event {
+            Event::Unread(run, stanzas) if timeline.runs.get(run).is_some_and(is_frozen) => {
+                unread.push((*at, *stanzas));
             }
-            _ => None,
-        });
-    let (inputs, carriers) = (Vec::from_iter(inputs), Carriers::new(timeline));
+            // The joins of a crowd fill the socket, and the rest of them waits in front of it.
+            Event::Believes(_, Belief::Joining) if !unread.is_empty() && has_uplink() => {
+                joins.push((*at, 1));
+            }
+            _ => {}
+        }
+    }
+    let carriers = Carriers::new(timeline);
     // The timeout runs only while a node listens.
     let mut heard = Span(freeze.span.0, freeze.span.1.min(timeline.end))
         .steps()
         .filter(|time| !carriers.failed(&[freeze.host], Span(*time, *time)));
     let steps = (IDLE_PING_INTERVAL + PING_TIMEOUT).div_duration_f64(STEP);
     let timeout = heard.nth(steps as usize).unwrap_or(timeline.end);
-    let counted = inputs.iter().filter(|(at, _)| {
-        let together = inputs.iter().filter(|other| other.0.abs_diff(*at) <= STEP);
-        *at <= freeze.span.0 + SECOND + STEP
-            || *at <= timeout && together.map(|(_, stanzas)| stanzas).sum::<u32>() > BURST
-    });
-    counted.map(|(_, stanzas)| stanzas).sum()
+    let in_bursts = |inputs: &[(Duration, u32)]| -> u32 {
+        let counted = inputs.iter().filter(|(at, _)| {
+            let together = inputs.iter().filter(|other| other.0.abs_diff(*at) <= STEP);
+            *at <= freeze.span.0 + SECOND + STEP
+                || *at <= timeout && together.map(|(_, stanzas)| stanzas).sum::<u32>() > BURST
+        });
+        counted.map(|(_, stanzas)| stanzas).sum()
+    };
+    in_bursts(&unread).max(in_bursts(&joins))
 }
 
 /// The bounces that a gateway read at once just before `freeze`. It writes nothing for them, so it may

@@ -226,3 +226,21 @@ fn a_burst_behind_the_batch_in_which_a_gateway_froze_adds_to_it() {
     assert_finds(&with(0, 18), "not served");
     assert_finds(&with(2, 9), "not served");
 }
+
+#[test]
+fn joins_in_front_of_a_full_socket_excuse_a_wait_only_as_a_burst_before_the_timeout() {
+    let with = |second: fn(u32) -> u32| {
+        let mut added = vec![
+            (20, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (22, Event::Unread(RUN, 4)),
+        ];
+        added.extend((0..20).map(|n| (second(n), Event::Believes(USER, Belief::Joining))));
+        report(
+            |second, event| (20..60).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(with(|_| 25).contains("froze with a burst"));
+    assert!(!with(|_| 35).contains("froze with a burst"));
+    assert!(!with(|n| 23 + n / 3).contains("froze with a burst"));
+}
