@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::carriers::Carriers;
 use super::report::{Anomaly, Report};
-use super::timeline::{NEVER, Outage, STEP, Span, Timeline};
+use super::timeline::{FAILOVER, NEVER, Outage, STEP, Span, Timeline};
 use crate::campaign::plan::{SECOND, TRAFFIC_START};
 use crate::campaign::record::{Belief, Event, Fault, Host, Message};
 
@@ -132,12 +132,28 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         has_missed_move(timeline, *node, &moves, *at),
                         "A9, C3: a node without a leader awaits an instance that has just moved",
                     ),
+                    (
+                        has_started_behind_partition(timeline, *node, *at),
+                        "A9: the node has just started behind a partition, and has no detour yet",
+                    ),
                 ],
             ),
             _ => verified += usize::from(is_out || works),
         }
     }
     report.verified("status reports", verified, 1);
+}
+
+/// Whether `node` has only just started, and is cut off from a peer. If that is the leader, the node joins
+/// after a transfer of the leadership, and only then links to the peer through a third node.
+fn has_started_behind_partition(timeline: &Timeline<'_>, node: usize, at: Duration) -> bool {
+    let (host, mut peers) = (Host::Node(node), 0..timeline.plan.setup.nodes);
+    peers.any(|peer| timeline.are_separated(host, Host::Node(peer), at))
+        && timeline.outages.iter().any(|outage| {
+            outage.host == host
+                && (outage.is_crash() || outage.fault == Fault::Stopped)
+                && Span::before(at, FAILOVER).contains(outage.span.1)
+        })
 }
 
 /// Whether the uplink or a gateway connected just before `at`, and a machine failed just afterwards. No

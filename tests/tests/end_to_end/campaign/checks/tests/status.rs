@@ -423,3 +423,25 @@ fn a_copy_that_loses_its_power_during_an_outage_excuses_status_only_briefly() {
     assert_finds(&with(Fault::PoweredOff, 65), "status is ok");
     assert_finds(&with(Fault::Killed, 70), "status is ok");
 }
+
+#[test]
+fn a_start_excuses_status_only_briefly_and_behind_a_partition() {
+    let with = |starts, peers: &[usize]| {
+        let down = Event::Status {
+            node: 1,
+            state: "down".to_owned(),
+            problem: String::new(),
+        };
+        let mut added = vec![
+            (20, Event::Fault(Host::Node(1), Fault::PoweredOff)),
+            (starts, Event::Healed(Host::Node(1), Fault::PoweredOff)),
+            (60, down),
+        ];
+        let cut = |peer: &usize| Event::Fault(Host::Node(1), Fault::CutFrom(Host::Node(*peer)));
+        added.extend(peers.iter().map(|peer| (30, cut(peer))));
+        report(|_, _| false, &added)
+    };
+    assert!(with(49, &[2]).contains("has no detour yet"));
+    assert_finds(&with(47, &[2]), "status is down");
+    assert_finds(&with(49, &[]), "status is down");
+}
