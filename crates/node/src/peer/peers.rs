@@ -275,6 +275,8 @@ impl Peers {
         self.config
             .meters
             .add(ConnectionKind::Link, &link.peer().name, None, &link);
+        let (receivers, peer) = (Arc::clone(&self.receivers), link.peer());
+        let (node, incarnation) = (peer.node, peer.incarnation);
         let driver = LinkDriver {
             link,
             links: Arc::clone(&self.links),
@@ -282,6 +284,7 @@ impl Peers {
             incarnation: self.sender.subscribe(),
             process: self.process,
             attempts: Arc::clone(&self.attempts),
+            on_peer_closing: Box::new(move || receivers.node_closing(node, incarnation)),
         };
         self.tasks.spawn(driver.run());
     }

@@ -89,6 +89,17 @@ impl LinkReceivers {
         self.inner.lock().by_sender.get(&sender).cloned()
     }
 
+    /// Records that this incarnation of `sender` has closed its links to stop, and reads no more
+    /// rejects. The registry says so too, but not to a node that the leader cannot reach.
+    pub(crate) fn node_closing(&self, sender: NodeId, incarnation: Incarnation) {
+        if let Some(receiver) = self.inner.lock().by_sender.get(&sender) {
+            let receiver = receiver.lock();
+            if receiver.incarnation() <= incarnation {
+                receiver.settlements().sender_gone();
+            }
+        }
+    }
+
     /// Records that the registry reports this incarnation of `sender` as ended.
     pub(crate) fn node_gone(&self, sender: NodeId, incarnation: Incarnation) {
         let mut inner = self.inner.lock();

@@ -32,7 +32,7 @@ pub(crate) struct Settlements {
 struct State {
     /// The stream that reports go to.
     stream: LinkStreamId,
-    /// The registry has declared the sender dead.
+    /// The sender has stopped, or the registry has declared it dead.
     sender_gone: bool,
     /// The sender has ended while this node had its lease, and so has left the open batches to it.
     is_inherited: bool,
@@ -237,8 +237,8 @@ impl Settlements {
         self.is_invalid.store(true, Ordering::Release);
     }
 
-    /// Records that the sender was declared dead. From now on this node bounces lost batches
-    /// itself.
+    /// Records that the sender has stopped or was declared dead. From now on this node bounces lost
+    /// batches itself.
     pub(crate) fn sender_gone(&self) {
         let is_alive = self.local.is_alive(self.incarnation);
         let mut state = self.state.lock();

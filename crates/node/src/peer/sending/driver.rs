@@ -44,6 +44,8 @@ pub(crate) struct LinkDriver {
     pub(crate) process: u64,
     /// Counts the streams of this process.
     pub(crate) attempts: Arc<AtomicU64>,
+    /// Called when the peer reports that it is stopping.
+    pub(crate) on_peer_closing: Box<dyn Fn() + Send + Sync>,
 }
 
 /// A stream that has completed the handshake.
@@ -316,7 +318,12 @@ impl LinkDriver {
 
     fn handle_response(&self, response: LinkResponse) -> Result<(), LinkError> {
         match response.frame {
-            Some(Frame::Ack(ack)) => self.link.on_ack(&ack)?,
+            Some(Frame::Ack(ack)) => {
+                if ack.closing {
+                    (self.on_peer_closing)();
+                }
+                self.link.on_ack(&ack)?;
+            }
             Some(Frame::Reject(reject)) => self.link.on_reject(&reject)?,
             Some(Frame::Congestion(congestion)) => {
                 let to = congestion.destination.as_ref();

@@ -398,6 +398,22 @@ async fn contract_d1_the_receiver_bounces_lost_batches_when_the_sender_is_gone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn contract_d1_a_receiver_takes_over_from_a_sender_that_stops_without_news_from_the_registry()
+{
+    let (one, two, link) = pair().await;
+    let back = two.join(one.id, 10, one.address);
+    until_open(&back, true).await;
+    two.ledger.stop_writing();
+    send(&link, batch(destination(0), 1, 100)).await;
+    until_held(&link, 1).await;
+    let receipt = two.ledger.take_unwritten().pop().expect("it has arrived");
+    one.peers.shutdown(Instant::now()).await;
+    until_open(&back, false).await;
+    two.ledger.set_alive(None);
+    assert!(!receipt.lost(), "the receiver bounces it");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn contract_d1_a_receiver_without_a_lease_keeps_only_the_batches_of_a_sender_that_ended_first()
  {
     for has_sender_ended_first in [true, false] {
