@@ -93,8 +93,16 @@ fn met_second_failure(timeline: &Timeline<'_>, session: Session, span: Span) -> 
     let failures = outages
         .filter(|outage| outage.is_failure_of(|host| is_in_use(host, outage.span.0)))
         .map(Outage::effect);
+    // Without a connector, a gateway ends when its node loses its disk (contract R8).
+    let has_lost_its_node = |run: &&Run| {
+        timeline.active(run.span.1).any(|outage| {
+            run.node.map(Host::Node) == Some(outage.host)
+                && matches!(outage.fault, Fault::FullDisk | Fault::StalledDisk)
+        })
+    };
     let crashes = timeline
         .poisonings()
+        .chain(timeline.runs.values().filter(has_lost_its_node))
         .map(|run| Span(run.span.1, run.span.1));
     // The wait begins only with the user's next attempt after the first failure.
     let served = timeline.entries.iter().rfind(|(at, event)| {

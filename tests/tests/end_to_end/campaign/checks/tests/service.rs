@@ -244,3 +244,24 @@ fn joins_in_front_of_a_full_socket_excuse_a_wait_only_as_a_burst_before_the_time
     assert!(!with(|_| 35).contains("froze with a burst"));
     assert!(!with(|n| 23 + n / 3).contains("froze with a burst"));
 }
+
+#[test]
+fn a_full_disk_is_a_second_failure_only_if_it_ends_a_gateway() {
+    let with = |node| {
+        let (run, exit) = (RunId(2), Exit::Disconnected(String::new()));
+        let added = [
+            (2, Event::Started { run, copy: 1 }),
+            (3, Event::Connected { run, node }),
+            (61, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (73, Event::Fault(Host::Node(2), Fault::FullDisk)),
+            (75, Event::Ended(run, exit)),
+        ];
+        report(
+            |second, event| second > 60 && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(!with(Some(2)).contains("violation: not served"));
+    assert_finds(&with(Some(1)), "not served");
+    assert_finds(&with(None), "not served");
+}
