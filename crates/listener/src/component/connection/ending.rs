@@ -296,7 +296,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         if let Some(resumable) = &reader.handler.resumable
             && open.outbox.acknowledge_input(u64::MAX)
         {
-            close_frame.bytes = resumable.hand_over(&unsent, &close_frame.bytes);
+            let bounces_unconfirmed =
+                facts.runs_command && open.pings.as_ref().is_some_and(|it| it.has_unhandled());
+            close_frame.bytes =
+                resumable.hand_over(&unsent, bounces_unconfirmed, &close_frame.bytes);
         }
         drop(unsent);
         self.close_and_bounce(open, finished, reader, &close_frame, LateInput::Discard)

@@ -210,8 +210,14 @@ impl ResumableInput {
         Ok(())
     }
 
-    /// The end of a move: the `unsent` stanzas, the final acknowledgement, and `close_frame`.
-    pub(super) fn hand_over(&self, unsent: &[Delivery], close_frame: &[u8]) -> Bytes {
+    /// The end of a move: the `unsent` stanzas, the final acknowledgement, and `close_frame`. A
+    /// connector must not repeat the bounces of a node that `bounces_unconfirmed` stanzas.
+    pub(super) fn hand_over(
+        &self,
+        unsent: &[Delivery],
+        bounces_unconfirmed: bool,
+        close_frame: &[u8],
+    ) -> Bytes {
         let mut out = Vec::new();
         let count: u64 = unsent.iter().map(|it| u64::from(it.count)).sum();
         if count > 0 {
@@ -220,7 +226,11 @@ impl ResumableInput {
         for delivery in unsent {
             out.extend_from_slice(&delivery.bytes);
         }
-        out.extend(ack_element(self.received).as_bytes());
+        let ack = match bounces_unconfirmed {
+            true => format!("<a xmlns='{SM}' h='{}' bounced='true'/>", self.received),
+            false => ack_element(self.received),
+        };
+        out.extend(ack.as_bytes());
         out.extend(close_frame);
         out.into()
     }

@@ -185,7 +185,7 @@ impl ConnectorSession {
     pub(in crate::connector) fn finish(&mut self, now: Instant) {
         if self.phase == Phase::Running && !self.is_within_stanza() {
             self.inbound.take_all();
-            let waiting = self.inbound.take_unwritten();
+            let waiting = self.inbound.take_unbounced();
             ElementReader::new(self.header.framer()).read(&waiting, |element| {
                 let condition = StanzaCondition::RemoteServerTimeout;
                 let bounce = element.bounce(condition, COMMAND_NOT_RUNNING);

@@ -1,6 +1,7 @@
 //! The bytes that wait for a component, and how many of the current node's stanzas it has taken.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use tokio::time::Instant;
 
@@ -32,6 +33,10 @@ pub(super) struct InboundBuffer {
     handshake: &'static [u8],
     /// Nothing is written beyond this offset before [`Self::resume`].
     pause: Option<u64>,
+    /// The offset at which the stanzas of the current connection begin.
+    start: u64,
+    /// The waiting stanzas that their nodes have bounced, in order.
+    bounced: VecDeque<Range<u64>>,
 }
 
 impl InboundBuffer {
@@ -66,6 +71,25 @@ impl InboundBuffer {
         unwritten
     }
 
+    /// The node bounces all waiting stanzas of the current connection, although they were taken.
+    pub(super) fn note_bounced(&mut self) {
+        self.bounced.retain(|range| range.end > self.written);
+        let range = self.start..self.end();
+        self.start = range.end;
+        self.bounced.extend(Some(range).filter(|it| !it.is_empty()));
+    }
+
+    /// [`Self::take_unwritten`], without the stanzas that a node has bounced.
+    pub(super) fn take_unbounced(&mut self) -> Vec<u8> {
+        let mut waiting = self.take_unwritten();
+        let start = self.written - waiting.len() as u64;
+        for range in self.bounced.drain(..).rev() {
+            let index = |offset: u64| (offset.saturating_sub(start) as usize).min(waiting.len());
+            waiting.drain(index(range.start)..index(range.end));
+        }
+        waiting
+    }
+
     /// The number of queued pieces, if there are boundaries.
     pub(super) fn pieces(&self) -> usize {
         self.boundaries.as_ref().map_or(0, |it| it.len() - 1)
@@ -87,7 +111,7 @@ impl InboundBuffer {
     /// them.
     pub(super) fn restart(&mut self) {
         self.ends.clear();
-        self.taken = 0;
+        (self.taken, self.start) = (0, self.end());
         self.is_closed = false;
     }
 

@@ -164,7 +164,9 @@ impl NodeLink {
             Some(error) if element.stanza.is_stream_error() => {
                 return Some(StreamFailure::read(&error));
             }
-            Some(control) if self.is_resumable => self.control(&control, outbound, now),
+            Some(control) if self.is_resumable => {
+                self.control(&control, (inbound, outbound), now);
+            }
             _ if self.unsent_left > 0 => {
                 self.unsent_left -= 1;
                 self.unsent.push(element.bytes());
@@ -174,7 +176,12 @@ impl NodeLink {
         None
     }
 
-    fn control(&mut self, element: &Tree, outbound: &mut OutboundBuffer, now: Instant) {
+    fn control(
+        &mut self,
+        element: &Tree,
+        (inbound, outbound): (&mut InboundBuffer, &mut OutboundBuffer),
+        now: Instant,
+    ) {
         let number = |name| {
             element
                 .attribute(name)
@@ -182,6 +189,9 @@ impl NodeLink {
         };
         match (element.namespace(), element.name()) {
             (SM, "a") => {
+                if element.attribute("bounced") == Some("true") {
+                    inbound.note_bounced();
+                }
                 let new = number("h").map(|h| h.wrapping_sub(self.acknowledged));
                 if let Some(new) = new.filter(|new| *new as usize <= outbound.sent_count()) {
                     self.acknowledged = self.acknowledged.wrapping_add(new);

@@ -95,7 +95,7 @@ impl Unconfirmed {
         self.0.lock().is_lossy = is_lossy;
     }
 
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.0.lock().size
     }
 

@@ -290,6 +290,11 @@ impl Pings {
         }
     }
 
+    /// Whether [`Self::take_unhandled`] has stanzas to bounce.
+    pub(super) fn has_unhandled(&self) -> bool {
+        self.unconfirmed.size() > 0
+    }
+
     /// After [`Self::close`]: the acknowledged stanzas that the instance seems not to have handled.
     pub(super) fn take_unhandled(&self) -> Vec<Delivery> {
         let spares_presence = self.state.lock().spares_presence;

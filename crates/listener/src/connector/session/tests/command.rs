@@ -123,3 +123,18 @@ fn contract_c7_a_node_that_has_just_thawed_does_not_cut_the_running_lease_short(
         assert_eq!(it.session.lease(), lease_until(end));
     }
 }
+
+#[test]
+fn contract_d1_a_waiting_stanza_that_its_node_has_bounced_does_not_bounce_again() {
+    let mut it = registered();
+    for (id, flag) in [("first", ""), ("second", " bounced='true'"), ("third", "")] {
+        it.node_writes(&format!("{}<a xmlns='{SM}' h='0'{flag}/>", message(id)));
+        it.lose_node();
+        it.resume();
+    }
+    it.session.finish(it.now);
+    it.pass(0);
+    let sent = it.node_reads();
+    let bounced = ["first", "second", "third"].map(|id| sent.contains(id));
+    assert_eq!(bounced, [true, false, true], "{sent}");
+}
