@@ -205,12 +205,21 @@ fn unread_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
     in_bursts(&unread).max(in_bursts(&joins))
 }
 
-/// The bounces that a gateway read at once just before `freeze`. It writes nothing for them, so it may
-/// still be handling them.
+/// The bounces that a gateway read at once just before `freeze`, including those that end the joins of
+/// lost sessions. It writes nothing for them, so it may still be handling them.
 fn unanswered_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
     let recently = Span::before(freeze.span.0, BURST_MEMORY);
+    let is_offline = |session, time| {
+        let offline = Event::Believes(session, Belief::Offline);
+        (timeline.entries.iter()).any(|(at, event)| *at <= time && *event == offline)
+    };
     let bounces = timeline.entries.iter().filter(|(at, event)| {
-        recently.contains(*at) && matches!(event, Event::Bounced(message, _) if message.is_reply)
+        recently.contains(*at)
+            && match event {
+                Event::Bounced(message, _) => message.is_reply,
+                Event::Dismissed(session, _) => is_offline(*session, *at),
+                _ => false,
+            }
     });
     let bounces = Vec::from_iter(bounces.map(|(at, _)| *at));
     let together = |at: &Duration| {

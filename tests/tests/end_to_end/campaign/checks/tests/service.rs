@@ -265,3 +265,19 @@ fn a_full_disk_is_a_second_failure_only_if_it_ends_a_gateway() {
     assert_finds(&with(Some(1)), "not served");
     assert_finds(&with(None), "not served");
 }
+
+#[test]
+fn only_the_ends_of_lost_sessions_count_as_bounces_before_a_freeze() {
+    let session = Session { user: 9, login: 0 };
+    let with = |belief| {
+        let mut added = vec![(29, Event::Dismissed(session, RUN)); 18];
+        added.push((25, Event::Believes(session, belief)));
+        added.push((30, Event::Fault(Host::Copy(0), Fault::Frozen)));
+        report(
+            |second, event| (30..70).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(with(Belief::Offline).contains("froze with a burst"));
+    assert_finds(&with(Belief::Left(Some(UPLINK))), "not served");
+}
