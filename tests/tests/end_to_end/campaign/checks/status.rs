@@ -204,11 +204,17 @@ fn is_newly_frozen(timeline: &Timeline<'_>, at: Duration) -> bool {
     })
 }
 
-/// Whether a connected gateway has only just lost its power, which is as silent as a freeze.
+/// Whether a connected gateway has only just lost its power, which is as silent as a freeze. Its node
+/// can notice that only while it is not frozen itself.
 fn has_just_lost_power(timeline: &Timeline<'_>, at: Duration) -> bool {
+    let recent = Span::before(at, DETECTION);
     timeline.runs.values().any(|run| {
+        let was_hidden = timeline.any(Span(run.span.1, run.span.1 + DETECTION), |outage| {
+            (Some(outage.host), outage.fault) == (run.node.map(Host::Node), Fault::Frozen)
+                && recent.contains(outage.span.1)
+        });
         run.connected < NEVER
-            && Span::before(at, DETECTION).contains(run.span.1)
+            && (recent.contains(run.span.1) || was_hidden)
             && timeline.has(run.host, Fault::PoweredOff, run.span.1)
     })
 }

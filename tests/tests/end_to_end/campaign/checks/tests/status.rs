@@ -445,3 +445,26 @@ fn a_start_excuses_status_only_briefly_and_behind_a_partition() {
     assert_finds(&with(47, &[2]), "status is down");
     assert_finds(&with(49, &[]), "status is down");
 }
+
+#[test]
+fn a_frozen_node_hides_a_power_loss_only_of_its_own_gateway_and_until_it_has_thawed() {
+    let with = |frozen, thaws| {
+        let (run, node) = (RUN, Some(1));
+        let added = [
+            (3, Event::Connected { run, node }),
+            (48, Event::Fault(Host::Node(frozen), Fault::Frozen)),
+            (50, Event::Fault(Host::Copy(0), Fault::PoweredOff)),
+            (50, Event::Ended(RUN, Exit::Killed)),
+            (thaws, Event::Healed(Host::Node(frozen), Fault::Frozen)),
+        ];
+        let is_removed = |second, event: &Event| match event {
+            Event::Arrived(..) => second >= 50,
+            Event::Status { .. } => second > 50 && second != 75,
+            _ => false,
+        };
+        report(is_removed, &added)
+    };
+    assert!(!with(1, 70).contains("violation: status"));
+    assert_finds(&with(1, 65), "status is ok");
+    assert_finds(&with(2, 70), "status is ok");
+}
