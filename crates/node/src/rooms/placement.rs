@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_registry::Policy;
+use switchyard_registry::{NodeId, Policy};
 use tokio::time::Instant;
 
 use super::guards::sessions::checkable_at;
@@ -216,7 +216,7 @@ impl Rooms {
             let unconfirmed = it.unconfirmed_since.zip(timeout).map(|it| it.0 + it.1);
             (unconfirmed, it.withheld.as_ref().map(|(at, _)| *at))
         });
-        let unconfirmed = unconfirmed.map(|at| at + self.stagger(join, view));
+        let unconfirmed = unconfirmed.map(|at| at + self.stagger(join.location.connection.0, view));
         if unconfirmed.is_some_and(|at| at <= now) && join.phase == JoinPhase::Replayed {
             self.time_out(join, now);
             return Some(now);
@@ -317,7 +317,7 @@ impl Rooms {
                 let claimed_at = self.domains.get(&join.occupant.domain)?.claimed_at;
                 let deadline = match has_successor {
                     true => held_until.max(claimed_at.unwrap_or(since)) + UNCLAIMED_TIMEOUT,
-                    false => held_until + self.stagger(join, view),
+                    false => held_until + self.stagger(view.reporter(&join.location), view),
                 };
                 if deadline <= now {
                     self.end_and_notify(join, now);
@@ -413,9 +413,9 @@ impl Rooms {
         self.output.lost += 1;
     }
 
-    /// How long this node lets others act first. The node that received the join does not wait.
-    fn stagger(&self, join: &Join, view: &DomainView<'_>) -> Duration {
-        match join.location.connection.0 == self.own {
+    /// How long this node lets others act first. The node `first` does not wait.
+    fn stagger(&self, first: NodeId, view: &DomainView<'_>) -> Duration {
+        match first == self.own {
             true => Duration::ZERO,
             false => STAGGER * (view.node_rank + 1),
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_registry::{ConnectionKey, Policy};
+use switchyard_registry::{ConnectionKey, NodeId, Policy};
 
 use super::join::{JoinLocation, is_plain};
 use super::presence::Occupant;
@@ -82,6 +82,13 @@ impl DomainView<'_> {
     /// Whether the domain has uplinks, and none is open.
     pub(super) fn is_cut_off(&self) -> bool {
         !self.uplinks.is_empty() && self.uplinks.iter().all(Option::is_none)
+    }
+
+    /// The node that should end a lost join at `location`. The holder of an uplink writes the notice
+    /// itself. Any other could pass on the end, and crash while the notice waits for its link.
+    pub(super) fn reporter(&self, location: &JoinLocation) -> NodeId {
+        let uplink = self.uplinks.iter().flatten().next();
+        uplink.map_or(location.connection.0, |it| it.connection.0)
     }
 
     pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&RoomInstance> {

@@ -373,3 +373,21 @@ fn contract_j2_a_join_returns_to_its_old_instance_only_if_the_table_shows_the_ne
         }
     }
 }
+
+#[test]
+fn contract_j3_the_holder_of_the_uplink_is_the_first_to_end_a_lost_join() {
+    // Node 1 looks at a join whose instance was on node 0.
+    let time_until_told = |holder| {
+        let mut room = Takeover::of(&["amy"], "");
+        room.copy_to_another_node();
+        room.uplink = Some(uplink(holder, 2, 1));
+        let start = room.now;
+        while !room.to_users.iter().any(|it| it.contains("'unavailable'")) {
+            assert!(room.now < start + 2 * HOLD);
+            room.step();
+        }
+        room.now - start
+    };
+    assert!(HOLD <= time_until_told(1) && time_until_told(1) < time_until_told(0));
+    assert_eq!(time_until_told(2), time_until_told(0));
+}
