@@ -64,7 +64,14 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         "a process does not stop: {:?}",
         driver.repairs
     );
-    driver.measure_idle()?;
+    let mut idle = driver.measure_idle()?;
+    // A frozen gateway can be replaced this late (contract B6), and a join can move this late (J7).
+    // The run waits for that only once, so that endless moves still fail it.
+    if driver.record.last_move() + DRAIN_TIME > elapsed() {
+        driver.run_until(elapsed() + SERVICE_LIMIT);
+        idle = driver.measure_idle()?;
+    }
+    driver.record.add(idle);
     Ok(driver.record.entries())
 }
 
@@ -93,17 +100,16 @@ impl Driver<'_> {
             self.deployment.start(Host::Copy(copy));
         }
         self.run_until(TRAFFIC_START - IDLE_TIME - TICK);
-        self.measure_idle()?;
+        let idle = self.measure_idle()?;
+        self.record.add(idle);
         Ok(())
     }
 
-    fn measure_idle(&mut self) -> Result<()> {
+    fn measure_idle(&mut self) -> Result<Event> {
         let nodes = self.deployment.responsive_nodes();
         let before = Counters::read(&nodes)?;
         self.run_until(elapsed() + IDLE_TIME);
-        self.record
-            .add(Event::Idle(Counters::read(&nodes)?.since(&before)));
-        Ok(())
+        Ok(Event::Idle(Counters::read(&nodes)?.since(&before)))
     }
 
     fn run_until(&mut self, time: Duration) {

@@ -256,6 +256,17 @@ impl Record {
             .unwrap_or_default()
     }
 
+    /// When a gateway last ended, or dismissed a user.
+    pub(super) fn last_move(&self) -> Duration {
+        let is_move =
+            |(_, event): &&Entry| matches!(event, Event::Ended(..) | Event::Dismissed(..));
+        let entries = self.0.lock();
+        entries
+            .iter()
+            .rfind(is_move)
+            .map_or(Duration::ZERO, |(at, _)| *at)
+    }
+
     pub(super) fn entries(&self) -> Vec<Entry> {
         self.0.lock().clone()
     }
