@@ -336,17 +336,17 @@ impl Rooms {
             return false;
         };
         // A node that wakes from a freeze dates its old input with the present time. It still has
-        // its old table, with an instance that has ended since.
-        let has_lost_instance = || {
+        // its old table, with a connection that has ended since, even if its instance has resumed.
+        let has_lost_connection = || {
             let domain = self.domains.get(&join.occupant.domain);
             let mut members = domain.into_iter().flat_map(|state| &state.members);
-            !members.any(|member| member.is_at(&join.location))
+            !members.any(|member| member.connection == join.location.connection)
         };
         join.id < id
             || join.phase == JoinPhase::Requested
                 && join.location.connection.0 != self.own
                 && join.location.revision < location.revision
-                && has_lost_instance()
+                && has_lost_connection()
     }
 
     fn stored(&mut self, id: JoinId, earlier: Option<Join>, now: Instant) {

@@ -189,6 +189,12 @@ impl Rooms {
         if stream != join.location.stream {
             self.inject_leave(join, now);
             self.note_moved_join(join, now);
+        } else if join.phase == JoinPhase::Requested
+            && later.is_some_and(|it| it.connection != join.location.connection)
+            && !self.is_in_room(&join.occupant)
+        {
+            // On its own node, it cancels the later join's leave if that is still unsent.
+            return JoinChange::End(join.id, NO_STREAM);
         }
         JoinChange::End(join.id, stream)
     }
