@@ -83,8 +83,9 @@ pub(super) fn lost_message(
                 && timeline.crashed(Span::before(open.1, TRANSIT), |host| host == Host::Server)
                 && Span(until_bounce.1, open.1).steps().all(is_silent)
         });
-    // After a partition, TCP's next retransmission decides when the holder gets it.
-    let retransmitted = (timeline.active(span.0))
+    // After a partition, TCP's next retransmission decides when the holder gets it, and all that follows it.
+    let retransmitted = (timeline.outages.iter())
+        .filter(|outage| outage.effect().contains(span.0))
         .filter(|outage| outage.separates(Host::Server, Host::Node(uplink.node)))
         .fold(span.0, |at, cut| at.max(cut.effect().1));
     // The messages of a hung gateway must bounce (contract B6).

@@ -432,11 +432,11 @@ fn a_gateway_has_had_no_time_for_a_message_if_it_ends_just_after_the_batch_befor
 
 #[test]
 fn a_message_that_a_partition_delays_is_unread_only_if_its_gateway_ends_soon_afterwards() {
-    let with_end_at = |second| {
+    let with = |(from, until), second| {
         let cut = Fault::CutFrom(Host::Node(UPLINK.node));
         let added = [
-            (49, Event::Fault(Host::Server, cut)),
-            (53, Event::Healed(Host::Server, cut)),
+            (from, Event::Fault(Host::Server, cut)),
+            (until, Event::Healed(Host::Server, cut)),
             (second, Event::Ended(RUN, Exit::Terminated)),
         ];
         let is_removed = |second, event: &Event| {
@@ -444,8 +444,11 @@ fn a_message_that_a_partition_delays_is_unread_only_if_its_gateway_ends_soon_aft
         };
         report(is_removed, &added)
     };
-    assert!(!with_end_at(55).contains("violation: lost"));
-    assert_finds(&with_end_at(65), "lost");
+    for partition in [(49, 53), (44, 49)] {
+        assert!(!with(partition, 55).contains("violation: lost"));
+        assert_finds(&with(partition, 65), "lost");
+    }
+    assert_finds(&with((40, 44), 55), "lost");
 }
 
 #[test]
