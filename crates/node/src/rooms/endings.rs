@@ -87,6 +87,19 @@ impl Rooms {
         removals
     }
 
+    /// `join` has ended. If no room had it, a node has ended it, and has told its user.
+    pub(super) fn keep_unconfirmed(&mut self, join: &Join, now: Instant) {
+        let is_lost = match join.phase {
+            JoinPhase::Refused => false,
+            JoinPhase::Replayed => true,
+            _ => self.update_progress(join.id, |it| it.lost_at.is_some()),
+        };
+        if is_lost && let Some(domain) = self.domains.get_mut(&join.occupant.domain) {
+            let removal = || join.presence.removal();
+            domain.unconfirmed.add(&join.occupant, removal, now);
+        }
+    }
+
     /// Keeps a `removal` that a node could not send before it stopped.
     pub(super) fn restore_removal(&mut self, removal: Bytes, now: Instant) {
         let stanzas = stanzas_in(&removal);

@@ -95,6 +95,7 @@ impl RoomsDriver {
             is_settled: true,
             is_impaired: false,
             uplinks: Vec::new(),
+            is_server_silent: false,
             has_node_survived: &|_| true,
             node_rank: 0,
         };

@@ -9,7 +9,7 @@
 //! Start at [`Rejoin`] in `rejoin/`, then [`Rooms`] in `state.rs`. `traffic.rs`, `transit.rs` and
 //! `undelivered.rs` update the record from the stanzas that `delivery.rs` and `watch.rs` pick.
 //! `placement.rs` moves joins between instances, `replay/` follows them there with the state in
-//! `guards/`, and `endings.rs` reports their ends.
+//! `guards/`, and `endings.rs` reports their ends, with the state in `notices.rs` and `unconfirmed.rs`.
 
 mod delivery;
 mod departures;
@@ -32,6 +32,7 @@ mod restart;
 mod state;
 mod traffic;
 mod transit;
+mod unconfirmed;
 mod undelivered;
 mod usage;
 mod view;

@@ -128,6 +128,7 @@ impl World {
             is_settled: true,
             is_impaired: false,
             uplinks: Vec::from_iter(self.is_cut_off.then_some(None)),
+            is_server_silent: false,
             has_node_survived: &|_| true,
             node_rank: node as u32,
         };

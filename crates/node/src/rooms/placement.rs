@@ -36,6 +36,7 @@ const CLAIM_TIME: Duration = Duration::from_millis(100);
 const SMALL_RECORD_BYTES: usize = 128 * 1024;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const IMPAIRED_INTERVAL: Duration = Duration::from_secs(1);
+const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between nodes that report a lost join, so that a user normally gets one notice.
 const STAGGER: Duration = Duration::from_millis(500);
 /// After `hold` and this time, a join that a connected instance has not taken ends. Its node runs
@@ -57,6 +58,10 @@ impl Rooms {
         if state.sessions.observe(self.own, uplinks, now) {
             let joins = state.joins.keys().copied();
             state.sessions.request_after_gap(joins, view.revision, now);
+            let is_holder = view.holder() == Some(self.own);
+            for (occupant, removal) in state.unconfirmed.take().filter(|_| is_holder) {
+                self.notices.keep(self.own, occupant, removal, 0, now);
+            }
         } else if is_start {
             // These may still wait for their check after a gap, which a rolling restart would forget.
             let joins = state.joins.keys().filter_map(|id| self.record.get(*id));
@@ -67,6 +72,9 @@ impl Rooms {
             state
                 .sessions
                 .assume_gap(self.own, joins, view.revision, now);
+        }
+        if !view.is_impaired && !view.is_cut_off() {
+            state.unconfirmed.expire(now);
         }
         state.has_shares = view.policy != Policy::Standby;
         let was_impaired = state.impaired_until.is_some();
@@ -320,6 +328,10 @@ impl Rooms {
                     false => held_until + self.stagger(view.reporter(&join.location), view),
                 };
                 if deadline <= now {
+                    // The notice would wait on this node, and be lost with it.
+                    if view.is_server_silent {
+                        return Some(now + SILENCE_INTERVAL);
+                    }
                     self.end_and_notify(join, now);
                 }
                 Some(deadline)

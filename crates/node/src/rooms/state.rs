@@ -22,6 +22,7 @@ use super::join::{Join, JoinChange, JoinId, JoinPhase, NO_STREAM};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
 use super::record::{JoinRecord, MergeResult};
+use super::unconfirmed::UnconfirmedRemovals;
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::config::DEFAULT_JOIN_BYTES;
@@ -104,6 +105,7 @@ pub(super) struct DomainState {
     pub(super) last_end: Option<LastEnd>,
     pub(super) verdict: Option<Verdict>,
     pub(super) moved_joins: MovedJoins,
+    pub(super) unconfirmed: UnconfirmedRemovals,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -189,7 +191,9 @@ impl Rooms {
         domains.map(|(domain, state)| {
             let first = state.due.first().map(|(at, _)| *at);
             let expiry = state.moved_joins.next_expiry();
-            let times = [first, state.impaired_until, expiry];
+            let is_open = !state.is_cut_off && state.impaired_until.is_none();
+            let confirmation = state.unconfirmed.next_expiry().filter(|_| is_open);
+            let times = [first, state.impaired_until, expiry, confirmation];
             (domain, times.into_iter().flatten().min())
         })
     }
@@ -297,6 +301,7 @@ impl Rooms {
             MergeResult::Ended(join) => {
                 if !id.is_leave_in_transit() {
                     self.notices.ended(&join, was_confirmed, now);
+                    self.keep_unconfirmed(&join, now);
                 }
                 self.note_verdict(&join, now);
                 self.gates.reject_rerouted(&join, now);
@@ -488,11 +493,14 @@ impl Rooms {
         *self.progress.remove(&join.id).unwrap_or_default()
     }
 
-    /// A domain outlasts its last join while a stream that resumes would need a leave.
+    /// A domain outlasts its last join while a stream that resumes would need a leave, or a user
+    /// another notice.
     pub(super) fn forget_if_unused(&mut self, domain: &Domain) {
         let state = self.domains.get(domain);
         if state.is_some_and(|state| {
-            state.joins.is_empty() && state.moved_joins.next_expiry().is_none()
+            state.joins.is_empty()
+                && state.moved_joins.next_expiry().is_none()
+                && state.unconfirmed.next_expiry().is_none()
         }) {
             self.domains.remove(domain);
         }

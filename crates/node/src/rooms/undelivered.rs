@@ -193,7 +193,8 @@ impl Rooms {
             && later.is_some_and(|it| it.connection != join.location.connection)
             && !self.is_in_room(&join.occupant)
         {
-            // On its own node, it cancels the later join's leave if that is still unsent.
+            // The node that recorded this join may have dropped the leave of the later one in its favour.
+            // An end without a stream makes the instance get a leave again.
             return JoinChange::End(join.id, NO_STREAM);
         }
         JoinChange::End(join.id, stream)

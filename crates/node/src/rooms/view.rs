@@ -24,6 +24,8 @@ pub(crate) struct DomainView<'a> {
     pub(crate) is_impaired: bool,
     /// The domain's uplinks, each `None` unless it is open on a node that this one reaches.
     pub(crate) uplinks: Vec<Option<OpenUplink>>,
+    /// The domain has uplinks, and each is open to a server that has stopped responding (contract U7).
+    pub(crate) is_server_silent: bool,
     /// Whether the node that received a join is reachable, and has had its lease ever since.
     pub(crate) has_node_survived: &'a dyn Fn(&JoinLocation) -> bool,
     /// The number of live nodes with a lower id than this one.
@@ -87,8 +89,13 @@ impl DomainView<'_> {
     /// The node that should end a lost join at `location`. The holder of an uplink writes the notice
     /// itself. Any other could pass on the end, and crash while the notice waits for its link.
     pub(super) fn reporter(&self, location: &JoinLocation) -> NodeId {
+        self.holder().unwrap_or(location.connection.0)
+    }
+
+    /// The node of the first open uplink.
+    pub(super) fn holder(&self) -> Option<NodeId> {
         let uplink = self.uplinks.iter().flatten().next();
-        uplink.map_or(location.connection.0, |it| it.connection.0)
+        uplink.map(|it| it.connection.0)
     }
 
     pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&RoomInstance> {

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender, Timestamp};
 use switchyard_registry::Name;
-use switchyard_registry::internal::{Epoch, UplinkRecord};
+use switchyard_registry::internal::{Epoch, UplinkRecord, UplinkTopic};
 
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
@@ -261,7 +261,15 @@ impl RoomRouter for Arc<Dispatcher> {
                     epoch: UplinkRecord::epoch_of(row).map_or(0, Epoch::get),
                 })
         };
+        let is_silent = |uplink: &Arc<Uplink>| {
+            let rows = topology.lookup(uplink.row_name(UplinkTopic::Silent).domain.as_str());
+            let open = open_row(uplink).zip(rows);
+            open.is_some_and(|(open, rows)| rows.iter().any(|row| row.node == open.connection.0))
+        };
         let uplinks = self.resolver.uplinks.group_of(domain);
+        let is_server_silent = uplinks
+            .as_ref()
+            .is_some_and(|group| group.all.iter().all(is_silent));
         read(&DomainView {
             members,
             policy: targets.selector.policy,
@@ -271,6 +279,7 @@ impl RoomRouter for Arc<Dispatcher> {
             is_impaired: topology.is_impaired(domain),
             uplinks: uplinks
                 .map_or_else(Vec::new, |group| group.all.iter().map(open_row).collect()),
+            is_server_silent,
             has_node_survived: &|place| topology.has_survived(place.connection.0, place.revision),
             node_rank: topology.node_rank(),
         });

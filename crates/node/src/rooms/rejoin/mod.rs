@@ -134,16 +134,17 @@ impl Rejoin {
     pub(crate) async fn run(&self, router: &dyn RoomRouter) -> Infallible {
         loop {
             let (changes, routes) = (self.changes.count(), self.cluster.generation());
-            let due = self.with_rooms(router, |joins| {
+            let (due, has_domains) = self.with_rooms(router, |joins| {
                 self.reconcile(router, joins);
                 let removal = joins.rooms.resend_removals(Instant::now());
                 let paced = send_paced(router, &mut joins.rooms);
                 let checks = joins.rooms.domains().filter_map(|(_, due)| due);
-                checks.chain(removal).chain(paced).min()
+                let due = checks.chain(removal).chain(paced).min();
+                (due, joins.rooms.domains().next().is_some())
             });
             tokio::select! {
                 () = self.changes.changed(changes) => {}
-                () = self.cluster.changed(routes), if self.recorded_joins() > 0 || due.is_some() => {}
+                () = self.cluster.changed(routes), if has_domains || due.is_some() => {}
                 leaves = self.acknowledged.next() => self.with_rooms(router, |joins| {
                     for id in leaves {
                         joins.rooms.leave_acknowledged(id, Instant::now());

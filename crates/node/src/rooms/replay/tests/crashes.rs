@@ -364,6 +364,7 @@ fn contract_j7_a_crash_counts_if_its_traffic_arrives_before_the_table_shows_it()
             is_settled: true,
             is_impaired: false,
             uplinks: Vec::new(),
+            is_server_silent: false,
             has_node_survived: &|_| true,
             node_rank: 0,
         };
@@ -550,6 +551,7 @@ fn contract_j7_an_instance_whose_crash_is_only_presumed_gets_the_leave_of_a_drop
         is_settled: true,
         is_impaired: false,
         uplinks: Vec::new(),
+        is_server_silent: false,
         has_node_survived: &|_| true,
         node_rank: 0,
     };

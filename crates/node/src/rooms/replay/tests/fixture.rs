@@ -47,6 +47,7 @@ pub(super) struct Takeover {
     /// What the instance's node knows about each crash.
     pub(super) failure: Failure,
     pub(super) uplink: Option<OpenUplink>,
+    pub(super) is_server_silent: bool,
     pub(super) is_impaired: bool,
     /// Each instance ends with its node.
     pub(super) loses_nodes: bool,
@@ -111,6 +112,7 @@ impl Takeover {
             policy: Policy::Standby,
             failure: Failure::Presumed,
             uplink: Some(uplink(0, 1, 1)),
+            is_server_silent: false,
             is_impaired: false,
             loses_nodes: false,
             is_clear: true,
@@ -224,6 +226,7 @@ impl Takeover {
             is_settled: true,
             is_impaired: self.is_impaired,
             uplinks: vec![self.uplink],
+            is_server_silent: self.is_server_silent,
             has_node_survived: &|_| !self.loses_nodes,
             node_rank: 0,
         };

@@ -359,6 +359,7 @@ fn contract_j2_a_join_returns_to_its_old_instance_only_if_the_table_shows_the_ne
                 is_settled: true,
                 is_impaired: false,
                 uplinks: Vec::new(),
+                is_server_silent: false,
                 has_node_survived: &|_| true,
                 node_rank: 0,
             };
@@ -390,4 +391,59 @@ fn contract_j3_the_holder_of_the_uplink_is_the_first_to_end_a_lost_join() {
     };
     assert!(HOLD <= time_until_told(1) && time_until_told(1) < time_until_told(0));
     assert_eq!(time_until_told(2), time_until_told(0));
+}
+
+fn take_removals(room: &mut Takeover) -> usize {
+    let stanzas = room.to_users.drain(..);
+    stanzas.filter(|it| it.contains("code='333'")).count()
+}
+
+#[test]
+fn contract_j3_hold_ends_no_join_while_the_server_is_silent() {
+    for has_successor in [false, true] {
+        let mut room = Takeover::of(&["amy"], "");
+        room.is_server_silent = true;
+        room.wait(2 * HOLD.as_secs() as u32);
+        assert_eq!((take_removals(&mut room), room.rooms.len()), (0, 1));
+        (room.is_server_silent, room.stream) = (false, has_successor.then_some(2));
+        room.wait(2);
+        assert_eq!(take_removals(&mut room), usize::from(!has_successor));
+        assert_eq!(room.inbox.len(), usize::from(has_successor));
+    }
+}
+
+#[test]
+fn contract_j3_the_next_holder_repeats_the_notices_that_a_gap_can_have_swallowed() {
+    for (seconds, next, is_back, notices, case) in [
+        (30, uplink(1, 2, 2), false, 1, "the holder dies"),
+        (30, uplink(1, 2, 2), true, 0, "the user has joined again"),
+        (30, uplink(1, 2, 1), false, 0, "a handover without a gap"),
+        (30, uplink(2, 2, 2), false, 0, "another node repeats them"),
+        (
+            45,
+            uplink(1, 2, 2),
+            false,
+            0,
+            "the uplink has outlived them",
+        ),
+    ] {
+        let [mut holder, mut room] = [(); 2].map(|()| Takeover::of(&["amy"], ""));
+        room.copy_to_another_node();
+        room.step();
+        holder.wait(HOLD.as_secs() as u32);
+        assert_eq!(take_removals(&mut holder), 1);
+        copy(&holder, &mut room);
+        room.wait(seconds);
+        if is_back {
+            room.stream = Some(2);
+            room.user_sends(&join("amy", ""));
+            room.room_sends(&present("amy", ""));
+        }
+        room.uplink = None;
+        room.wait(100);
+        room.uplink = Some(next);
+        room.wait(60);
+        assert_eq!(take_removals(&mut room), notices, "{case}");
+        assert_eq!(room.rooms.domains().count(), usize::from(is_back), "{case}");
+    }
 }
