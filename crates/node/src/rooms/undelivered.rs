@@ -144,9 +144,37 @@ impl Rooms {
             // An older table may not list the instance yet.
             None => view.revision >= leave.location.revision && !view.may_return(&leave.location),
         };
-        if is_due {
+        if is_due && !self.pass_on_leave(leave, view, now) {
             self.merge(JoinChange::End(leave.id, NO_STREAM), now);
         }
+    }
+
+    /// Readdresses an unsent `leave` whose instance has gone. A lost node may have replayed the join to
+    /// the successor without telling any other, and a resumable one keeps that replay.
+    fn pass_on_leave(&mut self, leave: &Join, view: &DomainView<'_>, now: Instant) -> bool {
+        let successor = view.target_instance(&leave.occupant).filter(|next| {
+            view.current_instance(&leave.location).is_none()
+                && !leave.id.is_leave_in_transit()
+                && !next.is_plain()
+                && (!next.is_connected || !(view.has_node_survived)(&leave.location))
+        });
+        let Some(next) = successor else {
+            return false;
+        };
+        let location = JoinLocation {
+            moves: leave.location.moves.saturating_add(1),
+            stream: next.stream,
+            connection: next.connection,
+            revision: view.revision,
+            ..leave.location
+        };
+        let passed = Join {
+            location,
+            ..leave.clone()
+        };
+        self.edit(passed.clone(), now);
+        self.check_unsent_leave(&passed, view, now);
+        true
     }
 
     /// The session of `join` has gone, so its instance, which is now at `location`, gets a leave.

@@ -485,6 +485,24 @@ fn contract_j1_an_unsent_leave_is_sent_although_the_one_for_an_earlier_instance_
     assert!(room.inbox.concat().contains("unavailable"));
 }
 
+#[test]
+fn contract_j1_an_unsent_leave_reaches_a_successor_to_which_a_lost_node_may_have_replayed() {
+    for loses_nodes in [false, true] {
+        let mut room = Takeover::of(&["amy"], "");
+        let join = room.rooms.record.in_room(ROOM).next().unwrap().clone();
+        room.rooms.leave(&join.occupant, room.now);
+        (room.rooms).keep_leave(Arc::clone(&join.occupant), &join.presence.leave(), room.now);
+        room.loses_nodes = loses_nodes;
+        let mut room = room.started();
+        room.wait(60);
+        let leaves = room.inbox.iter().filter(|it| it.contains("unavailable"));
+        assert_eq!(
+            (leaves.count(), room.rooms.len()),
+            (usize::from(loses_nodes), 0)
+        );
+    }
+}
+
 /// The leave waits on the node that has read it, while its share moves to a node that has missed the join.
 #[test]
 fn contract_j1_an_instance_gets_a_leave_that_goes_to_a_node_which_has_missed_the_join() {
