@@ -259,9 +259,18 @@ fn contract_u5_a_query_on_another_domains_connection_is_repeated_by_the_domains_
             host.wait_for(SIBLING, 2)?;
             let mut gateway = cluster[1].connect(GATEWAY)?;
             round_trip(&host, &mut gateway)?;
+            let revision =
+                || http::metric(cluster[0].config().http, "switchyard_raft_applied_index");
+            let before = revision()?;
             host.send(SIBLING, GRANT)?;
             host.send(SIBLING, QUERY)?;
             expect_id(&mut gateway, "grant")?;
+            // A holder that has yet to learn of the grant overlaps its connections, and must then
+            // reconnect once more.
+            eventually("the table to list the grant", TIMEOUT, || {
+                ensure!(revision()? > before);
+                Ok(())
+            })?;
             respond(&mut gateway, "old")?;
             host.receive()?;
             gateway.close()?;
