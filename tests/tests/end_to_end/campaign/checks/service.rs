@@ -271,7 +271,14 @@ fn has_lost_only_its_join(timeline: &Timeline<'_>, session: Session, span: Span)
         .entries
         .iter()
         .rfind(|(at, event)| *at <= span.1 && *event == Event::Believes(session, Belief::Joining));
-    joined.is_some_and(|(at, _)| is_unsaved(timeline, *at))
+    // A join is recorded only when it reaches the gateway's connection, which a backlog can delay.
+    let admitted = timeline.entries.iter().rfind(|(at, event)| {
+        *at <= span.1 && matches!(event, Event::Admitted(user, _) if *user == session)
+    });
+    joined
+        .into_iter()
+        .chain(admitted)
+        .any(|(at, _)| is_unsaved(timeline, *at))
         && timeline.entries.iter().any(|(at, event)| {
             Span(span.0, span.0 + SERVICE_LIMIT).contains(*at)
                 && matches!(event, Event::Discarded(message, _) if message.session == session)

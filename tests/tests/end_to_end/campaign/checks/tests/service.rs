@@ -281,3 +281,24 @@ fn only_the_ends_of_lost_sessions_count_as_bounces_before_a_freeze() {
     assert!(with(Belief::Offline).contains("froze with a burst"));
     assert_finds(&with(Belief::Left(Some(UPLINK))), "not served");
 }
+
+#[test]
+fn a_crash_excuses_a_lost_join_only_just_after_the_gateway_got_it() {
+    let is_missing = |second, event: &Event| second > 50 && matches!(event, Event::Arrived(..));
+    for (admitted, is_excused) in [(50, true), (40, false)] {
+        let added = [
+            (30, Event::Believes(USER, Belief::Joining)),
+            (admitted, Event::Admitted(USER, RUN)),
+            (admitted, Event::Believes(USER, Belief::Inside)),
+            (51, Event::Fault(Host::Node(0), Fault::Killed)),
+            (52, Event::Healed(Host::Node(0), Fault::Killed)),
+            (55, Event::Discarded(message(55), RUN)),
+        ];
+        let report = report_with_nodes(1, is_missing, &added);
+        assert_eq!(
+            report.contains("violation: not served"),
+            !is_excused,
+            "{report}"
+        );
+    }
+}
