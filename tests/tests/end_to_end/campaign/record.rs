@@ -256,10 +256,14 @@ impl Record {
             .unwrap_or_default()
     }
 
-    /// When a gateway last ended, or dismissed a user.
+    /// When a gateway last ended, or admitted or dismissed a user.
     pub(super) fn last_move(&self) -> Duration {
-        let is_move =
-            |(_, event): &&Entry| matches!(event, Event::Ended(..) | Event::Dismissed(..));
+        let is_move = |(_, event): &&Entry| {
+            matches!(
+                event,
+                Event::Ended(..) | Event::Admitted(..) | Event::Dismissed(..)
+            )
+        };
         let entries = self.0.lock();
         entries
             .iter()
