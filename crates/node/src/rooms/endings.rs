@@ -87,7 +87,7 @@ impl Rooms {
         removals
     }
 
-    /// `join` has ended. If no room had it, a node has ended it, and has told its user.
+    /// `join` has ended. If no room had it, a node may have ended it and sent a notice.
     pub(super) fn keep_unconfirmed(&mut self, join: &Join, now: Instant) {
         let is_lost = match join.phase {
             JoinPhase::Refused => false,

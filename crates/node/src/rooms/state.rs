@@ -295,13 +295,17 @@ impl Rooms {
             JoinChange::End(id, stream) => (*id, Some(*stream)),
         };
         let was_confirmed = matches!(change, JoinChange::End(..)) && self.record.is_confirmed(id);
+        // A full record also ends joins whose users stay in their rooms.
+        let may_be_eviction = self.is_full();
         match self.record.merge(change) {
             MergeResult::Unchanged => {}
             MergeResult::Stored(earlier) => self.stored(id, earlier, now),
             MergeResult::Ended(join) => {
                 if !id.is_leave_in_transit() {
                     self.notices.ended(&join, was_confirmed, now);
-                    self.keep_unconfirmed(&join, now);
+                    if !may_be_eviction {
+                        self.keep_unconfirmed(&join, now);
+                    }
                 }
                 self.note_verdict(&join, now);
                 self.gates.reject_rerouted(&join, now);

@@ -447,3 +447,14 @@ fn contract_j3_the_next_holder_repeats_the_notices_that_a_gap_can_have_swallowed
         assert_eq!(room.rooms.domains().count(), usize::from(is_back), "{case}");
     }
 }
+
+#[test]
+fn contract_j4_a_gap_brings_no_notice_for_a_join_that_a_full_record_has_forgotten() {
+    let mut room = Takeover::of(&["amy", "bob"], "");
+    room.rooms.limit = room.rooms.record.bytes();
+    room.step();
+    assert_eq!(room.rooms.len(), 1);
+    room.uplink = Some(uplink(0, 2, 2));
+    room.wait(2);
+    assert_eq!(take_removals(&mut room), 0);
+}
