@@ -86,6 +86,11 @@ impl Rooms {
             let due = state.due.iter().take_while(|(at, _)| *at <= now);
             due.map(|(_, id)| *id).collect()
         } else {
+            let is_new =
+                |it: &RoomInstance| it.is_connected && it.is_active && !state.members.contains(it);
+            if view.members.iter().any(is_new) {
+                state.sessions.note_new_instance(now);
+            }
             state.members.clone_from(&view.members);
             (state.is_settled, state.is_cut_off) = (view.is_settled, view.is_cut_off());
             state.joins.keys().copied().collect()

@@ -23,6 +23,10 @@ const PASS_INTERVAL: Duration = Duration::from_secs(30);
 const EXTRA_PASSES: u32 = 3;
 /// A holder that hands over this soon after checks were due may have had a fault, and sent none.
 const HANDOVER_TIME: Duration = Duration::from_secs(10);
+/// For so long after a gap, joins from before it can still wait for an instance.
+const BACKLOG_TIME: Duration = Duration::from_secs(60);
+/// They reach a new instance within this time.
+const ARRIVAL_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct SessionChecks {
@@ -34,6 +38,9 @@ pub(crate) struct SessionChecks {
     follows_gap: bool,
     /// The registry revision at the end of the last gap.
     gap_revision: Option<u64>,
+    gap_ended_at: Option<Instant>,
+    /// New joins can be from before the last gap until then.
+    late_until: Option<Instant>,
     sender: CheckSender,
     /// The joins that need a check, the longest waiting first.
     waiting: VecDeque<JoinId>,
@@ -162,8 +169,16 @@ impl SessionChecks {
         revision: u64,
         now: Instant,
     ) {
-        self.gap_revision = Some(revision);
+        (self.gap_revision, self.gap_ended_at) = (Some(revision), Some(now));
         self.request(joins, now);
+    }
+
+    /// An instance has become active. The pass may have ended although joins were still waiting, because
+    /// the table can list a lost instance as connected.
+    pub(crate) fn note_new_instance(&mut self, now: Instant) {
+        if self.gap_ended_at.is_some_and(|at| now < at + BACKLOG_TIME) {
+            self.late_until = Some(now + ARRIVAL_TIME);
+        }
     }
 
     /// Lets a holder assume that a gap has ended at `revision`, because it may not have seen one.
@@ -186,7 +201,9 @@ impl SessionChecks {
         let (id, place, oldest) = (join.id, &join.location, self.listed.first());
         // A move has replaced the revision at which it was recorded.
         let may_precede = |gap: u64| place.revision < gap || place.moves > 0;
-        if join.phase != JoinPhase::Refused && self.gap_revision.is_some_and(may_precede) {
+        let is_late = self.gap_revision.is_some_and(may_precede)
+            || self.late_until.is_some_and(|until| now < until);
+        if join.phase != JoinPhase::Refused && is_late {
             self.request(iter::once(id), now);
         } else if oldest.is_some_and(|oldest| Some(*oldest) <= self.requested_until)
             && self.listed.insert(id)

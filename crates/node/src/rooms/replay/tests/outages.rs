@@ -458,3 +458,20 @@ fn contract_j4_a_gap_brings_no_notice_for_a_join_that_a_full_record_has_forgotte
     room.wait(2);
     assert_eq!(take_removals(&mut room), 0);
 }
+
+#[test]
+fn contract_j3_a_join_that_has_waited_for_a_new_instance_after_a_gap_is_checked() {
+    for (after_gap, after_start, checks) in [(10, 1, 1), (10, 5, 0), (70, 1, 0)] {
+        let mut room = room_of(1);
+        room.uplink = Some(uplink(0, 2, 2));
+        room.wait(after_gap);
+        assert_eq!(take_checks(&mut room), 1);
+        room.replace();
+        room.room_sends(&present("user0", ""));
+        room.wait(after_start);
+        room.user_sends(&join("amy", ""));
+        room.room_sends(&present("amy", ""));
+        room.wait(10);
+        assert_eq!(take_checks(&mut room), checks, "{after_gap} {after_start}");
+    }
+}
