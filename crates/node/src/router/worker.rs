@@ -286,7 +286,8 @@ impl Worker {
         };
         match refusal {
             SendRefusal::Stale => Err((delivery, WorkerAction::Retry)),
-            SendRefusal::Slow(_) if self.is_closing() => {
+            // Replies stay, because another node takes them over when this one exits (contract C4).
+            SendRefusal::Slow(_) if self.is_closing() && !delivery.is_reply() => {
                 self.bounce(delivery, Undeliverable::Overloaded)
             }
             SendRefusal::Slow(slow) => {
