@@ -54,7 +54,9 @@ pub(super) fn lost_message(
     let is_frozen_over_it = |outage: &Outage| {
         let is_unhandled = |at| {
             let is_in_batch = |busy: &Span| busy.contains(at) && busy.contains(outage.span.0);
-            outage.span.contains(at) || timeline.busy.iter().any(is_in_batch)
+            // It takes a moment to reach the gateway.
+            outage.span.overlaps(Span(at, at + TRANSIT / 10))
+                || timeline.busy.iter().any(is_in_batch)
         };
         outage.fault == Fault::Frozen
             && copies.contains(&outage.host)
