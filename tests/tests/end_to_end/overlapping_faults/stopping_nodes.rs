@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::os::thread;
 use switchyard_tests::simulation::{self, Machine};
-use switchyard_tests::{Component, Host, SecondConnection};
+use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
 
 use super::{
     GATEWAY, SECOND, USER, expect_bounce, queue_on_two_nodes, start, start_host_on, start_with_hold,
@@ -78,6 +78,40 @@ fn contract_c4_bounces_outlast_a_node_that_exits_before_their_recipient_is_back(
                 "{bounce:?}"
             );
             ensure!(sender.receive_within(10 * SECOND)?.is_none());
+            Ok(())
+        })
+    })
+}
+
+#[test]
+fn contract_c4_bounces_outlast_a_node_also_if_their_awaited_recipient_has_a_standby() -> Result<()>
+{
+    simulated_seeds(3, || {
+        let mut cluster = Cluster::prepare(3)?;
+        for node in &mut cluster[..] {
+            node.configure(|config| {
+                let (ip, port) = (config.spare.ip(), config.spare.port());
+                config.more = format!(
+                    "[[listen.component]]\nip_address = '{ip}'\nport = {port}\n\
+                     password = '{SECRET}'\nhold = 30000\nbalance = 'standby'\n"
+                );
+            })?;
+        }
+        cluster.start_all()?;
+        cluster.run(|cluster| {
+            let addresses = [0, 1, 2].map(|node| cluster[node].config().spare);
+            let connect = |node: usize, domain| Component::connect(addresses[node], domain);
+            connect(0, GATEWAY)?.close()?;
+            let mut sender = connect(0, "bot.test")?;
+            let _standby = connect(2, "bot.test")?;
+            sender.send_message(GATEWAY, "waiting")?;
+            ensure!(sender.receive_within(SECOND)?.is_none());
+            ensure!(cluster[0].terminate()?.success());
+            let bounce = connect(1, "bot.test")?.receive()?;
+            ensure!(
+                bounce.body() == "waiting" && bounce.stanza_error().is_some(),
+                "{bounce:?}"
+            );
             Ok(())
         })
     })

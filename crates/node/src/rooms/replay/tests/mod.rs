@@ -396,6 +396,34 @@ fn contract_j1_a_join_from_a_node_with_an_old_table_does_not_undo_a_later_leave(
     }
 }
 
+/// The thawed node has read the join for a connection that the instance has left since.
+#[test]
+fn contract_j1_a_join_for_an_earlier_connection_of_a_resumed_instance_is_followed_by_a_leave() {
+    let mut thawed = Takeover::of(&["bob"], "").started();
+    let mut room = Takeover::of(&["bob"], "").started();
+    room.copy_to_another_node();
+    room.resumptions = 1;
+    room.step();
+    let xml = join("amy", "");
+    room.user_sends(&xml);
+    let request = UserRequest::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+    room.rooms.leave(&request.0, room.now);
+    let old = JoinLocation {
+        revision: 1,
+        ..thawed.location()
+    };
+    thawed.rooms.delivered(old, request, (thawed.now, 1000));
+    let (_, late) = thawed.rooms.since(0).last().unwrap();
+    room.rooms.merge(late, room.now);
+    for (_, change) in room.rooms.since(0) {
+        thawed.rooms.merge(change, thawed.now);
+    }
+    thawed.step();
+    assert_eq!(room.rooms.len(), 1, "only Bob");
+    let is_leave = |xml: &String| xml.contains("unavailable") && xml.contains("amy");
+    assert!(thawed.inbox.iter().any(is_leave), "{:?}", thawed.inbox);
+}
+
 #[test]
 fn contract_j1_a_join_that_was_refused_to_the_bare_jid_is_not_replayed() {
     let mut it = Takeover::of(&[], "").started();
