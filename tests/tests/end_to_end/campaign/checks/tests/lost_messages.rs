@@ -497,3 +497,21 @@ fn a_message_on_an_isolated_node_has_no_bounce_only_if_the_server_crashes_first(
     assert!(with(85).contains("it waited for a join on a node that was lost"));
     assert_finds(&with(75), "lost");
 }
+
+#[test]
+fn a_message_reaches_a_frozen_gateway_only_if_the_freeze_begins_on_its_way() {
+    let with_freeze_after = |millis| {
+        let frozen = 50 * SECOND + SECOND * millis / 1000;
+        let added = [
+            (2 * SECOND, Event::Attached { copy: 0, node: 1 }),
+            (frozen, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (55 * SECOND, Event::Fault(Host::Node(1), Fault::Frozen)),
+        ];
+        let is_missing = |second, event: &Event| {
+            *event == Event::Arrived(message(50), GATEWAY) || (51..60).contains(&second)
+        };
+        report_with_entries(3, is_missing, added)
+    };
+    assert!(with_freeze_after(9).contains("then its node was lost"));
+    assert_finds(&with_freeze_after(20), "lost");
+}

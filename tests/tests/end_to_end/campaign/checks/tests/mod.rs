@@ -85,6 +85,17 @@ fn report_with_nodes(
     removed: impl Fn(u32, &Event) -> bool,
     added: &[(u32, Event)],
 ) -> String {
+    let added = added
+        .iter()
+        .map(|(second, event)| (*second * SECOND, event.clone()));
+    report_with_entries(nodes, removed, added)
+}
+
+fn report_with_entries(
+    nodes: usize,
+    removed: impl Fn(u32, &Event) -> bool,
+    added: impl IntoIterator<Item = Entry>,
+) -> String {
     let mut plan = Plan::from_seed(0);
     (plan.setup.nodes, plan.setup.has_connectors) = (nodes, true);
     (plan.setup.key, plan.setup.stale) = ("", None);
@@ -92,12 +103,12 @@ fn report_with_nodes(
     (plan.setup.copies, plan.traffic.burst) = (2, Some(52 * SECOND));
     let mut events = flawless();
     events.retain(|(second, event)| !removed(*second, event));
-    events.extend_from_slice(added);
-    events.sort_by_key(|(second, _)| *second);
-    let entries: Vec<Entry> = events
+    let mut entries: Vec<Entry> = events
         .into_iter()
         .map(|(second, event)| (second * SECOND, event))
+        .chain(added)
         .collect();
+    entries.sort_by_key(|(at, _)| *at);
     let report = check(&plan, &entries);
     format!("{report}\n{}", report.explain(&[]))
 }
