@@ -88,7 +88,7 @@ impl Rooms {
     }
 
     /// `join` has ended. If no room had it, a node may have ended it and sent a notice.
-    pub(super) fn keep_unconfirmed(&mut self, join: &Join, now: Instant) {
+    pub(super) fn keep_notice(&mut self, join: &Join, now: Instant) {
         let is_lost = match join.phase {
             JoinPhase::Refused => false,
             JoinPhase::Replayed => true,
@@ -96,7 +96,7 @@ impl Rooms {
         };
         if is_lost && let Some(domain) = self.domains.get_mut(&join.occupant.domain) {
             let removal = || join.presence.removal();
-            domain.unconfirmed.add(&join.occupant, removal, now);
+            domain.recent_notices.add(&join.occupant, removal, now);
         }
     }
 

@@ -9,7 +9,8 @@
 //! Start at [`Rejoin`] in `rejoin/`, then [`Rooms`] in `state.rs`. `traffic.rs`, `transit.rs` and
 //! `undelivered.rs` update the record from the stanzas that `delivery.rs` and `watch.rs` pick.
 //! `placement.rs` moves joins between instances, `replay/` follows them there with the state in
-//! `guards/`, and `endings.rs` reports their ends, with the state in `notices.rs` and `unconfirmed.rs`.
+//! `guards/`, and `endings.rs` reports their ends, with the state in `notices.rs` and
+//! `recent_notices.rs`.
 
 mod delivery;
 mod departures;
@@ -24,6 +25,7 @@ mod overtaken;
 mod placement;
 mod presence;
 mod proto;
+mod recent_notices;
 mod record;
 mod rejoin;
 mod replay;
@@ -32,7 +34,6 @@ mod restart;
 mod state;
 mod traffic;
 mod transit;
-mod unconfirmed;
 mod undelivered;
 mod usage;
 mod view;

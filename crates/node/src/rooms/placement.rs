@@ -59,7 +59,7 @@ impl Rooms {
             let joins = state.joins.keys().copied();
             state.sessions.request_after_gap(joins, view.revision, now);
             let is_holder = view.holder() == Some(self.own);
-            for (occupant, removal) in state.unconfirmed.take().filter(|_| is_holder) {
+            for (occupant, removal) in state.recent_notices.take().filter(|_| is_holder) {
                 self.notices.keep(self.own, occupant, removal, 0, now);
             }
         } else if is_start {
@@ -74,7 +74,7 @@ impl Rooms {
                 .assume_gap(self.own, joins, view.revision, now);
         }
         if !view.is_impaired && !view.is_cut_off() {
-            state.unconfirmed.expire(now);
+            state.recent_notices.expire(now);
         }
         state.has_shares = view.policy != Policy::Standby;
         let was_impaired = state.impaired_until.is_some();

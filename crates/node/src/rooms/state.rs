@@ -21,8 +21,8 @@ use super::guards::suspects::{LostSuspects, Verdict};
 use super::join::{Join, JoinChange, JoinId, JoinPhase, NO_STREAM};
 use super::notices::Notices;
 use super::presence::{Occupant, Presence, Protection};
+use super::recent_notices::RecentNotices;
 use super::record::{JoinRecord, MergeResult};
-use super::unconfirmed::UnconfirmedRemovals;
 use super::usage::JoinUsage;
 use super::view::RoomInstance;
 use crate::config::DEFAULT_JOIN_BYTES;
@@ -105,7 +105,7 @@ pub(super) struct DomainState {
     pub(super) last_end: Option<LastEnd>,
     pub(super) verdict: Option<Verdict>,
     pub(super) moved_joins: MovedJoins,
-    pub(super) unconfirmed: UnconfirmedRemovals,
+    pub(super) recent_notices: RecentNotices,
 }
 
 /// An `unavailable` that this node sent for a user, to the instance that a join has left.
@@ -192,7 +192,7 @@ impl Rooms {
             let first = state.due.first().map(|(at, _)| *at);
             let expiry = state.moved_joins.next_expiry();
             let is_open = !state.is_cut_off && state.impaired_until.is_none();
-            let confirmation = state.unconfirmed.next_expiry().filter(|_| is_open);
+            let confirmation = state.recent_notices.next_expiry().filter(|_| is_open);
             let times = [first, state.impaired_until, expiry, confirmation];
             (domain, times.into_iter().flatten().min())
         })
@@ -304,7 +304,7 @@ impl Rooms {
                 if !id.is_leave_in_transit() {
                     self.notices.ended(&join, was_confirmed, now);
                     if !may_be_eviction {
-                        self.keep_unconfirmed(&join, now);
+                        self.keep_notice(&join, now);
                     }
                 }
                 self.note_verdict(&join, now);
@@ -504,7 +504,7 @@ impl Rooms {
         if state.is_some_and(|state| {
             state.joins.is_empty()
                 && state.moved_joins.next_expiry().is_none()
-                && state.unconfirmed.next_expiry().is_none()
+                && state.recent_notices.next_expiry().is_none()
         }) {
             self.domains.remove(domain);
         }
