@@ -156,8 +156,8 @@ fn has_started_behind_partition(timeline: &Timeline<'_>, node: usize, at: Durati
         })
 }
 
-/// Whether the uplink or a gateway connected just before `at`, and a machine failed just afterwards. No
-/// user need have written in between.
+/// Whether the uplink or a gateway connected just before `at`, and just afterwards a machine failed or a
+/// node's exit ended the quorum. No user need have written in between.
 fn is_between_outages(timeline: &Timeline<'_>, at: Duration) -> bool {
     let uplinks = timeline.uplinks.iter().map(|(_, open)| *open);
     let runs = timeline
@@ -165,9 +165,11 @@ fn is_between_outages(timeline: &Timeline<'_>, at: Duration) -> bool {
         .values()
         .map(|run| Span(run.connected, run.span.1));
     let is_new = |open: Span| Span::before(at, PAUSE).contains(open.0) && open.contains(at);
+    let next = Span(at, at + PAUSE);
     uplinks.chain(runs).any(is_new)
         && timeline.outages.iter().any(|outage| {
-            outage.is_failure_of(|_| true) && Span(at, at + PAUSE).contains(outage.span.0)
+            outage.is_failure_of(|_| true) && next.contains(outage.span.0)
+                || timeline.has_stopped(outage.host, next) && !timeline.quorum_reaches(&[], next.1)
         })
 }
 

@@ -468,3 +468,26 @@ fn a_frozen_node_hides_a_power_loss_only_of_its_own_gateway_and_until_it_has_tha
     assert_finds(&with(1, 65), "status is ok");
     assert_finds(&with(2, 70), "status is ok");
 }
+
+#[test]
+fn status_may_be_ok_between_an_outage_and_an_exit_that_ends_the_quorum() {
+    let with = |exits, is_first_dead: bool| {
+        let mut added = vec![
+            (50, Event::UplinkClosed(UPLINK)),
+            (73, Event::Fault(Host::Node(2), Fault::Stopped)),
+            (74, Event::UplinkOpened(Uplink { node: 1, port: 2 })),
+            (exits, Event::HasStopped(Host::Node(2))),
+        ];
+        added.extend(is_first_dead.then_some((50, Event::Fault(Host::Node(0), Fault::Killed))));
+        let is_removed = |second, event: &Event| match event {
+            Event::Arrived(..) => second >= 50,
+            Event::Status { .. } => second > 50 && second != 75,
+            _ => false,
+        };
+        report(is_removed, &added)
+    };
+    assert!(!with(76, true).contains("violation: status"));
+    for report in [with(76, false), with(74, true), with(80, true)] {
+        assert_finds(&report, "status is ok");
+    }
+}
