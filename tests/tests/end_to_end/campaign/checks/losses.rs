@@ -406,6 +406,10 @@ pub(super) fn lost_reply(
             "C6: a room's message is dropped when its wait for the server ends",
         ),
         (
+            was_unread_by_server(timeline, span.0),
+            "D1, U7: the server failed after its TCP had acknowledged it, and then the holder was lost",
+        ),
+        (
             run.node.is_some() && run.exit.is_some() && carriers.failed(&[run.host], under_way),
             "D1: the node of a gateway without a connector failed",
         ),
@@ -425,4 +429,26 @@ pub(super) fn lost_reply(
             "D1, C5: the gateway is still frozen or cut off from its bounce",
         ),
     ]
+}
+
+/// Whether the server crashed before it could read a reply that was `sent`, and the uplink's holder was
+/// lost before it could notice that. Only the holder had a copy to bounce.
+fn was_unread_by_server(timeline: &Timeline<'_>, sent: Duration) -> bool {
+    let Some((uplink, open)) = timeline.uplinks.iter().find(|it| it.1.contains(sent)) else {
+        return false;
+    };
+    let mut unread = Span(sent + TRANSIT / 5, open.1).steps();
+    timeline.outages.iter().any(|crash| {
+        let unnoticed = match crash.fault {
+            Fault::PoweredOff => crash.effect(),
+            _ => Span(crash.span.0, crash.span.0 + TRANSIT),
+        };
+        crash.host == Host::Server
+            && crash.is_crash()
+            && Span::before(open.1, TRANSIT).contains(crash.span.0)
+            && (timeline.never_returns(uplink.node, unnoticed.1.min(timeline.end))
+                || timeline.crashed(Span(sent, unnoticed.1), |host| {
+                    host == Host::Node(uplink.node)
+                }))
+    }) && unread.all(|time| timeline.has(Host::Server, Fault::Frozen, time))
 }

@@ -191,3 +191,27 @@ fn a_gateway_that_was_ended_as_hung_first_finishes_the_batch_in_which_it_froze()
     assert!(with(7).contains("as its stream ended"));
     assert!(!with(6).contains("as its stream ended"));
 }
+
+#[test]
+fn a_reply_that_a_failing_server_had_not_read_may_be_lost_only_with_the_holder() {
+    let reply = Message {
+        is_reply: true,
+        is_in_room: false,
+        ..message(50)
+    };
+    let with = |server_fails, node, node_fails| {
+        let added = [
+            (50, Event::Sent(reply, GATEWAY)),
+            (server_fails, Event::Fault(Host::Server, Fault::PoweredOff)),
+            (server_fails, Event::UplinkClosed(UPLINK)),
+            (60, Event::Healed(Host::Server, Fault::PoweredOff)),
+            (61, Event::UplinkOpened(Uplink { node: 2, port: 2 })),
+            (node_fails, Event::Fault(Host::Node(node), Fault::Killed)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(50, 0, 55).contains("then the holder was lost"));
+    for report in [with(51, 0, 55), with(50, 1, 55), with(50, 0, 90)] {
+        assert_finds(&report, "lost");
+    }
+}
