@@ -192,6 +192,32 @@ fn contract_j7_a_join_that_crashes_a_gateway_without_an_uplink_waits_for_one() -
 }
 
 #[test]
+fn contract_j7_a_crash_that_a_frozen_node_sees_late_does_not_clear_its_join() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let mut gateway = connect(cluster, 0)?;
+        join(&host, &mut gateway, "bad", "room/bad")?;
+        gateway.close()?;
+        let mut gateway = connect(cluster, 0)?;
+        let request = gateway.receive()?;
+        gateway.send(&notice(&request, "", ""))?;
+        thread::sleep(SECOND / 10);
+        cluster[0].pause()?;
+        drop(gateway);
+        thread::sleep(20 * SECOND);
+        cluster[0].resume()?;
+        thread::sleep(5 * SECOND);
+        for _ in 0..2 {
+            crash_on(connect(cluster, 0)?, "bad")?;
+        }
+        let replay = connect(cluster, 0)?.receive_within(5 * SECOND)?;
+        ensure!(replay.is_none(), "{replay:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_j7_an_uplink_on_an_unreachable_node_is_not_open() -> Result<()> {
     crate::simulated(|| {
         let host = Host::start_with("", SecondConnection::KickOld)?;

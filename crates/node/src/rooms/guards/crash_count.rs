@@ -218,7 +218,7 @@ impl CrashCount {
     /// Without what `run` has disproved.
     pub(crate) fn outlived_by(mut self, run: Run) -> Self {
         if run != Run::Unsent && !run.is_immediate() {
-            self.immediate = 0;
+            (self.immediate, self.was_spared) = (0, false);
         }
         if run.length() >= SHORT_RUN {
             (self.short_runs, self.failures) = (0, 0);

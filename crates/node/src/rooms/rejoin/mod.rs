@@ -230,6 +230,12 @@ impl Rejoin {
         let ended_at = now.checked_sub(unnoticed).unwrap_or(now);
         self.with_rooms(router, |joins| {
             for domain in self.cluster.domains_of(&instance.name) {
+                // A node that wakes from a freeze has yet to notice that outage, and sees the end late.
+                if !self.cluster.topology.has_lease() {
+                    router.view(&domain, &mut |view| {
+                        joins.rooms.reconcile(&domain, view, now)
+                    });
+                }
                 joins.rooms.count_end(&domain, stream, failure, ended_at);
             }
         });

@@ -52,11 +52,16 @@ impl Rooms {
         }
         // This must look at the other suspects before the first of them ends.
         let suspects = self.lost_suspects(join);
-        // A join that has seen nothing but crashes can be a second cause.
+        // A join that has seen nothing but crashes can be a second cause. Any other is spared only
+        // once, because new joins could become suspects and take the blame without end.
         let is_bystander = !before.is_suspect()
+            && !before.was_spared
             && join.location.moves > u32::from(before.immediate) + u32::from(before.unsent_moves);
         if is_bystander && run.is_immediate() && suspects.explain_crash() {
-            return Some(before.after_excused_loss(run));
+            return Some(CrashCount {
+                was_spared: true,
+                ..before.after_excused_loss(run)
+            });
         }
         let crashes = before.after_loss(run);
         let Some(count) = crashes.fatal() else {

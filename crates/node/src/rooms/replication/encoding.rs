@@ -49,6 +49,7 @@ pub(in crate::rooms) fn encode(change: JoinChange) -> proto::Change {
         ended_after_ms: (it.location.crashes.ended_after_ms).map_or(0, NonZeroU32::get),
         survivors: it.location.crashes.survivors.into(),
         unsent_moves: it.location.crashes.unsent_moves.into(),
+        was_spared: it.location.crashes.was_spared,
         trial: i32::from(match it.location.crashes.trial {
             Trial::None => join::Trial::None,
             Trial::Immediate => join::Trial::Immediate,
@@ -173,6 +174,7 @@ pub(super) fn decode_update(change: proto::Change, known: Option<&Join>) -> Opti
                 ended_after_ms: NonZeroU32::new(it.ended_after_ms),
                 survivors: it.survivors.try_into().unwrap_or(u8::MAX),
                 unsent_moves: it.unsent_moves.try_into().unwrap_or(u8::MAX),
+                was_spared: it.was_spared,
                 trial,
             },
         },

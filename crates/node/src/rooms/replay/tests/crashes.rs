@@ -297,6 +297,37 @@ fn contract_j7_irregular_crashes_and_several_causes_are_bounded_too() {
     assert_eq!(several.rooms.len(), usize::from(!is_told("amy")));
 }
 
+/// Each new join is a suspect two crashes later, so every crash has one that could explain it.
+#[test]
+fn contract_j7_new_joins_do_not_keep_taking_the_blame_for_an_old_one() {
+    for changes_nodes in [false, true] {
+        let mut takeover = Takeover::of(&["bad"], "");
+        takeover.stream = Some(1);
+        takeover.wait(700);
+        takeover.user_sends(&join("first", ""));
+        takeover.replace();
+        let mut crashes = 0;
+        for _ in 0..200 {
+            if !std::mem::take(&mut takeover.inbox)
+                .concat()
+                .contains("bad@")
+            {
+                takeover.step();
+                continue;
+            }
+            crashes += 1;
+            takeover.user_sends(&join(&format!("user{crashes}"), ""));
+            fail(&mut takeover);
+            match changes_nodes {
+                true => takeover.move_to_another_node(),
+                false => takeover.replace(),
+            }
+        }
+        assert_eq!(crashes, 4, "{changes_nodes}");
+        assert_eq!(takeover.presence("bad").last(), Some(&"removed"));
+    }
+}
+
 #[test]
 fn contract_j7_restarts_that_the_join_has_not_caused_do_not_end_it() {
     // Each instance ends so many seconds after Amy is back.
