@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::JoinError;
-use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::gate::PeerGate;
@@ -340,10 +339,7 @@ impl membership_server::Membership for MembershipService {
                 "only the leader may request an election",
             ));
         }
-        let (period, now) = (self.core.next_leading_period(), Instant::now());
-        self.membership.holds.lock().inherit(period, &holds, now);
-        let elected = self.core.raft.trigger().elect().await;
-        elected.map_err(|error| Status::unavailable(error.to_string()))?;
+        self.membership.take_leadership(&holds).await?;
         Ok(Response::new(pb::TimeoutNowResponse {}))
     }
 
