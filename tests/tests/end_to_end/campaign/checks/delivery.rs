@@ -256,13 +256,16 @@ fn has_closed_unnoticed(timeline: &Timeline<'_>, uplink: Uplink, open: Span, spa
         })
 }
 
-/// Whether a bounce reached the server only with the close of a silent uplink. Its node cannot know that,
-/// and repeats it on the next connection (contract U13).
+/// Whether a bounce reached the server only with the close of a silent uplink, or while the server's
+/// packets were lost. Its node cannot know that, and repeats it on the next connection (contract U13).
 fn has_unconfirmed_bounce(timeline: &Timeline<'_>, journey: &Journey) -> bool {
     timeline.uplinks.iter().any(|(uplink, open)| {
         journey.sent.origin == Place::Server(Some(*uplink))
             && journey.bounces.iter().any(|at| {
-                Span::before(open.1, TRANSIT).contains(*at)
+                let is_unheard =
+                    timeline.has(Host::Server, Fault::CutFrom(Host::Node(uplink.node)), *at)
+                        && journey.bounces.iter().any(|again| *again >= open.1);
+                (is_unheard || Span::before(open.1, TRANSIT).contains(*at))
                     && has_closed_unnoticed(timeline, *uplink, *open, Span(*at, *at))
             })
     })

@@ -371,3 +371,24 @@ fn the_bounce_of_a_batch_may_come_late_after_a_gap_of_the_uplink() {
     assert_finds(&with(70, 80), "arrived and bounced");
     assert_finds(&with(55, 85), "arrived and bounced");
 }
+
+#[test]
+fn a_bounce_that_the_server_could_not_confirm_may_be_repeated_only_after_the_close() {
+    let with = |cut, again| {
+        let bounce = Event::Bounced(message(50), String::new());
+        let added = [
+            (
+                cut,
+                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(0))),
+            ),
+            (62, bounce.clone()),
+            (70, Event::UplinkClosed(UPLINK)),
+            (again, bounce),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(60, 71).contains("its bounce was unconfirmed"));
+    for report in [with(65, 71), with(60, 68)] {
+        assert_finds(&report, "bounced twice");
+    }
+}
