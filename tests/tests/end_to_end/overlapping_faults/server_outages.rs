@@ -169,3 +169,37 @@ fn contract_u7_a_node_that_is_drained_while_its_server_is_frozen_still_reads_fro
         })
     })
 }
+
+#[test]
+fn contract_p2_stanzas_that_wait_for_a_gateway_keep_their_order_if_the_uplink_reconnects()
+-> Result<()> {
+    simulated(|| {
+        let host = Host::start("")?;
+        start(1, &host)?.run(|cluster| {
+            let address = cluster[0].config().spare;
+            Component::connect(address, GATEWAY)?.close()?;
+            // Bodies of this size are not merged in the queue.
+            let bodies = Vec::from_iter((0..6).map(|it| it.to_string().repeat(9000)));
+            for (connection, bodies) in (1..).zip(bodies.chunks(2)) {
+                host.wait_for(GATEWAY, connection)?;
+                for body in bodies {
+                    host.send(
+                        GATEWAY,
+                        &format!(
+                            "<message from='{USER}' to='{GATEWAY}'><body>{body}</body></message>"
+                        ),
+                    )?;
+                    thread::sleep(SECOND / 10);
+                }
+                host.hang_up()?;
+            }
+            let mut gateway = Component::connect(address, GATEWAY)?;
+            let mut order = String::new();
+            for _ in &bodies {
+                order.extend(gateway.receive()?.body().chars().next());
+            }
+            ensure!(order == "012345", "{order}");
+            Ok(())
+        })
+    })
+}

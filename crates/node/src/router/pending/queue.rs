@@ -83,7 +83,12 @@ impl Queue {
 
     /// Pops a batch of the sender whose turn it is.
     pub(super) fn next(&mut self) -> Option<RouteBatch> {
-        let sender = self.turns.pop_front()?;
+        let turn = self.turns.pop_front()?;
+        let sender = self.earlier_connection(turn).unwrap_or(turn);
+        if sender != turn {
+            self.turns.retain(|it| *it != sender);
+            self.turns.push_back(turn);
+        }
         let lane = self.lanes.get_mut(&sender)?;
         let next = lane.pop();
         lane.bytes -= next.as_ref().map_or(0, RouteBatch::len);
@@ -96,6 +101,23 @@ impl Queue {
             self.stanzas -= u64::from(next.delivery.count);
         }
         next
+    }
+
+    /// If `sender` is an uplink's connection: the one to that server with the oldest batch. The
+    /// server's users can outlast a connection, and their stanzas must stay in order (contract P2).
+    fn earlier_connection(&self, sender: SenderKey) -> Option<SenderKey> {
+        let (name, since) = self.lane(sender)?.uplink()?;
+        let others = self.turns.iter().filter_map(|key| {
+            let (other, since) = self.lane(*key)?.uplink()?;
+            (other == name).then_some((*key, since))
+        });
+        let oldest = others.fold((sender, since), |oldest, other| {
+            match oldest.1.earlier(other.1) == oldest.1 {
+                true => oldest,
+                false => other,
+            }
+        });
+        Some(oldest.0)
     }
 
     /// Removes all batches of one sender.
@@ -265,6 +287,17 @@ impl SenderLane {
             .sender()?
             .meter
             .name()
+    }
+
+    /// The server and [`Self::oldest`], if the connection is an uplink's.
+    fn uplink(&self) -> Option<(&str, Timestamp)> {
+        let first = self.batches.front().or(self.last.as_ref())?;
+        let sender = first.sender()?;
+        // Only a server's sender has a meter apart from that of its outbox.
+        if sender.is_outside || Arc::ptr_eq(&sender.meter, sender.outbox.meter()) {
+            return None;
+        }
+        Some((sender.meter.name()?, first.delivery.since))
     }
 
     fn is_empty(&self) -> bool {
