@@ -99,6 +99,10 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                         "A9, U7: the server fell silent during a freeze of the holder, which has just ended",
                     ),
                     (
+                        was_silence_unpublished(timeline, *node, *at),
+                        "A9: the server has been silent for less than 20 seconds, and the quorum has just returned",
+                    ),
+                    (
                         has_outage_changed_cause(timeline, *at),
                         "A9: the gateway is back, and its uplink has only just fallen silent",
                     ),
@@ -302,6 +306,22 @@ fn has_holder_missed_silence(timeline: &Timeline<'_>, at: Duration) -> bool {
             && is_silent(freeze.span.1)
             && !Span(since, freeze.span.1).steps().all(is_silent)
     })
+}
+
+/// Whether the server fell silent less than 20 seconds ago, and the holder has had no quorum to tell
+/// `node` of that until just now.
+fn was_silence_unpublished(timeline: &Timeline<'_>, node: usize, at: Duration) -> bool {
+    let mut moment = Span::before(at, PAUSE).steps();
+    moment.any(|time| !timeline.quorum_reaches(&[], time))
+        && timeline.uplinks.iter().any(|(uplink, open)| {
+            timeline.active(at).any(|outage| {
+                uplink.node != node
+                    && open.contains(outage.span.0)
+                    && Span::before(at, OUTAGE).contains(outage.span.0)
+                    && (outage.host == Host::Server
+                        || outage.separates(Host::Node(uplink.node), Host::Server))
+            })
+        })
 }
 
 /// Whether a gateway has just connected, ended a batch or recovered from a fault, while the uplink has

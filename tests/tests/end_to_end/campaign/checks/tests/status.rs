@@ -491,3 +491,27 @@ fn status_may_be_ok_between_an_outage_and_an_exit_that_ends_the_quorum() {
         assert_finds(&report, "status is ok");
     }
 }
+
+#[test]
+fn the_return_of_the_quorum_excuses_status_only_briefly_and_for_a_recent_silence() {
+    let with = |silent, thaws| {
+        let added = [
+            (40, Event::UplinkClosed(UPLINK)),
+            (45, Event::Fault(Host::Node(2), Fault::Killed)),
+            (50, Event::UplinkOpened(Uplink { node: 1, port: 2 })),
+            (silent, Event::Fault(Host::Server, Fault::Frozen)),
+            (66, Event::Fault(Host::Node(0), Fault::Frozen)),
+            (thaws, Event::Healed(Host::Node(0), Fault::Frozen)),
+        ];
+        let is_removed = |second, event: &Event| match event {
+            Event::Arrived(..) => second >= 40,
+            Event::Status { .. } => second > 40 && second != 75,
+            _ => false,
+        };
+        report(is_removed, &added)
+    };
+    assert!(with(60, 74).contains("the quorum has just returned"));
+    for report in [with(52, 74), with(60, 70)] {
+        assert_finds(&report, "status is ok");
+    }
+}
