@@ -132,6 +132,8 @@ pub(super) struct JoinProgress {
     pub(super) deferred_since: Option<Instant>,
     /// The cluster had no quorum or no uplink at `lost_at`, or its node ended the stream.
     pub(super) is_lost_in_outage: bool,
+    /// It had been accepted when this node learnt of it, so it can be much older than it seems here.
+    pub(super) is_age_unknown: bool,
     /// This node has replayed it to a stream that had it before, and may have got the user's leave.
     pub(super) may_follow_leave: bool,
     /// For an unsent leave: the connection whose acknowledgement it waits for.
@@ -388,6 +390,9 @@ impl Rooms {
             domain
                 .lost_streams
                 .retain(|(stream, _)| *stream != join.location.stream);
+        }
+        if earlier.is_none() && (join.phase, join.location.moves) == (JoinPhase::Joined, 0) {
+            self.update_progress(id, |it| it.is_age_unknown = true);
         }
         if let Some(earlier) = earlier {
             if earlier.location.stream != join.location.stream {

@@ -36,8 +36,10 @@ impl Rooms {
         if is_running || is_rebalanced(join, view) {
             return Some(before.after_move(run));
         }
-        // The cluster may have failed the instance. The first end counts anyway, as one does no harm.
-        let is_excused = join.location.moves > 0
+        // The cluster may have failed the instance. The first end counts anyway, unless an old join
+        // would pass for a new one. That would become a suspect before the cause of a later crash.
+        let is_age_unknown = (self.progress.get(&join.id)).is_some_and(|it| it.is_age_unknown);
+        let is_excused = (join.location.moves > 0 || is_age_unknown)
             && before.ended_after_ms.is_none()
             && (self.is_lost_in_outage(join)
                 || !(view.has_node_survived)(&join.location)

@@ -107,6 +107,19 @@ fn contract_j7_a_crash_counts_if_its_node_is_lost_before_the_next_replay() {
 }
 
 #[test]
+fn contract_j7_a_restart_of_the_node_does_not_make_an_old_join_the_first_suspect() {
+    let mut takeover = Takeover::of(&["amy"], "");
+    takeover.stream = Some(1);
+    takeover.wait(700);
+    takeover.loses_nodes = true;
+    takeover.move_to_another_node();
+    takeover.user_sends(&join("bad", ""));
+    assert_eq!(run(&mut takeover, Crash::BeforeWriting, false), 3);
+    assert_eq!(takeover.presence("bad"), ["removed"]);
+    assert!(!takeover.presence("amy").contains(&"removed"));
+}
+
+#[test]
 fn contract_j7_a_late_crash_counts_with_its_delay_if_its_node_is_lost() {
     for seconds in [3, 30, 100] {
         let mut takeover = Takeover::of(&["amy", "bad"], "");
