@@ -82,7 +82,7 @@ pub(crate) struct CrashCount {
     pub(crate) trial: Trial,
     /// How many have ended without getting it.
     pub(crate) unsent_moves: u8,
-    /// An immediate end in this row did not count, because it was blamed on suspects.
+    /// One more instance has ended at once, and that was blamed on suspects.
     pub(crate) was_spared: bool,
 }
 
