@@ -100,6 +100,12 @@ impl Rooms {
         }
     }
 
+    /// The notices that a failing uplink can still have lost.
+    pub(super) fn recent_notices(&self) -> impl Iterator<Item = &Bytes> {
+        let domains = self.domains.values();
+        domains.flat_map(|domain| domain.recent_notices.iter())
+    }
+
     /// Keeps a `removal` that a node could not send before it stopped.
     pub(super) fn restore_removal(&mut self, removal: Bytes, now: Instant) {
         let stanzas = stanzas_in(&removal);

@@ -2,7 +2,8 @@
 //! (contract J3).
 //!
 //! The end of a join reaches the other nodes on a different path than its notice reaches the server.
-//! So every node keeps the notice for a while, and the next holder repeats it after a gap.
+//! So every node keeps the notice for a while, and the next holder repeats it after a gap. They are
+//! also saved with the record, because a crash of all nodes is such a gap.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,6 +49,10 @@ impl RecentNotices {
 
     pub(super) fn next_expiry(&self) -> Option<Instant> {
         self.notices.front().map(|(at, ..)| *at)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Bytes> {
+        self.notices.iter().map(|(.., notice)| notice)
     }
 
     pub(super) fn take(&mut self) -> impl Iterator<Item = (Arc<Occupant>, Bytes)> + use<> {

@@ -67,7 +67,7 @@ fn expect_bounce(host: &Host, id: &str, timeout: Duration) -> Result<()> {
 }
 
 /// A server that does not share its machine with the test's components.
-fn start_host_on(machine: Machine, second: SecondConnection) -> Result<Host> {
+pub(crate) fn start_host_on(machine: Machine, second: SecondConnection) -> Result<Host> {
     let (started, host) = mpsc::channel();
     machine.spawn("server", move || {
         let _ = started.send(Host::start_with("", second));

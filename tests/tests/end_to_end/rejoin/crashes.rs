@@ -3,16 +3,19 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::simulation::{Disk, Machine};
-use switchyard_tests::{Component, Host, Node, TIMEOUT, eventually};
+use switchyard_tests::os::thread;
+use switchyard_tests::simulation::{self, Disk, Machine};
+use switchyard_tests::{Component, Host, Node, SecondConnection, TIMEOUT, eventually};
 
 use super::gaps::expect_checks;
 use super::restarts::{expect_only, file, wait_for_uplink};
 use super::{
     ROOMS, connect, is_removal, join, presence, resumable_room, start, start_nodes, wait_for_record,
 };
+use crate::overlapping_faults::start_host_on;
 use crate::simulated::simulated;
 
 /// Waits until the file names exactly these of Amy and Bob.
@@ -126,6 +129,39 @@ fn contract_j4_a_write_that_never_returns_blocks_neither_joins_nor_the_stop() ->
         service.close()?;
         ensure!(cluster[0].terminate()?.success());
         cluster[0].wait_for_log("Cannot save the room joins")
+    })
+}
+
+#[test]
+fn contract_j3_a_crash_repeats_a_notice_only_if_the_uplink_may_have_lost_it() -> Result<()> {
+    simulated(|| {
+        for is_lost in [true, false] {
+            let server = Machine::named("server");
+            let host = start_host_on(server, SecondConnection::Refuse)?;
+            start_nodes(1, &host, "standby", 2000)?.run(|cluster| {
+                let mut service = connect(cluster, 0)?;
+                join(&host, &mut service, "amy", "room/amy")?;
+                service.close()?;
+                if is_lost {
+                    let node = Machine::named(cluster[0].name());
+                    simulation::network().cut(node.id(), server.id());
+                    wait_for_record(cluster, 0)?;
+                    thread::sleep(Duration::from_secs(2));
+                } else {
+                    ensure!(is_removal(&host.receive()?, "amy"));
+                    thread::sleep(Duration::from_secs(40));
+                    wait_until_saved(&cluster[0], &[])?;
+                }
+                cluster[0].kill();
+                host.hang_up()?;
+                simulation::network().heal_all();
+                cluster.start_all()?;
+                let told = host.receive_within(Duration::from_secs(30));
+                ensure!(told.is_some_and(|it| is_removal(&it, "amy")) == is_lost);
+                Ok(())
+            })?;
+        }
+        Ok(())
     })
 }
 

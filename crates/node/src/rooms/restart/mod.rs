@@ -128,8 +128,11 @@ impl RecordKeeper {
                 _ => 0,
             };
             self.finish(origin, lost_at);
-            if lost_at > 0 {
-                self.report_lost_joins(self.saver.load_outdated(lost_at).await);
+            if lost_at > 0
+                && let Some(mut file) = self.saver.load_outdated(lost_at).await
+            {
+                self.restore_removals(&mut file);
+                self.report_lost_joins(file.changes);
             }
             self.saver.run().await
         };
@@ -298,6 +301,10 @@ impl RecordKeeper {
             Origin::Nowhere { .. } => (None, false),
         };
         self.saver.start_at(own.revision.max(revision.unwrap_or(0)));
+        // A node that has run on has the same recent notices.
+        if !(own.was_running && matches!(origin, Origin::Member(_))) {
+            self.restore_removals(&mut own);
+        }
         let (restores, had_joins) = (matches!(origin, Origin::Files { .. }), own.has_joins());
         let (mut files, is_too_old) = match origin {
             Origin::Files { others, is_too_old } => (others, is_too_old),
@@ -305,10 +312,6 @@ impl RecordKeeper {
         };
         let revision = revision.unwrap_or(u64::MAX);
         let is_outdated = own.revision < revision;
-        let mut removals = std::mem::take(&mut own.removals);
-        if own.age() > MAX_REMOVAL_AGE {
-            removals.clear();
-        }
         let lost = (own.revision < lost_at).then(|| own.changes.clone());
         files.push(own);
         let changes = combine(files, revision);
@@ -327,9 +330,6 @@ impl RecordKeeper {
                     _ => rooms.merge(change, now),
                 }
             }
-            for removal in removals {
-                rooms.restore_removal(removal, now);
-            }
             rooms.apply_early_leaves(now);
             rooms.note_start(has_missed_gap);
             joins.checked = None;
@@ -347,6 +347,17 @@ impl RecordKeeper {
             );
         }
         self.report_lost_joins(lost.unwrap_or_default());
+    }
+
+    fn restore_removals(&self, file: &mut SavedRecord) {
+        let (rejoin, removals) = (&self.replication.rejoin, std::mem::take(&mut file.removals));
+        if file.age() <= MAX_REMOVAL_AGE {
+            let rooms = &mut rejoin.state.lock().rooms;
+            for removal in removals {
+                rooms.restore_removal(removal, Instant::now());
+            }
+        }
+        rejoin.changes.raise();
     }
 
     /// Tells the users of joins that cannot be restored, unless they have joined again.

@@ -72,15 +72,13 @@ impl RecordSaver {
         Some(SavedRecord { bounces, ..saved })
     }
 
-    /// The changes in the [outdated](file::outdated) file, if there is one from before `revision`.
-    pub(super) async fn load_outdated(&self, revision: u64) -> Vec<Change> {
+    /// The [outdated](file::outdated) file, if there is one from before `revision`.
+    pub(super) async fn load_outdated(&self, revision: u64) -> Option<SavedRecord> {
         let path = file::outdated(&self.path);
-        match timeout(SAVE_TIMEOUT, self.write(move |_| file::read(&path))).await {
-            Ok(Ok(Some(saved))) if saved.cluster == self.cluster() && saved.revision < revision => {
-                latest_changes(saved.changes)
-            }
-            _ => Vec::new(),
-        }
+        let read = timeout(SAVE_TIMEOUT, self.write(move |_| file::read(&path))).await;
+        let mut saved = read.ok()?.ok()??;
+        saved.changes = latest_changes(saved.changes);
+        (saved.cluster == self.cluster() && saved.revision < revision).then_some(saved)
     }
 
     async fn renew(&self, body: Vec<u8>) -> io::Result<()> {
@@ -109,6 +107,8 @@ impl RecordSaver {
             // Without a lease, the node may begin its next incarnation at any time.
             let may_rejoin = incarnation.borrow_and_update().is_none();
             let (mut stamped, source) = (header.clone(), self.replication.clone());
+            stamped.removals = self.recent_notices();
+            let has_notices = !stamped.removals.is_empty();
             let updated = async {
                 // The registry has stopped, or reports its own failure.
                 let Ok(boot) = self.registry.latest_boot().await else {
@@ -125,6 +125,7 @@ impl RecordSaver {
                 tokio::select! {
                     () = self.replication.changed(head) => {}
                     () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                    () = self.notices_expired(), if has_notices => {}
                 }
             };
             tokio::select! {
@@ -187,6 +188,17 @@ impl RecordSaver {
             timeout(SAVE_TIMEOUT, self.replication.hand_over(&removals))
         );
         self.report(closed.unwrap_or_else(|elapsed| Err(elapsed.into())));
+    }
+
+    fn recent_notices(&self) -> Vec<Bytes> {
+        let rooms = &self.replication.rejoin.state.lock().rooms;
+        rooms.recent_notices().cloned().collect()
+    }
+
+    async fn notices_expired(&self) {
+        while !self.recent_notices().is_empty() {
+            sleep(WRITE_INTERVAL).await;
+        }
     }
 
     fn removals(&self) -> Vec<Bytes> {

@@ -44,6 +44,8 @@ pub(super) struct RecordWriter {
     rewritten: usize,
     appended: usize,
     rewrite_at: Option<Instant>,
+    /// The last header had removals, which name their users like a join.
+    has_removals: bool,
     /// Replaces `rewrite_at` after a failed rewrite.
     retry_at: Option<Instant>,
     is_closed: bool,
@@ -69,6 +71,7 @@ impl RecordWriter {
             rewritten: 0,
             appended: 0,
             rewrite_at: None,
+            has_removals: false,
             retry_at: None,
             is_closed: false,
         }
@@ -94,9 +97,10 @@ impl RecordWriter {
         // The changes that were not written may have ends too.
         changes.by_ref().for_each(drop);
         (self.position, self.appended) = (changes.position, self.appended + changes.bytes);
+        let had_removals = std::mem::replace(&mut self.has_removals, !header.removals.is_empty());
         if self.file.is_none() || self.appended > self.rewritten.max(MIN_GROWTH) {
             self.rewrite_at = Some(now);
-        } else if changes.has_ends && self.rewrite_at.is_none() {
+        } else if (changes.has_ends || had_removals) && self.rewrite_at.is_none() {
             self.rewrite_at = Some(now + self.rewrite_delay());
         }
         let (had_failed, mut result) = (self.retry_at.is_some(), Ok(()));
