@@ -61,19 +61,6 @@ impl Occupant {
         })
     }
 
-    /// Whether its join was dropped for crashing gateways while the uplink was silent, and the holder
-    /// then crashed with the notice. Only such a join is accepted without a stay.
-    fn has_lost_notice(&self, timeline: &Timeline<'_>, wrong: Span) -> bool {
-        let ends = timeline.poisonings().map(|run| run.span.1);
-        let dropped = ends.skip(2).max().filter(|at| wrong.contains(*at));
-        dropped.filter(|_| self.stays.is_empty()).is_some_and(|at| {
-            timeline.uplinks.iter().any(|(uplink, open)| {
-                timeline.was_dead(*uplink, at)
-                    && timeline.crashed(Span(at, open.1), |host| host == Host::Node(uplink.node))
-            })
-        })
-    }
-
     /// Whether only a holder that stays cut off had the join of `since`, and its uplink was dead when the
     /// gateway `lost` that join.
     fn has_stranded_notice(timeline: &Timeline<'_>, since: Duration, lost: Duration) -> bool {
@@ -131,10 +118,6 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     is_resolved && waited_for_unread(timeline, timeline.longest_calm(wrong)),
                     FROZEN_WITH_BURST,
                 );
-                let untold = (
-                    occupant.has_lost_notice(timeline, wrong),
-                    "J3: a node crashed before it could send the notice",
-                );
                 let stranded = (
                     occupant.is_unrecorded(timeline)
                         && Occupant::has_stranded_notice(timeline, period.0, wrong.0),
@@ -142,7 +125,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                 );
                 report.judge(
                     anomaly("out of the room without knowing"),
-                    &[unsaved, busy, held, unread, starting, untold, stranded],
+                    &[unsaved, busy, held, unread, starting, stranded],
                 );
             } else {
                 let is_isolated = matches!(belief, Belief::Left(Some(uplink)) if [period.0, wrong.1 - 3 * SECOND].iter().all(|time| !timeline.is_in_quorum(uplink.node, *time)));

@@ -84,35 +84,6 @@ fn a_crash_does_not_excuse_a_leave_that_waits_on_the_crashed_node() {
 }
 
 #[test]
-fn a_crash_excuses_a_missing_notice_only_if_that_was_on_its_nodes_silent_uplink() {
-    let with = |user, crashes: &[u32], cut_at, killed| {
-        let user = Session { user, login: 0 };
-        let mut added = vec![
-            (40, Event::Believes(user, Belief::Inside)),
-            (40, Event::Dismissed(user, RUN)),
-            (
-                cut_at,
-                Event::Fault(Host::Node(0), Fault::CutFrom(Host::Server)),
-            ),
-            (50, Event::Fault(Host::Node(killed), Fault::Killed)),
-            (52, Event::UplinkClosed(UPLINK)),
-            (52, Event::UplinkOpened(Uplink { node: 2, port: 2 })),
-        ];
-        added.extend(crashes.iter().copied().flat_map(poisoning));
-        report(|_, _| false, &added)
-    };
-    assert!(!with(9, &[41, 42, 47], 45, 0).contains("violation: out of the room"));
-    for unexcused in [
-        with(5, &[41, 42, 47], 45, 0),
-        with(9, &[41, 47], 45, 0),
-        with(9, &[41, 42, 47], 48, 0),
-        with(9, &[41, 42, 47], 45, 1),
-    ] {
-        assert_finds(&unexcused, "out of the room without knowing");
-    }
-}
-
-#[test]
 fn a_holders_crash_excuses_a_change_only_if_it_has_been_cut_off_since() {
     let (user, holder) = (Session { user: 5, login: 0 }, Host::Node(UPLINK.node));
     let with = |is_cut, crashes| {
