@@ -92,6 +92,7 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
         !timeline.quorum_reaches(&[Host::Server], *time)
             || is_failing_over(timeline, *time)
             || awaits_last_holder(timeline, *time)
+            || is_closing_in_silence(timeline, *time)
     });
     let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
         && (timeline.uplinks.iter().any(|(uplink, open)| {
@@ -145,6 +146,19 @@ fn is_failing_over(timeline: &Timeline<'_>, time: Duration) -> bool {
                 is_lost
                     && outage.is_failure_of(|host| host == Host::Node(uplink.node))
                     && recently.contains(outage.span.0)
+            })
+    })
+}
+
+/// Whether a stopping holder waits for a server that it is cut off from, and its successor for it.
+fn is_closing_in_silence(timeline: &Timeline<'_>, time: Duration) -> bool {
+    timeline.uplinks.iter().any(|(uplink, open)| {
+        let holder = Host::Node(uplink.node);
+        open.contains(time)
+            && timeline.are_separated(holder, Host::Server, time)
+            && timeline.any(Span(time, time), |outage| {
+                (outage.host, outage.fault) == (holder, Fault::Stopped)
+                    && Span::before(time, HANDOVER_WAIT).contains(outage.span.0)
             })
     })
 }

@@ -18,6 +18,26 @@ fn only_the_failover_of_its_holder_adds_to_an_outage_of_the_uplink() {
 }
 
 #[test]
+fn a_stop_adds_to_an_outage_of_the_uplink_only_while_a_cut_off_holder_closes() {
+    let with = |cut_off, stops, ends| {
+        let added = [
+            (
+                25,
+                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(cut_off))),
+            ),
+            (stops, Event::Fault(Host::Node(0), Fault::Stopped)),
+            (45, Event::Fault(Host::Server, Fault::PoweredOff)),
+            (45, Event::UplinkClosed(UPLINK)),
+            (ends, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    assert!(with(UPLINK.node, 40, 70).contains("by U8"));
+    assert_finds(&with(1, 40, 70), "a working gateway");
+    assert_finds(&with(UPLINK.node, 30, 66), "a working gateway");
+}
+
+#[test]
 fn only_a_gateway_that_outlives_a_join_restarts_its_count_of_crashes() {
     let mut added = [40, 42, 50, 52].map(poisoning).concat();
     added.push((42, Event::Crashing(RunId(142))));
