@@ -22,8 +22,8 @@ pub trait Router: Send + Sync + 'static {
     fn session(&self, outbox: Arc<Outbox>) -> Self::Session;
 
     /// Takes back what an outbox still held when its connection ended (contract D1, D3). Every
-    /// stanza in `deliveries` was accepted but not written. Those from another node still have
-    /// their receipt.
+    /// stanza in `deliveries` was accepted but not written, or is a bounce that an uplink's server has
+    /// not acknowledged (contract U7). Those from another node still have their receipt.
     fn undelivered(&self, deliveries: Vec<Delivery>);
 
     /// Like [`Self::undelivered`], with the outbox that held the stanzas. The listener calls only

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::{HostHandshake, is_switchyard};
 use super::host_router::{HostRouter, UplinkHandler};
-use super::last_bounces::{keep_bounces, write_last_bounces};
+use super::last_bounces::{take_unacknowledged_bounces, write_last_bounces};
 use super::probes::Probes;
 use super::server_type::ServerType;
 use super::silence::{self, Silence};
@@ -349,7 +349,11 @@ impl HostStream {
         finished.unwritten.extend(outbox.finish());
         let unwritten = std::mem::take(&mut finished.unwritten);
         return_undelivered(&outbox, unwritten, router, &metrics).await;
-        let bounce = |unacknowledged| {
+        let bounce = |mut unacknowledged| {
+            let repeated = take_unacknowledged_bounces(&mut unacknowledged);
+            if !repeated.is_empty() {
+                router.undelivered_from(&outbox, repeated);
+            }
             let mut stanzas = probes.map(|it| it.take_unconfirmed()).unwrap_or_default();
             stanzas.extend(unacknowledged);
             bounce_unacknowledged(stanzas, &**router)
@@ -369,10 +373,9 @@ impl HostStream {
             for unconfirmed in bounces {
                 reader.handler.session.reply(unconfirmed);
             }
-            let mut unacknowledged = finished.outstanding.finish();
+            let unacknowledged = finished.outstanding.finish();
             // Such a server would handle the bounced stanzas after newer ones.
             let must_reset = is_shared && !unacknowledged.is_empty();
-            keep_bounces(&reader.handler.session, &mut unacknowledged);
             reader.handler.session.replaced();
             match finished.socket {
                 Some(socket) if must_reset => {

@@ -78,18 +78,17 @@ pub(super) async fn write_last_bounces(
     unconfirmed
 }
 
-/// Routes the bounces again that a silent server has left `unacknowledged`.
-pub(super) fn keep_bounces(session: &impl HostRouter, unacknowledged: &mut Vec<Delivery>) {
-    if !session.is_last_route() {
-        return;
-    }
+/// Removes the bounces that the next connection repeats from what the server has left `unacknowledged`.
+pub(super) fn take_unacknowledged_bounces(unacknowledged: &mut Vec<Delivery>) -> Vec<Delivery> {
+    let mut repeated = Vec::new();
     unacknowledged.retain_mut(|delivery| {
         if let Some(bounces) = take_repeatable_bounces(delivery) {
-            session.reply(bounces);
+            repeated.push(bounces);
             return delivery.count > 0;
         }
         true
     });
+    repeated
 }
 
 /// Removes the bounces that do less harm if they arrive twice than if they are lost.

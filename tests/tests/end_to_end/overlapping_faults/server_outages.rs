@@ -8,7 +8,9 @@ use switchyard_tests::os::thread;
 use switchyard_tests::simulation::{self, Disk, Machine};
 use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, SecondConnection};
 
-use super::{GATEWAY, SECOND, USER, start, start_host_on, start_prepared};
+use super::{
+    GATEWAY, SECOND, USER, expect_bounce, start, start_host_on, start_prepared, start_with_hold,
+};
 use crate::resumable::Resumable;
 use crate::simulated::{simulated, simulated_seeds};
 use crate::uplinks::holder;
@@ -71,6 +73,34 @@ fn contract_u7_the_last_node_bounces_what_it_has_written_to_a_silent_server() ->
                 Ok(())
             })?;
             simulation::network().heal_all();
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u7_a_bounce_on_a_dead_uplink_is_repeated_on_the_next() -> Result<()> {
+    simulated(|| {
+        for is_isolated in [false, true] {
+            let server = Machine::named("server");
+            let host = start_host_on(server, SecondConnection::KickOld)?;
+            start_with_hold(3, &host, SECOND)?.run(|cluster| {
+                let old = &cluster[holder(cluster)?];
+                Component::connect(old.config().spare, GATEWAY)?.close()?;
+                host.send_message(USER, GATEWAY, "first")?;
+                ensure!(host.receive_within(SECOND / 2).is_none());
+                let (network, machine) = (simulation::network(), Machine::named(old.name()).id());
+                network.cut(machine, server.id());
+                for peer in cluster.iter().filter(|it| it.name() != old.name()) {
+                    if is_isolated {
+                        network.cut(machine, Machine::named(peer.name()).id());
+                    }
+                }
+                host.wait_for(GATEWAY, 2)?;
+                thread::sleep(10 * SECOND);
+                network.heal_all();
+                expect_bounce(&host, "first", 30 * SECOND)
+            })?;
         }
         Ok(())
     })
