@@ -2,7 +2,7 @@
 //! (contract J3).
 //!
 //! The end of a join reaches the other nodes on a different path than its notice reaches the server.
-//! So every node keeps the notice for a while, and the next holder repeats it after a gap. They are
+//! So every node keeps the notice for a while, and the next holder repeats it after a gap. It is
 //! also saved with the record, because a crash of all nodes is such a gap.
 
 use std::collections::VecDeque;
