@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::guards::attempts::Replays;
 use super::guards::bounced_leaves::BouncedLeaves;
 use super::guards::former::{FormerInstances, LastEnd};
-use super::guards::gate_order::GateOrder;
 use super::guards::gates::Gates;
 use super::guards::moved::MovedJoins;
 use super::guards::sessions::SessionChecks;
@@ -438,16 +437,6 @@ impl Rooms {
             }
         }
         self.check_soon(&join, now);
-    }
-
-    /// Another node reports which stanzas have waited for a join.
-    pub(super) fn merge_order(&mut self, id: JoinId, order: GateOrder) {
-        let join = self.record.get(id);
-        if join.is_some_and(|join| order.applies_to(join))
-            && self.gates.orders.get(&id) < Some(&order)
-        {
-            self.gates.orders.insert(id, order);
-        }
     }
 
     /// Makes the user leave the room at the instance that had `join`, if that is on this node.

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use super::guards::attempts::TICK;
 use super::guards::crash_count::MAX_DELAY;
-use super::join::{Exposure, Join, JoinChange, JoinLocation, JoinPhase, NO_STREAM};
+use super::guards::gate_order::GateOrder;
+use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
 use super::presence::{
     Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
     UserRequest,
@@ -161,6 +162,20 @@ impl Rooms {
         orders.any(|order| order.contains(stanza))
     }
 
+    /// Another node reports which stanzas have waited for a join.
+    pub(super) fn merge_order(&mut self, id: JoinId, order: GateOrder) {
+        if let Some(join) = self.record.get(id)
+            && order.applies_to(join)
+            && self.gates.orders.get(&id) < Some(&order)
+        {
+            let logins = self.record.of_user(&join.occupant).take(MAX_LOGIN_JOINS);
+            for other in logins.filter(|other| other.id != id) {
+                self.gates.inherit_order(other, &order);
+            }
+            self.gates.orders.insert(id, order);
+        }
+    }
+
     /// Whether the private `message` has waited for a join that has just moved away from `stream`.
     pub(super) fn has_returned_without_join(
         &self,
@@ -210,8 +225,12 @@ impl Rooms {
         delivery: Delivery,
         now: Instant,
     ) {
-        self.gates
-            .hold(join, delivery, *join.occupant != *occupant, now);
+        let is_private = *join.occupant != *occupant;
+        // It can have waited for another join of its user before.
+        if is_private && self.knows_order(occupant, &delivery.bytes) {
+            self.gates.expect(join, &delivery.bytes);
+        }
+        self.gates.hold(join, delivery, is_private, now);
         self.note_waiting_user(join, now);
         // The checks of the join also expire its stanzas.
         if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {

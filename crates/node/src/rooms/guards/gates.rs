@@ -102,6 +102,17 @@ impl Gates {
         order.checksums.len() > known
     }
 
+    /// Puts the private messages at the gate of `join` first that are in the `order` of another join.
+    pub(crate) fn inherit_order(&mut self, join: &Join, order: &GateOrder) {
+        let stanzas = self.closed.get(&join.id).into_iter();
+        let waited = stanzas
+            .flat_map(|gate| &gate.stanzas)
+            .filter(|stanza| stanza.is_private && order.contains(&stanza.delivery.bytes));
+        for message in Vec::from_iter(waited.map(|stanza| stanza.delivery.bytes.clone())) {
+            self.expect(join, &message);
+        }
+    }
+
     fn release(
         &mut self,
         join: &Join,

@@ -6,6 +6,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::{NodeId, Policy};
 
 use super::fixture::{HOLD, MUC, ROOM, Takeover, error, join, present, uplink};
+use crate::rooms::guards::gate_order::GateOrder;
 use crate::rooms::{DomainView, JoinChange, RoomInstance, Rooms, UserRequest};
 use crate::stanzas::stanzas_in;
 
@@ -473,5 +474,46 @@ fn contract_j3_a_join_that_has_waited_for_a_new_instance_after_a_gap_is_checked(
         room.room_sends(&present("amy", ""));
         room.wait(10);
         assert_eq!(take_checks(&mut room), checks, "{after_gap} {after_start}");
+    }
+}
+
+#[test]
+fn contract_d2_a_private_message_keeps_its_place_at_the_gate_of_another_join() {
+    let private = |id| format!("<message from='amy@a.test/r' to='bob%irc@muc.test' id='{id}'/>");
+    let other_room = |xml: String| xml.replace("#a%", "#b%");
+    for is_reported_late in [false, true] {
+        let mut it = Takeover::of(&["amy"], "");
+        it.stream = Some(1);
+        it.user_sends(&other_room(join("amy", "")));
+        it.room_sends(&other_room(present("amy", "")));
+        it.replace();
+        it.user_sends(&private("newer"));
+        let report = |rooms: &mut Rooms| {
+            let mut joins = rooms
+                .domains
+                .values()
+                .flat_map(|domain| domain.joins.keys());
+            let other = *joins.find(|id| !rooms.gates.has_stanzas(**id)).unwrap();
+            let checksums = vec![crc32fast::hash(private("older").as_bytes())];
+            rooms.merge_order(
+                other,
+                GateOrder {
+                    moves: 0,
+                    checksums,
+                },
+            );
+        };
+        if !is_reported_late {
+            report(&mut it.rooms);
+        }
+        it.user_sends(&private("older"));
+        if is_reported_late {
+            report(&mut it.rooms);
+        }
+        it.inbox.clear();
+        it.room_sends(&present("amy", ""));
+        it.step();
+        it.inbox.retain(|stanza| stanza.starts_with("<message"));
+        assert_eq!(it.inbox, [private("older"), private("newer")]);
     }
 }
