@@ -59,6 +59,11 @@ impl Class {
             .map_or(Self::Other, |it| it.0)
     }
 
+    /// Whether the receiver's connection ended with the stanza.
+    pub(crate) const fn is_unconfirmed(self) -> bool {
+        matches!(self, Self::ComponentLost | Self::Unacknowledged)
+    }
+
     /// The event that explains a bounce of this class, if there was one.
     pub(crate) fn cause(self, it: &Circumstances) -> Option<&'static str> {
         let mut lengths = it.absences.iter().map(|it| it.end() - it.start());

@@ -46,10 +46,7 @@ impl<'a> Exemptions<'a> {
                 "C5: it was on its way to a connector when a node failed",
             )],
             Anomaly::BouncedAfterArrival(arrival, bounce) => self.of_late_bounce(arrival, bounce),
-            Anomaly::BouncedAgain(bounces) => vec![(
-                self.may_bounce_again(journey.sent.at, bounces),
-                "C5: each failure can add one uncertain bounce",
-            )],
+            Anomaly::BouncedAgain(bounces) => self.of_further_bounce(journey.sent.at, bounces),
         }
     }
 
@@ -98,10 +95,9 @@ impl<'a> Exemptions<'a> {
             ANY_NODE => self.accounts.has_failed(arrival.at..=bounce.at),
             _ => self.may_have_lost_report(arrival, bounce),
         };
-        let is_unconfirmed = matches!(bounce.class, Class::ComponentLost | Class::Unacknowledged);
         vec![
             (
-                is_unconfirmed && was_among(&self.records.pinged_in_vain),
+                bounce.class.is_unconfirmed() && was_among(&self.records.pinged_in_vain),
                 "B6: the receiver ended before its reply to a ping",
             ),
             (
@@ -135,12 +131,30 @@ impl<'a> Exemptions<'a> {
         faults.into_iter().any(NodeFault::is_freeze_or_partition)
     }
 
-    fn may_bounce_again(&self, sent: Moment, bounces: &[Bounce]) -> bool {
+    fn of_further_bounce(&self, sent: Moment, bounces: &[Bounce]) -> Vec<Exemption> {
         let last = bounces.last().map_or(sent, |bounce| bounce.at);
-        let uncertain = bounces
+        let (uncertain, certain): (Vec<&Bounce>, Vec<&Bounce>) = bounces
             .iter()
-            .filter(|bounce| bounce.class == Class::Uncertain)
-            .count();
-        bounces.len() - uncertain <= 1 && uncertain <= self.accounts.failures(sent..=last)
+            .partition(|bounce| bounce.class == Class::Uncertain);
+        let has_enough_failures = uncertain.len() <= self.accounts.failures(sent..=last);
+        let are_from_both_nodes = |sending: &Bounce, receiving: &Bounce| {
+            sending.class == Class::PeerGone
+                && receiving.class.is_unconfirmed()
+                && self.accounts.has_failed(sent..=sending.at)
+        };
+        let is_pair = matches!(
+            certain[..],
+            [one, other] if are_from_both_nodes(one, other) || are_from_both_nodes(other, one)
+        );
+        vec![
+            (
+                has_enough_failures && certain.len() <= 1,
+                "C5: each failure can add one uncertain bounce",
+            ),
+            (
+                has_enough_failures && is_pair,
+                "D1: a node failed before the acknowledgement, and both nodes bounced it",
+            ),
+        ]
     }
 }

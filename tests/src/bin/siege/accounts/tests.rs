@@ -101,6 +101,28 @@ fn contract_c5_only_an_uncertain_stanza_may_bounce_again_or_arrive_late() {
 }
 
 #[test]
+fn contract_d1_a_failure_lets_each_end_of_a_link_bounce_a_stanza_once() {
+    use Class::{Away, ComponentLost, PeerGone, Unacknowledged};
+    let bounced_twice = |fault, bounces: &[Class]| {
+        let faults = faults(|accounts, inbox, flow| {
+            accounts.log.record(fault);
+            bounces.iter().for_each(|it| accounts.bounce(flow, 0, *it));
+            accounts.deliver(inbox, flow, 1);
+        });
+        faults.iter().any(|it| it.contains("twice"))
+    };
+    let pause = NodeFault::Pause(0);
+    assert!(!bounced_twice(pause, &[Unacknowledged, PeerGone]));
+    assert!(!bounced_twice(pause, &[PeerGone, ComponentLost]));
+    assert!(bounced_twice(pause, &[PeerGone, PeerGone]));
+    assert!(bounced_twice(pause, &[Away, PeerGone]));
+    assert!(bounced_twice(pause, &[Unacknowledged, ComponentLost]));
+    assert!(bounced_twice(pause, &[Unacknowledged, PeerGone, PeerGone]));
+    let stop = NodeFault::Terminate(0);
+    assert!(bounced_twice(stop, &[Unacknowledged, PeerGone]));
+}
+
+#[test]
 fn a_bounce_that_nothing_explains_is_a_fault() {
     let bounce = |class| {
         faults(|accounts, inbox, flow| {
