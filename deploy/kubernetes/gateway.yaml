@@ -36,7 +36,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: irc}
       initContainers:
         - name: connector
-          image: registry.example/switchyard:0.4.0
+          image: registry.example/switchyard:0.5.0
           args: [connect, --copy-to=/opt/switchyard]
           securityContext:
             allowPrivilegeEscalation: false

@@ -17,7 +17,7 @@ spec:
     spec:
       initContainers:
         - name: connector
-          image: registry.example/switchyard:0.4.0
+          image: registry.example/switchyard:0.5.0
           # A sidecar starts before the component and stops after it.
           restartPolicy: Always
           args:
