@@ -68,6 +68,8 @@ COMMANDS_WITHOUT_NODE = (
     "cluster ca --secret-file cluster.secret",
     "cluster ca --secret-file missing.secret",
     "connect --password-file secret",
+    "connect --copy-to .",
+    "connect --copy-to secret",
     "connect --password-file missing.secret --node 127.0.0.1:1",
 )
 
