@@ -2,8 +2,11 @@
 
 import argparse
 import asyncio
+import pathlib
 
 import slixmpp
+
+SECRET_FILE = pathlib.Path(__file__).resolve().parents[2] / "deploy/sample/components.secret"
 
 
 def echo(message: slixmpp.Message) -> None:
@@ -12,7 +15,7 @@ def echo(message: slixmpp.Message) -> None:
 
 
 async def serve(domain: str, port: int) -> None:
-    bot = slixmpp.ComponentXMPP(domain, "secret", "127.0.0.1", port)
+    bot = slixmpp.ComponentXMPP(domain, SECRET_FILE.read_text().strip(), "127.0.0.1", port)
     bot.add_event_handler("message", echo)
     bot.add_event_handler("connection_failed", print)
     bot.add_event_handler("stream_error", lambda error: print(error["condition"], error["text"]))

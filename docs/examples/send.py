@@ -2,15 +2,18 @@
 
 import argparse
 import asyncio
+import pathlib
 import sys
 
 import slixmpp
 
+SECRET_FILE = pathlib.Path(__file__).resolve().parents[2] / "deploy/sample/components.secret"
 TIMEOUT_SECONDS = 20
 
 
 async def send(to: slixmpp.JID, port: int, text: str) -> slixmpp.Message:
-    sender = slixmpp.ComponentXMPP("sender.example", "secret", "127.0.0.1", port, fix_error_ns=True)
+    secret = SECRET_FILE.read_text().strip()
+    sender = slixmpp.ComponentXMPP("sender.example", secret, "127.0.0.1", port, fix_error_ns=True)
     sender.connect()
     await sender.wait_until("session_start", TIMEOUT_SECONDS)
     sender.send_message(mto=to, mfrom=sender.boundjid, mbody=text)
