@@ -5,9 +5,11 @@
     .venv/bin/python docs/examples/watch.py 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383
 
 SWITCHYARD_TOKEN is the token, where the API wants one; SWITCHYARD_CACERT names its authority, where it speaks TLS.
+Without TLS, the token goes only to loopback, or to a node that is written as http://HOST:PORT.
 """
 
 import asyncio
+import ipaddress
 import itertools
 import os
 import pathlib
@@ -33,6 +35,10 @@ class LiveList:
         self.refusals = 0
 
     async def run(self, nodes):
+        if os.environ.get("SWITCHYARD_TOKEN") and not os.environ.get("SWITCHYARD_CACERT"):
+            for node in nodes:
+                if not node.startswith("http://") and not is_loopback(node):
+                    return f"{node}: the token would be sent in clear: set SWITCHYARD_CACERT, or write http://{node}"
         for node in itertools.cycle(nodes):
             # Every node gets its chance to know the revision before the list starts anew.
             start = 0 if self.refusals >= len(nodes) else self.revision
@@ -102,13 +108,21 @@ def key(row):
     return row.domain, row.is_subdomain, row.node, row.connection
 
 
+def is_loopback(node):
+    host = node.rpartition(":")[0].strip("[]")
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
 def connect(node):
     # All components of a node that has died are one message.
     options = [("grpc.max_receive_message_length", -1)]
     if authority := os.environ.get("SWITCHYARD_CACERT"):
         trusted = grpc.ssl_channel_credentials(pathlib.Path(authority).read_bytes())
         return grpc.aio.secure_channel(node, trusted, options)
-    return grpc.aio.insecure_channel(node, options)
+    return grpc.aio.insecure_channel(node.removeprefix("http://"), options)
 
 
 if __name__ == "__main__":

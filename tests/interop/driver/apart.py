@@ -8,7 +8,7 @@ import sys
 from . import cluster, packages
 
 # Nothing of them leaves it, and their ports are free.
-APART = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+APART = ["unshare", "--net", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
 def skip_if_impossible(what):

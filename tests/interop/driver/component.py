@@ -33,15 +33,28 @@ def open_stream(stream: socket.socket, domain: str) -> None:
     stream.sendall(f"<stream:stream xmlns='{ACCEPT}' xmlns:stream='{STREAMS}' to='{domain}'>".encode())
 
 
-def send_handshake(stream: socket.socket, secret: str) -> None:
-    stream.sendall(handshake(read_until(stream, rb"""\bid=['"](.+?)['"].*?>""")[1].decode(), secret).encode())
+def send_handshake(stream: socket.socket, secret: str) -> bytes:
+    """Returns what has arrived so far, which can include a stream error."""
+    header = read_until(stream, rb"""\bid=['"](.+?)['"].*?>""")
+    stream.sendall(handshake(header[1].decode(), secret).encode())
+    return header.string
 
 
 def authenticate(stream: socket.socket, domain: str, secret: str) -> re.Match[bytes]:
     """Makes a component of a blocking socket."""
     open_stream(stream, domain)
-    send_handshake(stream, secret)
-    return read_until(stream, rb"<handshake\s*/>")
+    return read_until(stream, rb"<handshake\s*/>", send_handshake(stream, secret))
+
+
+def expect_refusal(stream: socket.socket, domain: str, secret: str, condition: str) -> None:
+    """Tries to log in, and closes the socket."""
+    try:
+        with stream:
+            authenticate(stream, domain, secret)
+    except ConnectionError as error:
+        assert condition in str(error), error
+    else:
+        raise AssertionError(f"{domain} has logged in")
 
 
 class Component:

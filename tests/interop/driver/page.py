@@ -9,6 +9,8 @@ UPLINKS = DOCS / "guides/uplinks.md"
 CLUSTER = DOCS / "guides/cluster.md"
 GATEWAY = DOCS / "guides/gateway.md"
 TEAMS = DOCS / "guides/teams.md"
+API = DOCS / "guides/api.md"
+TLS = DOCS / "operations/tls.md"
 QUICKSTART = DOCS / "start/quickstart.md"
 
 

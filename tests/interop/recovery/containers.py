@@ -8,9 +8,19 @@ from collections.abc import Iterable
 from driver import irc, machines, servers
 from replication.deployment import direct_biboumi
 
-from .deployment import BIBOUMI_CONFIG, DOMAIN, GATEWAYS, IRC, NODES, WORKSTATION, GuideDeployment, install_package
+from .deployment import (
+    BIBOUMI_CONFIG,
+    DATABASE,
+    DOMAIN,
+    GATEWAYS,
+    IRC,
+    NODES,
+    WORKSTATION,
+    GuideDeployment,
+    install_package,
+)
 
-ADDRESSES = NODES | GATEWAYS | {"node4": "10.0.0.14"}
+ADDRESSES = NODES | GATEWAYS | {"node4": "10.0.0.14", "db": DATABASE}
 
 
 class Container:
@@ -57,7 +67,7 @@ class PackagedDeployment(GuideDeployment):
         for name in [*self.node_names, *GATEWAYS]:
             self.attach(name, revision=1)
         for name in GATEWAYS:
-            self.containers[name].run("apt install ./switchyard_*.deb; mkdir -p /etc/biboumi")
+            self.containers[name].run(f"apt install ./switchyard_*.deb; mkdir -p /etc/biboumi; : >{BIBOUMI_CONFIG}")
             self.append(name, BIBOUMI_CONFIG, direct_biboumi(DOMAIN))
 
     def attach(self, name: str, revision: int, suffix: str = "") -> None:

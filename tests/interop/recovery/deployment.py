@@ -18,13 +18,16 @@ from driver.machines import Machine
 from driver.report import expect
 from driver.units import Unit
 from replication.connectors import DEPLOY, ENVIRONMENT_FILE
-from replication.deployment import HOST, SECRET, direct_biboumi, prosody_component
+from replication.deployment import HOST, direct_biboumi, prosody_component
 
-DEBIAN = ["prosody", "lua-sec", "lua-unbound", "biboumi", "jabber-muc", "ngircd", "openssl", *machines.DEBIAN]
+from . import database
+
+DEBIAN = ["prosody", "lua-sec", "lua-unbound", "biboumi", "jabber-muc", "ngircd", "openssl",
+          *database.DEBIAN, *machines.DEBIAN]
 DOMAIN = f"irc.{HOST}"
 NODES = {"node1": "10.0.0.11", "node2": "10.0.0.12", "node3": "10.0.0.13"}
 GATEWAYS = {"gateway1": "10.0.0.31", "gateway2": "10.0.0.32"}
-WORKSTATION, PROSODY, IRC = "10.0.0.2", "10.0.0.21", "10.0.0.41"
+WORKSTATION, PROSODY, IRC, DATABASE = "10.0.0.2", "10.0.0.21", "10.0.0.41", "10.0.0.51"
 USERS = ("anna", "ben", "cleo", "dirk")
 # The account that checks whether the domain replies.
 OBSERVER = "olga"
@@ -69,6 +72,8 @@ class GuideDeployment(Launcher):
         self.is_encrypted = True
         # While this is unset, the guides' commands install files but start nothing.
         self.has_systemctl = False
+        # Precedes each of the guides' commands.
+        self.wrapper: list[object] = []
 
     def add_machine(self, name: str, address: str, *own_paths: str) -> pathlib.Path:
         home = self.directory / name
@@ -96,13 +101,13 @@ class GuideDeployment(Launcher):
 
     async def follow(self, machine: str, script: str) -> None:
         """Runs commands of a guide, with stand-ins for apt and systemctl."""
-        for line in re.findall(r"(?m)^(?:umask .*\n)?.+", script):
-            if line.startswith("systemctl "):
-                if self.has_systemctl:
-                    await self.systemctl(machine, *line.split()[1:])
-            elif not line.startswith("apt install "):
-                command = self.machines[machine].command("sh", "-ec", line)
-                await asyncio.to_thread(servers.run, *command, cwd=self.directory / machine)
+        for part in filter(None, re.split(r"(?m)^((?:systemctl|apt install) .*)\n?", script)):
+            if part.startswith("systemctl "):
+                if self.has_systemctl or machine == "db":
+                    await self.systemctl(machine, *part.split()[1:])
+            elif not part.startswith("apt install "):
+                command = self.machines[machine].command(*self.wrapper, "sh", "-ec", part)
+                await asyncio.to_thread(servers.run, *command, cwd=self.directory / machine, umask=0o022)
 
     async def systemctl(self, machine: str, *arguments: str) -> None:
         *verb, unit = arguments
@@ -111,6 +116,8 @@ class GuideDeployment(Launcher):
                 self.start_service(machine, unit)
             case ["mask", "--now"]:
                 await self.stop_service(machine, unit)
+            case ["restart"] if unit == "postgresql":
+                await asyncio.to_thread(database.control, self.machines[machine], "restart")
             case ["restart"]:
                 await self.stop_service(machine, unit)
                 self.start_service(machine, unit)
@@ -156,6 +163,8 @@ class GuideDeployment(Launcher):
         self.create_machines(nodes)
         await self.install_cluster()
         await self.encrypt()
+        await self.save_secret()
+        await self.prepare_database()
         await self.prepare_biboumi()
         await self.declare_gateway()
         for name in GATEWAYS:
@@ -168,7 +177,7 @@ class GuideDeployment(Launcher):
         install_package(self.binary)
         machines.create_network()
         hosts = "".join(f"{NODES[name]} {name}.internal\n" for name in self.node_names)
-        pathlib.Path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
+        pathlib.Path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}{DATABASE} db.internal\n")
         self.install_server()
         self.ircd = irc.Server(self.add_machine("irc", IRC), IRC)
         ircd = self.spawn_on("irc", "ngircd", "/usr/sbin/ngircd", "--nodaemon", "--config", self.ircd.config)
@@ -218,6 +227,16 @@ class GuideDeployment(Launcher):
         await self.follow("workstation", page.sample(heading, "sh", page.CLUSTER))
         self.copy("ca.pem", "workstation", GATEWAYS)
 
+    async def save_secret(self) -> None:
+        await self.follow("gateway1", page.sample("Prepare Prosody", "sh", page.GATEWAY))
+        self.copy("irc.secret", "gateway1", [*self.node_names, "gateway2"])
+
+    async def prepare_database(self) -> None:
+        self.add_machine("db", DATABASE, *database.PATHS)
+        await asyncio.to_thread(database.install, self.machines["db"])
+        await self.follow("db", page.sample("Prepare the database", "sh", page.GATEWAY))
+        self.copy("pgpass", "db", GATEWAYS)
+
     async def prepare_biboumi(self) -> None:
         for name in GATEWAYS:
             await self.follow(name, page.sample("Prepare biboumi", "sh", page.GATEWAY))
@@ -225,7 +244,6 @@ class GuideDeployment(Launcher):
 
     async def declare_gateway(self) -> None:
         for name in self.node_names:
-            self.append(name, "irc.secret", f"{SECRET}\n")
             self.append(name, CONFIG, page.sample("Declare the gateway", "toml", page.GATEWAY))
             await self.follow(name, page.sample("Declare the gateway", "sh", page.GATEWAY))
 
@@ -233,7 +251,6 @@ class GuideDeployment(Launcher):
         changes = {f",{absent}.internal:8888": "" for absent in NODES.keys() - self.node_names}
         if not self.is_encrypted:
             changes[" --ca /etc/biboumi/ca.pem"] = ""
-        self.append(machine, "irc.secret", f"{SECRET}\n")
         environment = page.changed(page.sample("Run the gateway", "ini", page.GATEWAY), changes)
         self.append(machine, ENVIRONMENT_FILE, environment)
         await self.follow(machine, page.sample("Run the gateway", "sh", page.GATEWAY))

@@ -2,16 +2,19 @@
 
 import asyncio
 import functools
+import signal
 import sys
 import time
 
 from driver import machines, page
 from driver.biboumi import INFO
 from driver.endpoints import Client, condition
+from driver.report import expect
 from replication import connectors
 from replication.deployment import SECRET
 
-from .chat import wait_until_none
+from . import archive
+from .chat import Chat, wait_until_none
 from .deployment import DOMAIN, GATEWAYS
 from .trial import Scenario, Trial, within
 
@@ -60,14 +63,42 @@ async def check_gateway_serves(trial: Trial) -> None:
     await trial.check("users log in, join and talk", use())
 
 
-async def stopped(trial: Trial) -> None:
+async def outage(chat: Chat, how: signal.Signals, seconds: int) -> float:
+    """Ends Prosody while an IRC user writes in the first member's channel, which must be persistent.
+
+    Returns the seconds from Prosody's return until the gateway responded."""
+    deployment, witness = chat.deployment, chat.members[0].witness
+    running, lines = deployment.biboumis(), []
+    await deployment.stop(deployment.prosody, how=how)
+
+    async def write() -> None:
+        while True:
+            lines.append(witness.say(f"outage-{len(lines)}", []).text)
+            await asyncio.sleep(0.5)
+    writing = asyncio.create_task(write())
+    await asyncio.sleep(seconds)
+    listening = await deployment.start_server()
+    await responds(await deployment.log_in("romeo"), "iq", f"<query xmlns='{INFO}'/>", type="get")
+    delay = time.monotonic() - listening
+    await chat.enter()
+    writing.cancel()
+    await chat.talk()
+    archived = [text for text in await archive.history(chat.members[0]) if text in lines]
+    assert archived == lines, f"the archive has {len(archived)} of {len(lines)} IRC lines"
+    expect(deployment.biboumis(), running)
+    return delay
+
+
+async def stopped(trial: Trial, how: signal.Signals) -> None:
     await trial.start()
-    trial.note("Prosody stops for 65 s")
-    await asyncio.to_thread(trial.deployment.prosody.stop)
-    for _ in range(13):
-        trial.chat.write_on_irc()
-        await asyncio.sleep(5)
-    await check_gateway_serves(trial)
+    await archive.make_persistent(trial.chat.members[0])
+    trial.note(f"Prosody gets {how.name}, and is down for 65 s")
+
+    async def survives() -> str:
+        delay = await outage(trial.chat, how, 65)
+        assert delay <= 3, f"it served after {delay:.1f} s"
+        return f"{delay:.1f} s"
+    await trial.check("biboumi keeps running, archives every IRC line, and serves within 3 s", survives())
 
 
 async def early_gateway(trial: Trial) -> None:
@@ -93,7 +124,7 @@ async def early_bot(trial: Trial, has_connector: bool) -> None:
         sockets = functools.partial(deployment.machines["gateway1"].run, "ss", "-Hltn")
         await wait_until_none(lambda: [] if ":5347 " in sockets() else [5347], "port is closed")
     bot = page.changed(page.sample("Put a bot behind Prosody", "python", page.QUICKSTART),
-                       {"bot.localhost": DOMAIN, '"secret"': f'"{SECRET}"', '"127.0.0.1", 8888': address})
+                       {"bot.localhost": DOMAIN, "bot.secret": "irc.secret", '"127.0.0.1", 8888': address})
     trial.note("the bot starts 15 s before Prosody")
     deployment.spawn_on("gateway1", "bot", sys.executable, "-c", bot)
     await asyncio.sleep(15)
@@ -105,7 +136,8 @@ async def early_bot(trial: Trial, has_connector: bool) -> None:
 SCENARIOS: dict[str, Scenario] = {
     "cut-85s": functools.partial(cut, seconds=85, messages=40),
     "cut-50s": functools.partial(cut, seconds=50, messages=80),
-    "server-stopped": stopped,
+    "server-stopped": functools.partial(stopped, how=signal.SIGTERM),
+    "server-killed": functools.partial(stopped, how=signal.SIGKILL),
     "early-gateway": early_gateway,
     "early-bot": functools.partial(early_bot, has_connector=True),
     "early-direct-bot": functools.partial(early_bot, has_connector=False),

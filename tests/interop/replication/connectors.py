@@ -59,7 +59,9 @@ def sidecar():
     manifest = yaml.safe_load((DEPLOY / "kubernetes/sidecar.yaml").read_text())
     [container] = manifest["spec"]["template"]["spec"]["initContainers"]
     line = shlex.join(["switchyard", *container["args"]])
-    return page.changed(line, {"/etc/switchyard/password": "components.secret", "0.0.0.0": "127.0.0.1"})
+    return page.changed(line, {
+        "/etc/switchyard/password": "components.secret", "/etc/switchyard-ca/ca.pem": "cluster-ca.pem",
+        "0.0.0.0": "127.0.0.1", ":8887": f":{TLS_PORT}"})
 
 
 def address(deployment, line):

@@ -19,7 +19,7 @@ DEBIAN = [
 GUIDE = page.DOCS / "guides/replicas.md"
 CONNECT = page.DOCS / "guides/connect.md"
 SCALE = "Scale a bot or a room service"
-SECRET = "secret"
+SECRET = "5e5a3e-0f-the-gateway"
 NODES = {"node1": "127.0.0.11", "node2": "127.0.0.12", "node3": "127.0.0.13"}
 HOST, PROSODY = "chat.example", "127.0.0.21"
 # The parent domain of the components on each route.
@@ -73,7 +73,9 @@ def declarations(scaled):
 def node_config(address, scaled):
     """The guides' samples, bound to one address so that three nodes fit on one machine."""
     cluster = page.sample("Three nodes with TLS", "text", page.CLUSTER)
-    cluster = page.changed(cluster, {"[node]\n": '[node]\ndata_dir = "${HOSTNAME}"\n', "127.0.0.1": "0.0.0.0"})
+    cluster = page.changed(cluster, {
+        "[node]\n": '[node]\ndata_dir = "${HOSTNAME}"\n', "127.0.0.1": "0.0.0.0",
+        "[cluster]\n": '[cluster]\ncertificate_names = ["switchyard-peers"]\n'})
     encrypted = f"[[listen.component]]\nport = {TLS_PORT}\n"
     encrypted += page.sample("Encrypt component connections", "text", page.CLUSTER)
     return page.changed(f'{cluster}{encrypted}{declarations(scaled)}{FEDERATION}[api]\nlisten = "{address}:7381"\n', {
@@ -141,7 +143,8 @@ class LoopbackDeployment(Launcher):
         while subprocess.call([tools / "pg_isready", "-q", "-h", DATABASE, "-U", "biboumi", "-d", "postgres"]) != 0:
             assert server.process.poll() is None, "PostgreSQL has exited"
             time.sleep(0.1)
-        servers.run(tools / "createdb", "--host", DATABASE, "--username=biboumi", "biboumi")
+        for route in ZONES:
+            servers.run(tools / "createdb", "--host", DATABASE, "--username=biboumi", route)
 
     def start_prosody(self):
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'

@@ -4,7 +4,6 @@ from comparison.rooms import join
 from driver import irc, page
 from driver.endpoints import IDS
 from driver.occupants import IrcUser, Occupant
-from driver.report import expect
 
 from . import connectors
 from .conversation import Conversation
@@ -23,7 +22,6 @@ class Gateway(Copies):
         self.ircd = deployment.ircds[route]
         self.room = f"{irc.CHANNEL}%{self.ircd.address}@{self.domain}"
         self.witness = IrcUser(self.ledger, "witness")
-        self.shares_database = route == "s2s"
         self.occupants, self.first_messages = [], set()
 
     def setup(self):
@@ -34,7 +32,7 @@ class Gateway(Copies):
 
     def component_failures(self):
         first, *others = super().component_failures()
-        return [first, ("the new copy has the history only with a shared database", self.read_history), *others]
+        return [first, ("the new copy has the history", self.read_history), *others]
 
     def conversations(self):
         # biboumi sends each user's messages to IRC at one per second, after a burst of ten.
@@ -45,10 +43,10 @@ class Gateway(Copies):
         if " -- " not in line:
             line = line.rstrip() + " --domain irc.chat.example -- biboumi /etc/biboumi/biboumi.cfg"
         address, port = connectors.address(self.deployment, line)
-        text = direct_biboumi(self.domain) + page.changed(
-            page.sample("Prepare biboumi", "ini", page.GATEWAY), {"127.0.0.1": address, "5348": str(port)})
-        if self.shares_database:
-            text += page.sample("Databases", "ini", page.GATEWAY)
+        # Each route has its own database, which needs no password.
+        text = direct_biboumi(self.domain) + page.changed(page.sample("Prepare biboumi", "ini", page.GATEWAY), {
+            "127.0.0.1": address, "5348": str(port),
+            "biboumi?passfile=/etc/biboumi/pgpass&channel_binding=require": self.route})
         state = self.deployment.directory / name
         state.mkdir(exist_ok=True)
         (state / "biboumi.cfg").write_text(text)
@@ -72,4 +70,4 @@ class Gateway(Copies):
         start = len(user.received)
         await user.expect_id("the end of the archive", user.post("iq", self.room, query, type="set"))
         [oldest] = [it.text for stanza in user.received[start:] for it in stanza.iterfind("{*}result//{*}body")]
-        expect(oldest in self.first_messages, self.shares_database)
+        assert oldest in self.first_messages, f"the history begins with {oldest}"
