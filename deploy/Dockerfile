@@ -11,8 +11,8 @@ ENV PATH=/usr/local/bin
 USER 65532:65532
 VOLUME /var/lib/switchyard
 
-# Components, peers, API, health and metrics, as in deploy/compose/.
-EXPOSE 8888 7371 7381 7391
+# Components with and without TLS, peers, API, health and metrics, as in deploy/compose/.
+EXPOSE 8887 8888 7371 7381 7391
 
 # A node is healthy while it is in its cluster, and neither stopping nor drained. A connector is healthy
 # while a node accepts it; the timeout lets it wait for nodes that do not respond.

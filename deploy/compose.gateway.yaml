@@ -14,7 +14,8 @@ x-gateway: &gateway
     - --listen=127.0.0.1:5347
     - --http=127.0.0.1:7392
     - --password-file=/etc/gateway/irc.secret
-    - --node=node1:8888,node2:8888,node3:8888
+    - --ca=/etc/gateway/ca.pem
+    - --node=node1:8887,node2:8887,node3:8887
     - --
   # The image's own entry point and command. They run only in the active container.
   command: [biboumi, /etc/gateway/biboumi.cfg]
@@ -34,6 +35,8 @@ x-gateway: &gateway
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   networks: [outside]
+  # Both copies have one database. Only the active one opens it.
+  volumes: ["connector:/opt/switchyard:ro", "./compose/irc:/etc/gateway:ro", "gateway:/var/lib/biboumi"]
 
 services:
   # Copies the static binary into the volume, and exits.
@@ -44,14 +47,9 @@ services:
     healthcheck: {disable: true}
     # A new volume at this path belongs to the image's user.
     volumes: ["connector:/var/lib/switchyard"]
-  gateway1:
-    <<: *gateway
-    volumes: ["connector:/opt/switchyard:ro", "./compose/irc:/etc/gateway:ro", "gateway1:/var/lib/biboumi"]
-  gateway2:
-    <<: *gateway
-    volumes: ["connector:/opt/switchyard:ro", "./compose/irc:/etc/gateway:ro", "gateway2:/var/lib/biboumi"]
+  gateway1: *gateway
+  gateway2: *gateway
 
 volumes:
   connector: {}
-  gateway1: {}
-  gateway2: {}
+  gateway: {}

@@ -5,14 +5,15 @@
 #   docker-compose -f deploy/compose.yaml exec node1 switchyard cluster status
 #   docker-compose -f deploy/compose.yaml kill -s HUP node1 node2 node3    # reloads compose/switchyard.toml
 #
-# Components connect to any of 127.0.0.1:8881, :8882, :8883 with the password in COMPONENT_PASSWORD,
-# or with their own if compose/switchyard.toml declares them as a [[component]].
+# The components that compose/switchyard.toml declares connect to any of 127.0.0.1:8881, :8882, :8883.
+# Connectors in other containers use TLS, on port 8887 of node1, node2 and node3.
 # The API on :7381, :7382 and :7383 needs a client certificate: see docs/start/installation.md.
 #
 # The directory of the configuration is mounted, not the file: editors replace a file, and a container
 # that had mounted it would go on seeing the old one.
 x-environment: &environment
-  COMPONENT_PASSWORD: ${COMPONENT_PASSWORD:-change-me}
+  # Passed on if you set it, for password = "${COMPONENT_PASSWORD}" in compose/switchyard.toml.
+  COMPONENT_PASSWORD:
   # For commands that you run in a node's container.
   SWITCHYARD_API: https://localhost:7381
   SWITCHYARD_CACERT: /certificates/ca.pem

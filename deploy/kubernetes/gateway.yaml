@@ -1,6 +1,7 @@
 # biboumi with a standby, each copy under `switchyard connect`. See docs/guides/containers.md.
 #
-# It expects the chart's release "switchyard" and the Secret "irc" in the same namespace. Replace both images.
+# It expects the chart's release "switchyard", the ConfigMap "switchyard-ca" and the Secret "irc" in the same namespace,
+# and a PostgreSQL database, which both copies share. Replace both images.
 # The gateway's image is unchanged: the connector comes from a volume, and replaces its entry point.
 apiVersion: apps/v1
 kind: Deployment
@@ -53,11 +54,17 @@ spec:
             - --listen=127.0.0.1:5347
             - --http=0.0.0.0:7392
             - --password-file=/etc/gateway/password
+            - --ca=/etc/switchyard-ca/ca.pem
             # The headless Service has one address per node.
-            - --node=switchyard-peers:8888
+            - --node=switchyard-peers:8887
             - --
           # The image's own entry point and command. They run only in the active pod.
           args: [biboumi, /etc/gateway/biboumi.cfg]
+          env:
+            # Not in biboumi.cfg's db_name, which biboumi logs.
+            - name: PGPASSWORD
+              valueFrom:
+                secretKeyRef: {name: irc, key: database-password}
           ports:
             - {name: http, containerPort: 7392}
           # Not /readyz: a restart does not help while the nodes are unreachable.
@@ -70,19 +77,25 @@ spec:
             periodSeconds: 2
           securityContext:
             allowPrivilegeEscalation: false
+            # Files would be deleted with the pod, so a gateway that tries to keep its database in one fails at once.
+            readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
             requests: {cpu: 50m, memory: 128Mi}
           volumeMounts:
             - {name: connector, mountPath: /opt/switchyard, readOnly: true}
             - {name: secret, mountPath: /etc/gateway, readOnly: true}
-            - {name: data, mountPath: /var/lib/biboumi}
+            - {name: ca, mountPath: /etc/switchyard-ca, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            # An image may declare a volume here, which would be writable too.
+            - {name: empty, mountPath: /var/lib/biboumi, readOnly: true}
       volumes:
         - {name: connector, emptyDir: {}}
         - name: secret
           secret: {secretName: irc, defaultMode: 288}  # r--r-----
-        # This is deleted with the pod. To keep settings and history, give both copies one PostgreSQL database.
-        - {name: data, emptyDir: {}}
+        - {name: ca, configMap: {name: switchyard-ca}}
+        - {name: tmp, emptyDir: {}}
+        - {name: empty, emptyDir: {}}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -2,7 +2,7 @@
 # so use gateway.yaml for a gateway that logs in to another network. See docs/guides/containers.md.
 #
 # It expects the chart's release "switchyard" in the same namespace, with {domain: bot.chat.example, existingSecret: bot}
-# in components.declared. Replace both images and the bot's variables.
+# in components.declared, and the ConfigMap "switchyard-ca". Replace both images and the bot's variables.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -25,8 +25,9 @@ spec:
             - --listen=127.0.0.1:5347
             - --http=0.0.0.0:7392
             - --password-file=/etc/switchyard/password
+            - --ca=/etc/switchyard-ca/ca.pem
             # The headless Service has one address per node.
-            - --node=switchyard-peers:8888
+            - --node=switchyard-peers:8887
           # The bot starts only when this has passed.
           startupProbe:
             httpGet: {path: /healthz, port: 7392}
@@ -49,6 +50,7 @@ spec:
             requests: {cpu: 10m, memory: 32Mi}
           volumeMounts:
             - {name: secret, mountPath: /etc/switchyard, readOnly: true}
+            - {name: ca, mountPath: /etc/switchyard-ca, readOnly: true}
       containers:
         - name: bot
           image: registry.example/bot:1.0
@@ -62,3 +64,4 @@ spec:
       volumes:
         - name: secret
           secret: {secretName: bot}
+        - {name: ca, configMap: {name: switchyard-ca}}

@@ -10,6 +10,7 @@ waiting: {maxBytes: 100000000}
 cluster: {founders: 5, auth: both, secretNames: [new, old], existingSecret: peers}
 clusterDomain: k8s.example
 components:
+  sharedSecret: true
   existingSecret: components
   extraConfig: hold = 10000
   declared:

@@ -27,11 +27,11 @@ cluster:
   # 0: three, or one where there are fewer replicas; "helm upgrade" then remembers it.
   founders: 0
   # How nodes authenticate each other:
-  #   secret        one cluster secret, from which each node issues its own certificate; recommended
-  #   certificates  a certificate for each node; every pod mounts the keys of all nodes; the default, because
-  #                 existing releases depend on it
+  #   secret        one cluster secret, from which each node issues its own certificate
+  #   certificates  a certificate for each node; every pod mounts the keys of all nodes, and connectors get no TLS port
   #   both          the step between the two for a running cluster
-  auth: certificates
+  # By default "secret", unless the release already has certificates or existingSecret names some.
+  auth: ""
   # For "secret": a Secret with the key "secret", of at least 32 characters, or [new, old] during a rotation.
   # Without one the chart makes NAME-cluster, and "helm upgrade" keeps it.
   secretNames: []
@@ -45,14 +45,17 @@ components:
   #   - domain: irc.chat.example
   #     existingSecret: irc      # a Secret with the key "password"
   #     previousSecret: irc-old  # optional: also valid, during a rotation
-  #     server: prosody:5347     # optional: a required uplink, with the same secret
+  #     server: prosody:5347     # optional: an uplink, with the same secret
   # Also optional: balance, hold, pingTimeout, rejoin, access, copies, conflictBehaviour, hiddenComponents and maxStanzaSize.
+  # They can also connect with TLS, on port 8887 of the headless Service.
   declared: []
-  # Whether other names may connect, with one secret for all.
-  sharedSecret: true
+  # Whether any undeclared name may connect, with one secret for all. By default only while no component is declared and
+  # federation is off.
+  sharedSecret: null
   # For that, a Secret with the key "password". Without one the chart makes a secret, and "helm upgrade" keeps it.
   existingSecret: ""
   # More keys of [[listen.component]], as TOML, such as: conflict_scope = "cluster"
+  # Its rules and limits, such as access and shaper, also apply to the TLS port.
   extraConfig: ""
 
 # More sections of the configuration, as TOML, and the variables and files that they name.
@@ -61,7 +64,7 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# The Service for components. Their port is unencrypted by default: keep it off the Internet.
+# The Service for components without TLS.
 service:
   type: ClusterIP
   port: 8888
@@ -119,5 +122,6 @@ networkPolicy:
   extraIngress: []
 
 # "helm upgrade" refuses to restart pods while one is down, while a Secret is missing, or with credentials that the
-# running pods do not have. This turns those checks off. --reuse-values keeps it, so set it back afterwards.
+# running pods do not have. "helm install" refuses Kubernetes before 1.34. This turns those checks off.
+# --reuse-values keeps it, so set it back afterwards.
 skipUpgradeChecks: false

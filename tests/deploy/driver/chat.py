@@ -11,8 +11,7 @@ from . import manual, tools
 from .checks import PATIENCE, Skip, command, eventually, succeeds
 from .shared import ledger
 
-SECRET = "secret-of-the-gateway"
-IMAGE = "switchyard-test-chat:1"
+IMAGE = "switchyard-test-chat:2"
 PROSODY = """run_as_root = true
 log = { info = "*console" }
 modules_enabled = { "saslauth", "disco", "ping" }
@@ -21,6 +20,11 @@ c2s_require_encryption = false
 component_interfaces = { "*" }
 VirtualHost "chat.example"
     authentication = "anonymous"
+"""
+POSTGRES_PASSWORD = "secret-of-the-administrator"
+POSTGRES = f"""echo 'hostssl all all all scram-sha-256' | tee -a /etc/postgresql/*/main/pg_hba.conf
+pg_conftool set listen_addresses '*'; service postgresql start
+runuser -u postgres -- psql -c "ALTER USER postgres PASSWORD '{POSTGRES_PASSWORD}'"
 """
 NGIRCD = """[Global]
 Name = irc.test.example
@@ -36,14 +40,14 @@ PAM = no
 
 
 def image():
-    """Debian with biboumi and both servers, but without Switchyard. It is kept for the next run."""
+    """Debian with biboumi, both chat servers and PostgreSQL, but without Switchyard. It is kept for the next run."""
     if not succeeds("docker", "image", "inspect", IMAGE):
         system = platform.freedesktop_os_release()
         if system["ID"] != "debian":
             raise Skip("this machine does not run Debian")
         tools.from_debian("mmdebstrap")
         with tempfile.TemporaryDirectory() as scratch:
-            command("mmdebstrap", "--quiet", "--variant=essential", "--include=biboumi,ngircd,prosody",
+            command("mmdebstrap", "--quiet", "--variant=essential", "--include=biboumi,ngircd,postgresql,prosody",
                     '--customize-hook=chroot "$1" install -d -o _biboumi /var/lib/biboumi',
                     system["VERSION_CODENAME"], f"{scratch}/root.tar")
             command("docker", "import", "--change=USER _biboumi", "--change=ENV PATH=/usr/sbin:/usr/bin",
@@ -51,17 +55,19 @@ def image():
     return IMAGE
 
 
-def servers():
-    """The command that runs both servers in the image, as root."""
-    component = manual.changed(manual.sample("Prepare Prosody", "lua", manual.GATEWAY), {"SECRET": SECRET})
+def servers(secret, first=""):
+    """The command that runs the script `first` and then both chat servers in the image, as root."""
+    component = manual.changed(manual.sample("Prepare Prosody", "lua", manual.GATEWAY), {"SECRET": secret})
     script = 'echo "$1" >/etc/prosody/prosody.cfg.lua; echo "$2" >/etc/ngircd/ngircd.conf; ngircd; exec prosody -F'
-    return ["sh", "-ec", script, "-", PROSODY + component[component.index('Component "'):], NGIRCD]
+    return ["sh", "-ec", first + script, "-", PROSODY + component[component.index('Component "'):], NGIRCD]
 
 
 def prepare_gateway(directory):
-    (directory / "irc.secret").write_text(f"{SECRET}\n")
-    config = manual.sample("Prepare the gateway", "ini", manual.CONTAINERS)
-    (directory / "biboumi.cfg").write_text(manual.changed(config, {"SECRET": SECRET}))
+    """Returns the component's secret."""
+    command("bash", "-ec", manual.sample("Prepare the gateway", "sh", manual.CONTAINERS), cwd=directory, umask=0o022)
+    for name in ("irc.secret", "biboumi.cfg"):
+        assert (directory / name).stat().st_mode & 0o077 == 0, f"others can read {name}"
+    return (directory / "irc.secret").read_text().strip()
 
 
 class Stream:
@@ -108,6 +114,15 @@ class Chat:
             self.arrivals += 1
         for tag in self.user.find("<message[^>]*type='error'[^>]*>"):
             self.ledger.bounce(re.search(r"id='(\d+)'", tag)[1], "user", "an error")
+
+    def check_archive(self):
+        """The gateway's database has each IRC line that the user has read."""
+        read, start = set(self.user.find(r"irc-\d+\.")), len(self.user.received)
+        self.user.ask(f"<iq type='set' id='archive{start}' to='{self.room}'><query xmlns='urn:xmpp:mam:2'/></iq>",
+                      f"archive{start}")
+        archived = {line for result in re.findall("(?s)<result .*?</result>", self.user.received[start:])
+                    for line in re.findall(r"irc-\d+\.", result)}
+        assert read and read <= archived, f"the archive lacks {sorted(read - archived)}"
 
     def talk(self):
         """Both write once a second until each has read the other. Each of the user's messages arrives or bounces."""

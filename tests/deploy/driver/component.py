@@ -1,11 +1,12 @@
 """The components by which a deployment is tried."""
 
+import re
 import socket
 
 from .checks import PATIENCE
 from .shared import component
 
-SECRET = "change-me"
+SECRET = "secret-of-the-test"
 NUMBERED = 1000
 
 
@@ -30,7 +31,18 @@ class Component:
         return self.found[0].decode()
 
     def stanza(self):
-        return self.until(r"<(message|presence|iq)\b.*?</\1>")
+        while "urn:xmpp:ping" in (stanza := self.until(r"<(message|presence|iq)\b.*?</\1>")):
+            sender, number = (re.search(rf" {name}=(['\"].*?['\"])", stanza)[1] for name in ("from", "id"))
+            self.send(f"<iq type='result' from='{self.domain}' to={sender} id={number}/>")
+        return stanza
+
+
+def is_refused(port, domain, secret, host="127.0.0.1"):
+    try:
+        Component(port, domain, secret, host).socket.close()
+    except ConnectionError as error:
+        return "<host-unknown" in str(error) or "<not-authorized" in str(error)
+    return False
 
 
 def exchange(a, b):

@@ -11,8 +11,8 @@ import subprocess
 import sys
 import tempfile
 
+from . import manual
 from .checks import ROOT, Skip, command, eventually, succeeds
-from .component import SECRET
 
 NODES = ("node1", "node2", "node3")
 PROJECT = f"switchyard-test-{os.getpid()}"
@@ -85,8 +85,10 @@ class Project:
         self.directory = self.root / "deploy"
         ports = free_ports(9)
         self.components, self.apis, https = ports[:3], ports[3:6], ports[6:]
-        self.environment = dict(os.environ, SWITCHYARD_IMAGE=IMAGE, COMPONENT_PASSWORD=SECRET,
-                                COMPOSE_PROJECT_NAME=PROJECT, COMPOSE_FILE="deploy/compose.yaml")
+        self.environment = dict(os.environ, SWITCHYARD_IMAGE=IMAGE, COMPOSE_PROJECT_NAME=PROJECT,
+                                COMPOSE_FILE="deploy/compose.yaml")
+        self.environment.pop("COMPONENT_PASSWORD", None)
+        self.config = self.directory / "compose/switchyard.toml"
         for name, values in (("COMPONENT", self.components), ("API", self.apis), ("HTTP", https)):
             for number, port in enumerate(values, 1):
                 self.environment[f"{name}_PORT_{number}"] = str(port)
@@ -117,6 +119,20 @@ class Project:
         """Runs commands from the manual, without a terminal."""
         script = script.replace("docker-compose", " ".join(self.compose)).replace(" exec ", " exec -T ")
         return self.command("bash", "-ec", script)
+
+    def append(self, text):
+        self.config.write_text(self.config.read_text() + text)
+
+    def add_shared_secret(self, value):
+        self.command("sed", "-i", f"/^port = 8888/a password = {value}", self.config)
+
+    def reload(self, script=None):
+        """Follows a script that reloads the nodes, and waits until they have."""
+        def reloads():
+            return self.do("logs").count("Configuration reloaded")
+        before = reloads()
+        self.follow(script or manual.line("kill -s HUP", manual.INSTALLATION))
+        eventually("the reload of each node", lambda: reloads() == before + len(NODES))
 
     def container(self, service):
         labels = (f"--filter=label=com.docker.compose.{it}" for it in (f"project={PROJECT}", f"service={service}"))

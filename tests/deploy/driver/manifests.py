@@ -1,8 +1,10 @@
 """Checks that the examples in deploy/kubernetes fit Kubernetes and the chart. gateway_pods.py runs them."""
 
 import json
+import tomllib
 
 from .checks import ROOT, command, ok
+from .mock_api import CONNECTED
 
 CHART = ROOT / "deploy/helm/switchyard"
 
@@ -12,7 +14,7 @@ def check(python, to_json, version):
         file = ROOT / "deploy/kubernetes" / name
         command("kubernetes-validate", "--strict", "--kubernetes-version", version, file)
         declared = json.dumps([{"domain": f"{component}.chat.example", "existingSecret": component}])
-        rendered = command("helm", "template", "switchyard", CHART, "--set=components.sharedSecret=false",
+        rendered = command("helm", "template", "switchyard", CHART, *CONNECTED,
                            f"--set-json=components.declared={declared}")
         example, *chart = json.loads(command(python, "-c", to_json, input=f"{file.read_text()}\n{rendered}"))
         pod = example["spec"]["template"]["spec"]
@@ -21,9 +23,9 @@ def check(python, to_json, version):
             assert connector["restartPolicy"] == "Always", "the connector is not a sidecar"
         else:
             [connector] = pod["containers"]
-        check_connector(connector, pod, {(each["kind"], each["metadata"]["name"]): each["spec"]
-                                         for each in chart if "spec" in each})
-        ok(f"{name} fits the schemas, probes its connector, and names the chart's headless Service, port and secret")
+        check_connector(connector, pod, {(each["kind"], each["metadata"]["name"]): each.get("spec") or each["data"]
+                                         for each in chart})
+        ok(f"{name} fits the schemas, probes its connector, and names the chart's headless Service, TLS port and secret")
 
 
 def check_connector(connector, pod, chart):
@@ -34,7 +36,12 @@ def check_connector(connector, pod, chart):
     service, port = options["--node"].split(":")
     assert chart["Service", service]["clusterIP"] == "None", f"{service} is not headless"
     node = chart["StatefulSet", "switchyard"]["template"]["spec"]
-    assert {"name": "components", "containerPort": int(port)} in node["containers"][0]["ports"], port
+    config = tomllib.loads(chart["ConfigMap", "switchyard"]["switchyard.toml"])
+    [listener] = (it for it in config["listen"]["component"] if it["port"] == int(port))
+    assert "tls" in listener and service in config["cluster"]["certificate_names"], listener
+    [volume] = (it for it in pod["volumes"] if it.get("configMap") == {"name": "switchyard-ca"})
+    [mount] = (it for it in connector["volumeMounts"] if it["name"] == volume["name"])
+    assert options["--ca"] == f"{mount['mountPath']}/ca.pem", mount
 
     [volume] = (it for it in pod["volumes"] if "secret" in it)
     [mount] = (it for it in connector["volumeMounts"] if it["name"] == volume["name"])

@@ -5,7 +5,6 @@ import subprocess
 
 from . import manual
 from .checks import PATIENCE, command, eventually, ok
-from .component import SECRET
 from .compose import IMAGE, OUTSIDE, inspect, logs, neighbour, wait_health
 
 NEW_NODE = """node.name = "node4"
@@ -52,12 +51,14 @@ def check_access(project):
     ok("a container without a certificate cannot drain a node, while commands in a node's container are the operator's")
 
 
-def check_connector_health(project):
-    files = mounted(project, "right", SECRET), mounted(project, "wrong", "another secret")
+def check_connector_health(project, declared_secret):
+    """It needs the `ca.pem` that `check_access` has copied."""
+    files = (mounted(project, "right", declared_secret), mounted(project, "wrong", "another secret"),
+             mounted(project, "ca.pem", (project.root / "ca.pem").read_text()))
     with contextlib.ExitStack() as stack:
         def connector(secret, engine_options, options):
             return stack.enter_context(neighbour(
-                *files, *engine_options, IMAGE, "connect", "--node=node1:8888",
+                *files, *engine_options, IMAGE, "connect", "--node=node1:8887", "--ca=/etc/switchyard/ca.pem",
                 f"--password-file=/etc/switchyard/{secret}", *options))
 
         pairs = [(connector("right", *it), connector("wrong", *it))
@@ -67,4 +68,4 @@ def check_connector_health(project):
             eventually("a health check that names the secret", lambda container=refused: any(
                 it["ExitCode"] == 1 and "--password-file" in it["Output"]
                 for it in inspect(container)["State"]["Health"]["Log"] or ()))
-    ok("with and without --http, the image's health check passes for a connector only if a node accepts it")
+    ok("with and without --http, the image's health check passes for a TLS connector only if a node accepts it")

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import pathlib
 import platform
 import subprocess
 import sys
@@ -34,6 +35,19 @@ def build(scratch):
     environment = os.environ | {"SWITCHYARD_BIN": str(tools.switchyard()), "CARGO_TARGET_DIR": scratch}
     for revision in "12":
         command(ROOT / "deploy/build-deb", "--fast", "--deb-revision", revision, env=environment)
+
+
+def released_package(scratch, commit, version):
+    """Adds a package with the configuration and the maintainer scripts of a release, and with the current program."""
+    if not succeeds("git", "-C", ROOT, "cat-file", "-e", commit):
+        raise Skip(f"the history has no commit {commit}")
+    tree = pathlib.Path(scratch, "released")
+    command("dpkg-deb", "--raw-extract", next(pathlib.Path(scratch).glob("debian/*-1_*.deb")), tree)
+    for path in ("etc/switchyard/switchyard.toml", "DEBIAN/postinst", "DEBIAN/prerm", "DEBIAN/postrm"):
+        file = tree / path
+        file.write_text(command("git", "-C", ROOT, "show", f"{commit}:deploy/debian/{file.name}"))
+    command("sed", "-i", f"s/^Version: .*/Version: {version}/", tree / "DEBIAN/control")
+    command("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, f"{scratch}/debian/released.deb")
 
 
 @contextlib.contextmanager

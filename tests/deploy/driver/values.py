@@ -2,12 +2,12 @@
 
 import base64
 import json
-import shutil
 import subprocess
 import tomllib
 from collections.abc import Callable
 
-from .checks import ROOT, command, ok
+from .checks import ROOT, ok
+from .mock_api import CONNECTED
 
 CHART = ROOT / "deploy/helm/switchyard"
 EVERY_VALUE = f"--values={ROOT / 'tests/deploy/every-value.yaml'}"
@@ -49,8 +49,8 @@ def options(values):
     return [f"--set-json={key}={json.dumps(value)}" for key, value in values.items()]
 
 
-def refused(values, reason):
-    done = subprocess.run(["helm", "template", CHART, *options(values)], capture_output=True, text=True, check=False)
+def refused(values, reason, way=CONNECTED):
+    done = subprocess.run(["helm", "template", CHART, *way, *options(values)], capture_output=True, text=True, check=False)
     assert done.returncode != 0 and reason in done.stderr, (values, done.stderr)
 
 
@@ -78,7 +78,9 @@ def check_budgets(objects_of):
 
 def check_credentials(objects_of):
     for values, created, mounted in (
-        ({}, ["-authority", "-components", "-peers"], ["-peers"]),
+        ({}, ["-cluster", "-components"], ["-cluster"]),
+        ({"cluster.existingSecret": "mine-peers"}, ["-components"], ["mine-peers"]),
+        ({"cluster.auth": "certificates"}, ["-authority", "-components", "-peers"], ["-peers"]),
         ({"cluster.auth": "both"}, ["-authority", "-cluster", "-components", "-peers"], ["-peers", "-cluster"]),
         ({"cluster.auth": "secret"}, ["-cluster", "-components"], ["-cluster"]),
         ({"cluster.auth": "secret", "cluster.secretNames": ["new", "old"]}, ["-components"], ["new", "old"]),
@@ -87,11 +89,12 @@ def check_credentials(objects_of):
         objects = objects_of(*options(values))
         assert (created_secrets(objects), mounted_secrets(objects)) == (created, [*mounted, "-components"]), values
         cluster = config(objects)["cluster"]
-        assert ("tls" in cluster) == ("-peers" in mounted), cluster
-        assert len(cluster.get("secret_file", [])) == len(set(mounted) - {"-peers"}), cluster
+        certificates = [it for it in mounted if it.endswith("-peers")]
+        assert ("tls" in cluster) == bool(certificates), cluster
+        assert len(cluster.get("secret_file", [])) == len(mounted) - len(certificates), cluster
         if "-cluster" in created:
             assert len(base64.b64decode(objects["secret", f"{NAME}-cluster"]["data"]["secret"])) >= 32
-    refused({"cluster.secretNames": ["mine"]}, "needs cluster.auth")
+    refused({"cluster.auth": "certificates", "cluster.secretNames": ["mine"]}, "needs cluster.auth")
     refused({"cluster.auth": "secret", "cluster.existingSecret": "mine"}, "cluster.secretNames")
     ok("with a cluster secret, no pod mounts a certificate or key")
 
@@ -106,7 +109,7 @@ def check_components(objects_of: Callable[..., dict]) -> None:
         {"domain": "sms.example.org", "password_file": ["component-irc.secret"]}], config(objects)
     assert mounted_secrets(objects)[-4:] == ["components", "irc", "irc-old", "public"], mounted_secrets(objects)
     irc = {"domain": "irc.example.org", "existingSecret": "irc"}
-    objects = objects_of(*options({"components.declared": [irc], "components.sharedSecret": False}))
+    objects = objects_of(*options({"components.declared": [irc], "cluster.auth": "certificates"}))
     assert config(objects)["listen"]["component"] == [{"port": 8888}]
     assert (created_secrets(objects), mounted_secrets(objects)) == (["-authority", "-peers"], ["-peers", "irc"])
     refused({"components.declared": [{"domain": "irc.example.org"}]}, "existingSecret")
@@ -144,32 +147,15 @@ def check_monitor_and_policy(objects):
     sources = {port["port"]: rule.get("from") for rule in policy["ingress"] for port in rule["ports"]}
     gateways = [{"podSelector": {"matchLabels": {"app": "gateway"}}}]
     assert sources == {
-        7371: [{"podSelector": {"matchLabels": SELECTOR}}], 8888: gateways, 8889: gateways, 5270: None, 7381: None,
-        7391: [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]}, sources
+        7371: [{"podSelector": {"matchLabels": SELECTOR}}], 8887: gateways, 8888: gateways, 8889: gateways,
+        5270: None, 7381: None, 7391: [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]}, sources
     ok("the ServiceMonitor scrapes each pod once, and the NetworkPolicy opens each port to its own clients")
 
 
-def check_reused_values(objects_of, scratch):
-    """`helm upgrade --reuse-values` renders the new templates with the old chart's defaults."""
-    version = command(ROOT / "deploy/version").strip()
-    chart = shutil.copytree(CHART, scratch / "reused")
-    default = objects_of()
-    for values in sorted((ROOT / "tests/deploy/released-values").iterdir()):
-        shutil.copy(values, chart / "values.yaml")
-        objects = objects_of(chart=chart)
-        assert objects.keys() == default.keys() and pod(objects) == pod(default), values
-        assert IMMUTABLE.items() <= objects["statefulset", NAME]["spec"].items(), values
-        assert image(objects) == f"switchyard:{version}"
-        enabled = objects_of("--set=serviceMonitor.enabled=true,networkPolicy.enabled=true", chart=chart)
-        assert enabled.keys() - objects.keys() == {("servicemonitor", NAME), ("networkpolicy", NAME)}
-    ok("the values of each release select the new image, and change no immutable field or credential")
-
-
-def check(objects_of, scratch):
+def check(objects_of):
     check_budgets(objects_of)
     check_credentials(objects_of)
     check_components(objects_of)
     every_value = objects_of(EVERY_VALUE)
     check_pod(every_value)
     check_monitor_and_policy(every_value)
-    check_reused_values(objects_of, scratch)

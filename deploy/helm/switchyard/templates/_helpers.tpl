@@ -96,6 +96,10 @@ certfiles = ["s2s.pem"]
 port = {{ .Values.s2s.containerPort }}
 
 {{ end -}}
+{{ with include "switchyard.tlsListener" . -}}
+{{ . }}
+
+{{ end -}}
 [[listen.component]]
 port = 8888
 {{- if include "switchyard.sharedSecret" . }}

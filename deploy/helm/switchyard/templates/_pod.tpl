@@ -73,6 +73,9 @@ spec:
         {{- end }}
       ports:
         - {name: components, containerPort: 8888}
+        {{- if include "switchyard.tlsListener" . }}
+        - {name: components-tls, containerPort: 8887}
+        {{- end }}
         - {name: peers, containerPort: 7371}
         - {name: http, containerPort: 7391}
         {{- if (.Values.s2s).enabled }}

@@ -40,9 +40,20 @@ that is down does harm only below one that is ready, and an upgrade can still re
 {{- end -}}
 {{- end -}}
 
+{{/* Refuses a new release on a Kubernetes that ignores minReadySeconds when it updates a Parallel StatefulSet. */}}
+{{- define "switchyard.checkInstall" -}}
+{{- $version := .Capabilities.KubeVersion.Version -}}
+{{- if and .Release.IsInstall (semverCompare "<1.34-0" $version) -}}
+{{- fail (printf "a new installation needs Kubernetes 1.34 or later: on %s, an update can lose the quorum. With helm template, pass your cluster's --kube-version, and for an existing release --is-upgrade or skipUpgradeChecks=true" $version) -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The Secrets that the values name and the namespace lacks, each with the missing key if it lacks only that. */}}
 {{- define "switchyard.missingSecrets" -}}
-{{- $wanted := list (list .Values.components.existingSecret "password") -}}
+{{- $wanted := list -}}
+{{- if include "switchyard.sharedSecret" . -}}
+  {{- $wanted = append $wanted (list .Values.components.existingSecret "password") -}}
+{{- end -}}
 {{- range include "switchyard.componentSecrets" . | splitList " " -}}
   {{- $wanted = append $wanted (list . "password") -}}
 {{- end -}}

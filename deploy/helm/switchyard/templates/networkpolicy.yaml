@@ -18,6 +18,9 @@ spec:
               {{- include "switchyard.selector" . | nindent 14 }}
     - ports:
         - port: 8888
+        {{- if include "switchyard.tlsListener" . }}
+        - port: 8887
+        {{- end }}
         {{- range .Values.service.extraPorts }}
         - {{ dict "port" (.targetPort | default .port) "protocol" (.protocol | default "TCP") | toJson }}
         {{- end }}

@@ -1,6 +1,7 @@
 {{- $name := include "switchyard.name" . -}}
 {{- $pod := include "switchyard.pod" . -}}
 {{- if not .Values.skipUpgradeChecks -}}
+{{- include "switchyard.checkInstall" . -}}
 {{- include "switchyard.checkUpgrade" (dict "root" . "checksum" (sha256sum $pod)) -}}
 {{- end -}}
 apiVersion: apps/v1
