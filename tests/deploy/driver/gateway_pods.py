@@ -46,7 +46,8 @@ def start_servers(secret):
 
 
 def follow(script):
-    return command("timeout", "20m", "bash", "-ec", script, umask=0o022, env=os.environ | {"PGPASSWORD": chat.POSTGRES_PASSWORD})
+    environment = os.environ | {"PGPASSWORD": chat.POSTGRES_PASSWORD}
+    return command("timeout", "20m", "bash", "-ec", script, umask=0o022, env=environment)
 
 
 def install():

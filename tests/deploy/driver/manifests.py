@@ -25,7 +25,7 @@ def check(python, to_json, version):
             [connector] = pod["containers"]
         check_connector(connector, pod, {(each["kind"], each["metadata"]["name"]): each.get("spec") or each["data"]
                                          for each in chart})
-        ok(f"{name} fits the schemas, probes its connector, and names the chart's headless Service, TLS port and secret")
+        ok(f"{name} fits the schemas, probes its connector, and names the chart's Service, TLS port and secret")
 
 
 def check_connector(connector, pod, chart):

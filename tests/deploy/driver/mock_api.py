@@ -22,14 +22,16 @@ live = {}
 
 def discovery(kubernetes):
     major, minor = kubernetes.split(".")
-    groups = [{"name": it.split("/")[0], "versions": [{"groupVersion": it, "version": "v1"}]} for it in KINDS if "/" in it]
+    groups = [{"name": it.split("/")[0], "versions": [{"groupVersion": it, "version": "v1"}]}
+              for it in KINDS if "/" in it]
     found = {"/version": {"major": major, "minor": minor, "gitVersion": f"v{kubernetes}.0"},
              "/api": {"kind": "APIVersions", "versions": ["v1"]},
              "/apis": {"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}}
     for version, kinds in KINDS.items():
         found[f"/apis/{version}" if "/" in version else "/api/v1"] = {
             "kind": "APIResourceList", "groupVersion": version, "resources": [
-                {"name": name, "kind": kind, "namespaced": True, "verbs": ["get", "list"]} for name, kind in kinds.items()]}
+                {"name": name, "kind": kind, "namespaced": True, "verbs": ["get", "list"]}
+                for name, kind in kinds.items()]}
     return found
 
 
@@ -39,7 +41,8 @@ def stored(path):
         if kind := kinds.get(plural):
             if name:
                 return live.get((kind.lower(), name))
-            return {"apiVersion": version, "kind": f"{kind}List", "items": [it for it in live.values() if it["kind"] == kind]}
+            items = [it for it in live.values() if it["kind"] == kind]
+            return {"apiVersion": version, "kind": f"{kind}List", "items": items}
     return None
 
 

@@ -21,7 +21,7 @@ def admits_undeclared(objects):
 
 def guide_values():
     """The file of the installation page, with the entry that the container guide appends."""
-    return manual.sample("Kubernetes", "yaml", manual.INSTALLATION) + manual.sample("Kubernetes", "yaml", manual.CONTAINERS)
+    return "".join(manual.sample("Kubernetes", "yaml", page) for page in (manual.INSTALLATION, manual.CONTAINERS))
 
 
 def check_shared_secret(objects_of):
@@ -41,7 +41,7 @@ def check_shared_secret(objects_of):
 
 
 def check_tls_listener(objects_of):
-    rules = 'access = "teams"\nproxy_protocol = true\n s2s=false # no\n[listen.component.passwords]\nstrict = "a secret"'
+    rules = 'access = "teams"\nproxy_protocol = true\n s2s=false # no\n[listen.component.passwords]\nstrict = "x"'
     values = IRC | {"components.sharedSecret": True, "components.extraConfig": rules}
     encrypted, _ = config(objects_of(*options(values)))["listen"]["component"]
     assert encrypted == {"port": 8887, "access": "teams", "s2s": False,
@@ -60,7 +60,8 @@ def check_without_cluster():
     ):
         refused(values, f"Name your Secrets in {missing}", OFFLINE)
     for values in (shared | cluster, shared | {"cluster.existingSecret": "mine"}, IRC | cluster):
-        first, second = (command("helm", "template", CHART, "--kube-version=1.34.0", *options(values)) for _ in range(2))
+        render = ("helm", "template", CHART, "--kube-version=1.34.0", *options(values))
+        first, second = command(*render), command(*render)
         assert first == second and "kind: Secret" not in first, values
     ok("without a cluster, the chart names the values to set, and then renders the same each time")
 
@@ -74,13 +75,15 @@ def check_kubernetes_version():
 
 
 def check_kept_credentials(objects_of):
-    for auth, named in (("certificates", f"cluster.existingSecret={NAME}-peers"), ("secret", f"cluster.secretNames={{{NAME}-cluster}}")):
+    for auth, named in (("certificates", f"cluster.existingSecret={NAME}-peers"),
+                        ("secret", f"cluster.secretNames={{{NAME}-cluster}}")):
         before = objects_of(f"--set=cluster.auth={auth}")
         with mock_api.installed(before):
             assert objects_of() == before, auth
             declared = objects_of("--set=skipUpgradeChecks=true", *options(IRC))
             assert secrets(declared) == secrets(before) and "-components" not in mounted_secrets(declared), auth
-            assert secrets(objects_of(f"--set={named},components.existingSecret={NAME}-components")) == secrets(before), auth
+            adopted = objects_of(f"--set={named},components.existingSecret={NAME}-components")
+            assert secrets(adopted) == secrets(before), auth
             assert "-components" not in secrets(objects_of("--set=components.sharedSecret=false")), auth
     ok("an upgrade keeps the kind and the contents of the generated credentials, also if the values now name them")
 

@@ -34,5 +34,5 @@ def check_generated(project):
     assert list(secrets.values()) == [0o600, 0o600], secrets.values()
     for number in "123":
         report = project.follow(f"./switchyard check-config --config deploy/sample/node{number}.toml")
-        assert "mutual TLS" in report, report
+        assert re.search(r"(?m)^  cluster .*, TLS$", report), report
     ok("the sample cluster gets two private secrets, and its peers authenticate each other")

@@ -50,7 +50,8 @@ def options(values):
 
 
 def refused(values, reason, way=CONNECTED):
-    done = subprocess.run(["helm", "template", CHART, *way, *options(values)], capture_output=True, text=True, check=False)
+    render = ["helm", "template", CHART, *way, *options(values)]
+    done = subprocess.run(render, capture_output=True, text=True, check=False)
     assert done.returncode != 0 and reason in done.stderr, (values, done.stderr)
 
 
@@ -148,7 +149,8 @@ def check_monitor_and_policy(objects):
     gateways = [{"podSelector": {"matchLabels": {"app": "gateway"}}}]
     assert sources == {
         7371: [{"podSelector": {"matchLabels": SELECTOR}}], 8887: gateways, 8888: gateways, 8889: gateways,
-        5270: None, 7381: None, 7391: [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]}, sources
+        5270: None, 7381: None,
+        7391: [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]}, sources
     ok("the ServiceMonitor scrapes each pod once, and the NetworkPolicy opens each port to its own clients")
 
 
