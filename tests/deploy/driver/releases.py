@@ -52,6 +52,7 @@ def check_tls_listener(objects_of):
 def check_without_cluster():
     shared, cluster = {"components.existingSecret": "mine"}, {"cluster.secretNames": ["mine"]}
     for values, missing in (
+        ({}, "components.existingSecret"),
         (cluster, "components.existingSecret"),
         (shared, "cluster.secretNames"),
         (shared | {"cluster.auth": "certificates"}, "cluster.existingSecret"),
@@ -67,7 +68,7 @@ def check_without_cluster():
 
 
 def check_kubernetes_version():
-    values, old = IRC | {"cluster.secretNames": ["mine"]}, "--kube-version=1.33.5-gke.1"
+    values, old = IRC | {"cluster.existingSecret": "mine"}, "--kube-version=1.33.5-gke.1"
     refused(values, "needs Kubernetes 1.34", [old])
     for way in (["--kube-version=1.34.0-gke.1"], [old, "--is-upgrade"], [old, "--set=skipUpgradeChecks=true"]):
         command("helm", "template", CHART, *way, *options(values))
