@@ -1,5 +1,4 @@
-//! Export new items here if only the `node` crate needs them. They may change in any release, and
-//! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.
+//! Export new items here if only the `node` crate needs them.
 
 pub use crate::command_exit::CommandExit;
 pub use crate::component::{
@@ -10,7 +9,7 @@ pub use crate::connector::{
     ConnectorStep, SteppedConnector, boot_time,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
-pub use crate::outbox::{FramedDelivery, StanzaBuffer, stanzas_in};
+pub use crate::outbox::{FramedDelivery, StanzaBuffer, UplinkEpochs, stanzas_in};
 pub use crate::port::accept_on;
 pub use crate::server::{dial_on, verify_dialback_on};
 pub use crate::settings::{Declaration, Declarations};

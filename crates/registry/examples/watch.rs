@@ -5,10 +5,12 @@
 //! cargo run -p switchyard-registry --example watch -- 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383
 //! ```
 //!
-//! `SWITCHYARD_TOKEN` is the token, where the API wants one.
+//! `SWITCHYARD_TOKEN` is the token, where the API wants one. There is no TLS here, so it goes only to
+//! loopback, or to an address that is written as `http://HOST:PORT`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -129,15 +131,21 @@ fn key(row: &Component) -> (String, bool, String, u64) {
 }
 
 async fn open(node: &str, from_revision: u64) -> Result<Streaming<WatchResponse>, Box<dyn Error>> {
-    let channel = Endpoint::from_shared(format!("http://{node}"))?
-        .connect()
-        .await?;
+    let address = node.strip_prefix("http://").unwrap_or(node);
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     let mut request = Request::new(WatchRequest { from_revision });
     if let Ok(token) = std::env::var("SWITCHYARD_TOKEN") {
+        let is_loopback = node.starts_with("localhost:")
+            || (node.parse::<SocketAddr>()).is_ok_and(|it| it.ip().is_loopback());
+        if !is_loopback && address == node {
+            let text = format!("to send the token unencrypted, write http://{node}");
+            return Err(Status::unauthenticated(text).into());
+        }
         request
             .metadata_mut()
             .insert("authorization", format!("Bearer {token}").parse()?);
     }
+    let channel = endpoint.connect().await?;
     // The removal of all components of a dead node is one message.
     let mut client = RegistryClient::new(channel).max_decoding_message_size(usize::MAX);
     Ok(client.watch(request).await?.into_inner())

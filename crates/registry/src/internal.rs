@@ -1,5 +1,4 @@
-//! Export new items here if only the `node` crate needs them. They may change in any release, and
-//! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.
+//! Export new items here if only the `node` crate needs them.
 
 pub use crate::cluster::{Fitness, NodeFault};
 pub use crate::event_log::{TableFeed, TableUpdate};

@@ -48,6 +48,13 @@ impl Setting {
         }
     }
 
+    /// Like [`Self::shown`], for a default that another release may not share. It is left out of the
+    /// comparison while the nodes' versions differ.
+    #[must_use]
+    pub fn default_of_release(key: &str, value: &str) -> Self {
+        Self::new(key, Value::DefaultText(value.to_owned()))
+    }
+
     /// A secret setting. The status reveals only whether it differs (contract L4).
     #[must_use]
     pub fn hidden(key: &str, value: &str) -> Self {
@@ -78,7 +85,7 @@ impl Setting {
     #[must_use]
     pub fn describe(&self, key: &NodeSecret) -> String {
         let value = match self.to_message(key).and_then(|message| message.value) {
-            Some(Value::Text(text)) => text,
+            Some(Value::Text(text) | Value::DefaultText(text)) => text,
             Some(Value::Digest(digest)) => digest.iter().map(|it| format!("{it:02x}")).collect(),
             None => "***".to_owned(),
         };

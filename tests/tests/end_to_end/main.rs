@@ -47,6 +47,7 @@ mod replicas;
 mod restarts;
 mod resumable;
 mod routing;
+mod safe_defaults;
 mod server_domains;
 #[cfg(target_os = "linux")]
 mod sockets;

@@ -164,7 +164,7 @@ pub struct RegisterRequest {
     /// See [`ListenerConfig::share`](crate::ListenerConfig::share).
     pub share: bool,
     /// The listener's balance policy.
-    pub balance: Balance,
+    pub balance: Option<Balance>,
     /// How long stanzas wait for the component after its connection has ended (contract P2).
     pub hold: Duration,
     /// When the registration times out (contract S7).

@@ -8,6 +8,7 @@
 //! | a stanza that TCP has acknowledged, until a ping confirms it | [`Unconfirmed`] | `ledger/` |
 //! | the duty to report to the sending node | [`Receipt`] | `receipt.rs` |
 //! | how far a resumable sender is acknowledged | its [`Outbox`] | `fence.rs` |
+//! | what a component has on the server behind its uplinks | its [`Outbox`] | `server_state.rs` |
 //! | the memory budget | [`OutboxAccount`], one per node | `account.rs` |
 //! | the order in which senders continue while that is short | [`Burst`], one per reader | `turns.rs` |
 //!
@@ -26,6 +27,7 @@ mod framed;
 mod ledger;
 mod queue;
 mod receipt;
+mod server_state;
 mod turns;
 
 use std::collections::VecDeque;
@@ -39,6 +41,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::fence::Fence;
+use self::server_state::ServerState;
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, ConnectionSettings, InstanceOptions, LiveConfig, OutboxLimits};
 use crate::xmpp::{StreamCondition, StreamError};
@@ -51,6 +54,8 @@ pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};
 pub(crate) use queue::DeliverySink;
 pub use queue::PushError;
 pub use receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
+pub(crate) use server_state::GAP_TEXT;
+pub use server_state::UplinkEpochs;
 pub(crate) use turns::Burst;
 
 /// The bounded queue between all senders to one connection and its single writer.
@@ -90,6 +95,7 @@ pub struct Outbox {
     awaited: AtomicUsize,
     /// See [`Self::is_reader_busy`].
     reader_busy: AtomicBool,
+    server_state: Mutex<ServerState>,
     is_strict: bool,
     meter: Arc<Meter>,
 }
@@ -200,6 +206,7 @@ impl Outbox {
             resumable_stream: OnceLock::new(),
             awaited: AtomicUsize::new(0),
             reader_busy: AtomicBool::new(false),
+            server_state: Mutex::default(),
             is_strict: false,
             meter: Arc::default(),
             account,

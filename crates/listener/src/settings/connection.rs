@@ -63,6 +63,10 @@ impl ConnectionSettings {
         })
     }
 
+    pub(crate) fn checks_from(&self) -> bool {
+        self.live(|latest| latest.config.check_from)
+    }
+
     pub(crate) fn is_federated(&self) -> bool {
         self.live(|latest| latest.config.s2s)
     }

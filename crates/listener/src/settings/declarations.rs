@@ -67,7 +67,7 @@ impl Declaration {
             },
             hidden_components: self.hidden.unwrap_or(listener.hidden_components),
             max_stanza_size: self.max_stanza_size.unwrap_or(listener.max_stanza_size),
-            balance: self.balance,
+            balance: Some(self.balance),
             hold: self.hold,
             access: Arc::clone(self.access.as_ref().unwrap_or(&listener.access)),
             ..listener.clone()

@@ -22,7 +22,7 @@ pub struct ListenerConfig {
     /// The handshake secrets.
     pub secrets: Secrets,
     /// Whether a connection is closed with `reset` when its secret is removed from `secrets`.
-    /// Otherwise it is closed only if no secret is left for its name. Default: false.
+    /// Otherwise it is closed only if no secret is left for its name. Default: true.
     pub disconnect_revoked: bool,
     /// Whether `[::]` accepts only IPv6, and leaves IPv4 to another listener. Default: true.
     pub ipv6_only: bool,
@@ -43,7 +43,8 @@ pub struct ListenerConfig {
     /// Bytes per second read from each connection (contract L3). A change applies to open
     /// connections. Default: unlimited.
     pub max_rate: Option<NonZeroU64>,
-    /// Whether `from` of a stanza must be at the component's domain (contract V3). Default: true.
+    /// Whether `from` of a stanza must be at the component's domain (contract V3). A change applies
+    /// to open connections. Default: true.
     pub check_from: bool,
     /// Whether stanzas are rejected for irregularities that are otherwise tolerated. A change
     /// applies to new connections. Default: false.
@@ -58,8 +59,8 @@ pub struct ListenerConfig {
     /// apply. Default: false.
     pub share: bool,
     /// Which of several instances receives a stanza. A change applies to new connections. Default:
-    /// a local one.
-    pub balance: Balance,
+    /// `None`, which is [`Balance::Standby`] for a connector's command and otherwise [`Balance::Local`].
+    pub balance: Option<Balance>,
     /// Largest stanza in bytes; `u32::MAX` is no limit (contract X3). Default: 1 MiB.
     pub max_stanza_size: u32,
     /// Timeout for the whole negotiation (contract S7), or [`Self::NO_TIMEOUT`]. Default: 5 s.
@@ -106,7 +107,7 @@ impl ListenerConfig {
         Self {
             address,
             secrets: secrets.into(),
-            disconnect_revoked: false,
+            disconnect_revoked: true,
             ipv6_only: true,
             reuse_port: false,
             proxy_protocol: false,
@@ -120,7 +121,7 @@ impl ListenerConfig {
             conflict: ConflictBehaviour::Disconnect,
             conflict_scope: ConflictScope::Node,
             share: false,
-            balance: Balance::Local,
+            balance: None,
             max_stanza_size: 1024 * 1024,
             state_timeout: NEGOTIATION_TIMEOUT,
             keepalive: KEEPALIVE,

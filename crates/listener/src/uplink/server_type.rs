@@ -43,6 +43,13 @@ impl ServerType {
         matches!(self, Self::Ejabberd | Self::Tigase)
     }
 
+    /// Whether a second connection can take over from an open one without loss. Other servers can
+    /// drop the stanzas that they have already routed to the old one, without an error.
+    #[must_use]
+    pub const fn survives_overlap(self) -> bool {
+        matches!(self, Self::Prosody)
+    }
+
     /// Whether privileges and delegations are granted when a connection opens, and revoked when any
     /// connection closes. Such a server repeats its delegation queries on each connection, and
     /// sends no initial presence.

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use super::quota::{CallQuota, QuotaExceeded, UnsentBytes};
@@ -58,12 +59,11 @@ impl ApiGate {
 
     /// The number of refused calls, by reason.
     pub(crate) fn refused(&self) -> Vec<(String, u64)> {
-        let count = |denial: Denial, count: &AtomicU64| {
-            (denial.reason().to_owned(), count.load(Ordering::Relaxed))
-        };
+        let count =
+            |reason: &str, count: &AtomicU64| (reason.to_owned(), count.load(Ordering::Relaxed));
         vec![
-            count(Denial::NoCredentials, &self.unauthenticated),
-            count(Denial::NeedsAdmin, &self.permission_denied),
+            count("unauthenticated", &self.unauthenticated),
+            count("permission_denied", &self.permission_denied),
             ("resource_exhausted".to_owned(), self.quota.refused()),
         ]
     }
@@ -81,13 +81,13 @@ impl ApiGate {
     fn check(&self, call: &ApiCall) -> Result<(), Denial> {
         let access = Arc::clone(&self.access.borrow());
         let checked = call.check(&access);
-        checked.inspect_err(|denial| self.record_denial(*denial, &call.caller, &call.path))
+        checked.inspect_err(|denial| self.record_denial(denial, &call.caller, &call.path))
     }
 
-    fn record_denial(&self, denial: Denial, caller: &Caller, path: &str) {
+    fn record_denial(&self, denial: &Denial, caller: &Caller, path: &str) {
         let count = match denial {
-            Denial::NoCredentials | Denial::WrongToken => &self.unauthenticated,
             Denial::NeedsAdmin => &self.permission_denied,
+            _ => &self.unauthenticated,
         };
         count.fetch_add(1, Ordering::Relaxed);
         self.log(denial, caller, path);
@@ -127,8 +127,8 @@ async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next:
     if let Err(denial) = gate.check(&call) {
         return Status::from(denial).into_http();
     }
-    // Without rules, tokens are not verified and cannot identify a caller.
-    let token = call.token().filter(|_| !gate.access.borrow().is_open());
+    let access = Arc::clone(&gate.access.borrow());
+    let token = call.valid_token(&access);
     let permit = match gate.quota.acquire(&call.caller, token) {
         Ok(permit) => permit,
         Err(exceeded) => return gate.refuse(exceeded, &call),
@@ -141,10 +141,13 @@ async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next:
         false => None,
     };
     let unsent = UnsentBytes::new(permit, page);
-    request
-        .extensions_mut()
-        .insert(call.role(&gate.access.borrow()));
-    let response = next.run(request).await;
+    request.extensions_mut().insert(call.role(&access));
+    let mut response = next.run(request).await;
+    if let Some(owner) = access.owner_near(&call.caller).filter(|_| token.is_none()) {
+        let mut headers = MetadataMap::new();
+        owner.advertise(&mut headers);
+        response.headers_mut().extend(headers.into_headers());
+    }
     response.map(|response| Body::new(GuardedBody::new(response, call, changes, unsent)))
 }
 
@@ -165,9 +168,12 @@ impl ApiCall {
         }
     }
 
-    /// The bearer token, without the scheme.
-    fn token(&self) -> Option<&[u8]> {
-        self.authorization.as_ref()?.as_bytes().get(BEARER.len()..)
+    /// The bearer token, without the scheme. A public call passes with any other token too, which
+    /// identifies no caller.
+    fn valid_token(&self, access: &ApiAccess) -> Option<&[u8]> {
+        let authorization = self.authorization.as_ref()?.as_bytes();
+        access.role_of_token(authorization)?;
+        authorization.get(BEARER.len()..)
     }
 
     /// The caller's role. Only meaningful after [`Self::check`] has succeeded.

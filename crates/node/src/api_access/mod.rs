@@ -5,9 +5,11 @@
 //! Start at [`ApiGate`] in `gate.rs`.
 
 mod gate;
+mod owner_token;
 mod quota;
 mod rules;
 
 pub(crate) use gate::{ApiGate, guard};
+pub(crate) use owner_token::OwnerToken;
 pub(crate) use quota::MAX_CALLS_PER_CONNECTION;
 pub(crate) use rules::{ApiAccess, ApiRole, BEARER, CertificateRoles};

@@ -1,21 +1,28 @@
 //! Maps tokens and client certificates to roles, and calls to the role that they require.
 
+use std::path::PathBuf;
+
 use strum::{EnumString, VariantNames};
 use subtle::{Choice, ConstantTimeEq};
 use switchyard_listener::Secret;
 use switchyard_registry::{Caller, certificate_has_name};
 use tonic::Status;
 
+use super::OwnerToken;
+
 /// The prefix of a token in the `authorization` header.
 pub(crate) const BEARER: &str = "Bearer ";
-/// The services and methods open to readers. Everything else requires an administrator, including
-/// calls added later.
-const READ_CALLS: &[&str] = &[
+/// The services that name no user. They need no credentials unless some are configured.
+const PUBLIC_CALLS: &[&str] = &[
     "/grpc.health.v1.Health/",
     "/grpc.reflection.",
+    "/switchyard.registry.v1.Registry/",
+];
+/// The further methods open to readers. Everything else requires an administrator, including calls
+/// added later.
+const READ_CALLS: &[&str] = &[
     "/switchyard.cluster.v1.Cluster/Status",
     "/switchyard.events.v1.Events/List",
-    "/switchyard.registry.v1.Registry/",
     "/switchyard.traffic.v1.Traffic/Bounces",
     "/switchyard.status.v1.Status/Check",
     "/switchyard.status.v1.Status/Domains",
@@ -25,13 +32,15 @@ const READ_CALLS: &[&str] = &[
     "/switchyard.traffic.v1.Traffic/Waiting",
 ];
 
-/// The access rules. The default allows everything, which suits a port on loopback.
+/// The access rules. The default allows only the public calls.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ApiAccess {
     /// `[[api.tokens]]`
     pub(crate) tokens: Vec<(Secret, ApiRole)>,
     /// The roles of client certificates. `None` if no certificate is requested.
     pub(crate) certificates: Option<CertificateRoles>,
+    /// An administrator's token, if neither of the above is configured.
+    pub(crate) owner: Option<OwnerToken>,
 }
 
 /// The roles granted to verified client certificates.
@@ -44,8 +53,16 @@ pub(crate) struct CertificateRoles {
 }
 
 /// Why a call is refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denial {
+    #[error(
+        "this needs the token in {}: run the command on the node's machine as that file's owner or \
+         with sudo, or configure [[api.tokens]]",
+        .0.display()
+    )]
+    NotOwner(PathBuf),
+    #[error("from another machine, this needs a token: configure [[api.tokens]] on the node")]
+    NotLocal,
     #[error(
         "the API of this node requires authentication: pass a token or a client certificate \
          (--token-file, or --cert and --key)"
@@ -58,9 +75,14 @@ pub(crate) enum Denial {
 }
 
 impl ApiAccess {
-    /// Whether no credentials are configured, so that every call is allowed.
-    pub(crate) fn is_open(&self) -> bool {
-        self.tokens.is_empty() && self.certificates.is_none()
+    /// Whether the configuration names tokens or client certificates.
+    pub(crate) fn has_credentials(&self) -> bool {
+        !self.tokens.is_empty() || self.certificates.is_some()
+    }
+
+    /// The owner's token, if `caller` may be able to read its file.
+    pub(super) fn owner_near(&self, caller: &Caller) -> Option<&OwnerToken> {
+        self.owner.as_ref().filter(|owner| owner.is_near(caller))
     }
 
     /// Checks whether `caller` may call `path`. `authorization` is the request's header (RFC 6750
@@ -71,6 +93,9 @@ impl ApiAccess {
         caller: &Caller,
         path: &str,
     ) -> Result<(), Denial> {
+        if !self.has_credentials() && is_among(PUBLIC_CALLS, path) {
+            return Ok(());
+        }
         match self.role(authorization, caller)? >= ApiRole::for_call(path) {
             true => Ok(()),
             false => Err(Denial::NeedsAdmin),
@@ -82,8 +107,12 @@ impl ApiAccess {
         authorization: Option<&[u8]>,
         caller: &Caller,
     ) -> Result<ApiRole, Denial> {
-        if self.is_open() {
-            return Ok(ApiRole::Admin);
+        if !self.has_credentials() {
+            let role = authorization.and_then(|presented| self.role_of_token(presented));
+            return role.ok_or_else(|| match self.owner_near(caller) {
+                Some(owner) => Denial::NotOwner(owner.file.clone()),
+                None => Denial::NotLocal,
+            });
         }
         let by_token = match authorization {
             Some(presented) => Some(self.role_of_token(presented).ok_or(Denial::WrongToken)?),
@@ -94,16 +123,18 @@ impl ApiAccess {
     }
 
     /// Compares in constant time for tokens of equal length.
-    fn role_of_token(&self, authorization: &[u8]) -> Option<ApiRole> {
+    pub(super) fn role_of_token(&self, authorization: &[u8]) -> Option<ApiRole> {
         let (scheme, presented) = authorization.split_at_checked(BEARER.len())?;
         if !scheme.eq_ignore_ascii_case(BEARER.as_bytes()) {
             return None;
         }
         let mut role = None;
-        for (token, of) in &self.tokens {
+        let configured = self.tokens.iter().map(|(token, of)| (token, *of));
+        let owner = self.owner.iter().map(|it| (&it.secret, ApiRole::Admin));
+        for (token, of) in configured.chain(owner) {
             let is_match: Choice = token.expose().as_bytes().ct_eq(presented);
             if bool::from(is_match) {
-                role = role.max(Some(*of));
+                role = role.max(Some(of));
             }
         }
         role
@@ -119,21 +150,11 @@ impl ApiAccess {
     }
 }
 
-impl Denial {
-    /// The value of the metric label.
-    pub(super) const fn reason(self) -> &'static str {
-        match self {
-            Self::NoCredentials | Self::WrongToken => "unauthenticated",
-            Self::NeedsAdmin => "permission_denied",
-        }
-    }
-}
-
 impl From<Denial> for Status {
     fn from(denial: Denial) -> Self {
         match denial {
-            Denial::NoCredentials | Denial::WrongToken => Self::unauthenticated(denial.to_string()),
             Denial::NeedsAdmin => Self::permission_denied(denial.to_string()),
+            _ => Self::unauthenticated(denial.to_string()),
         }
     }
 }
@@ -153,15 +174,18 @@ pub(crate) enum ApiRole {
 impl ApiRole {
     /// Returns the role required to call `path`, which is `/PACKAGE.SERVICE/METHOD`.
     pub(crate) fn for_call(path: &str) -> Self {
-        let is_read = |call: &&str| match call.ends_with(['/', '.']) {
-            true => path.starts_with(call),
-            false => path == *call,
-        };
-        match READ_CALLS.iter().any(is_read) {
+        match is_among(PUBLIC_CALLS, path) || is_among(READ_CALLS, path) {
             true => Self::Read,
             false => Self::Admin,
         }
     }
+}
+
+fn is_among(calls: &[&str], path: &str) -> bool {
+    calls.iter().any(|call| match call.ends_with(['/', '.']) {
+        true => path.starts_with(call),
+        false => path == *call,
+    })
 }
 
 #[cfg(test)]
@@ -189,11 +213,13 @@ mod tests {
                 all: ApiRole::Read,
                 admins: vec!["operator".to_owned()],
             }),
+            owner: None,
         };
         let nobody = Caller::default();
         let node = holder("node1");
         let operator = holder("Operator");
-        let (ok, needs_admin) = (Ok(()), Err(Denial::NeedsAdmin));
+        const OK: Result<(), Denial> = Ok(());
+        const NEEDS_ADMIN: Result<(), Denial> = Err(Denial::NeedsAdmin);
         for (token, caller, list, drain) in [
             (
                 None,
@@ -204,13 +230,13 @@ mod tests {
             (
                 Some("Bearer the token of readers"),
                 &nobody,
-                ok,
-                needs_admin,
+                OK,
+                NEEDS_ADMIN,
             ),
-            (Some("bearer the token of admins"), &nobody, ok, ok),
-            (None, &node, ok, needs_admin),
-            (None, &operator, ok, ok),
-            (Some("Bearer the token of admins"), &node, ok, ok),
+            (Some("bearer the token of admins"), &nobody, OK, OK),
+            (None, &node, OK, NEEDS_ADMIN),
+            (None, &operator, OK, OK),
+            (Some("Bearer the token of admins"), &node, OK, OK),
             (
                 Some("Bearer the token of nobody"),
                 &operator,
@@ -237,8 +263,8 @@ mod tests {
                 "{token:?} {caller:?}"
             );
         }
-        // Without rules, every call is allowed.
-        ApiAccess::default().check(None, &nobody, DRAIN).unwrap();
+        let unconfigured = |path| ApiAccess::default().check(None, &nobody, path);
+        assert_eq!([LIST, DRAIN].map(unconfigured), [OK, Err(Denial::NotLocal)]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use switchyard_listener::internal::system::lookup_host;
 use switchyard_listener::{Domain, Secret};
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::domains_client::DomainsClient;
@@ -24,9 +25,9 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
-use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::admin::status::proto::status_client::StatusClient;
 use crate::admin::status::proto::{CheckRequest, DomainStatus, DomainsRequest, DomainsResponse};
@@ -37,11 +38,11 @@ use crate::admin::traffic::proto::{
     DisconnectResponse, DrainInstanceRequest, RemotesRequest, RemotesResponse, TestRequest,
     TestStep, TraceRequest, TraceResponse, WaitingRequest, WaitingResponse,
 };
-use crate::api_access::BEARER;
+use crate::api_access::{BEARER, OwnerToken};
 use crate::config::HostPort;
 use crate::events::proto::events_client::EventsClient;
 use crate::events::proto::{ListEventsRequest, ListEventsResponse};
-use crate::process::{PlainDialer, ProcessRuntime};
+use crate::process::{PlainDialer, ProcessRuntime, connect_address};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -66,7 +67,14 @@ pub(crate) struct ApiClient {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ApiAddress {
     pub(crate) host: HostPort,
-    pub(crate) is_tls: bool,
+    /// `None` if the user wrote none, which means plain text.
+    pub(crate) scheme: Option<Scheme>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scheme {
+    Http,
+    Https,
 }
 
 /// The nodes to try, and the token to present.
@@ -129,7 +137,9 @@ impl ApiClient {
         let bearer = Bearer::new(target.token.as_ref())?;
         if let [node] = &target.nodes[..] {
             let client = Self::open(node.clone(), bearer).await;
-            return client.map_err(|error| anyhow!("{error}; is a node running there? see --api"));
+            let client =
+                client.map_err(|error| anyhow!("{error}; is a node running there? see --api"))?;
+            return Ok(client.greet(node).await?.0);
         }
         let mut not_ready = None;
         let mut reasons = String::new();
@@ -148,12 +158,26 @@ impl ApiClient {
     async fn probe(node: ApiNode, bearer: Bearer) -> anyhow::Result<(Self, bool)> {
         let (address, seconds) = (node.address.clone(), PROBE_TIMEOUT.as_secs());
         let probing = timeout(PROBE_TIMEOUT, async {
-            let client = Self::open(node, bearer).await?;
-            let is_ready = client.is_serving().await?;
-            Ok((client, is_ready))
+            Self::open(node.clone(), bearer).await?.greet(&node).await
         });
         let timed_out = |_| anyhow!("the node at {address} did not answer within {seconds} s");
         probing.await.map_err(timed_out)?
+    }
+
+    /// Checks readiness, and continues with the node's own token if this account can read that.
+    async fn greet(mut self, node: &ApiNode) -> anyhow::Result<(Self, bool)> {
+        let health = self.health().await?;
+        if let Some(owner) = OwnerToken::advertised_in(health.metadata())
+            && let Ok(called) = lookup_host(&node.address.host.to_string()).await
+            && called.into_iter().any(|address| owner.is_for(address))
+        {
+            // Another account may listen on another address of the name that was called.
+            let mut own = node.clone();
+            own.address.host = connect_address(owner.address).into();
+            let bearer = Bearer::new(Some(&owner.secret))?;
+            self.channel = Self::open(own, bearer).await?.channel;
+        }
+        Ok((self, health.get_ref().status() == ServingStatus::Serving))
     }
 
     async fn open(node: ApiNode, bearer: Bearer) -> anyhow::Result<Self> {
@@ -372,10 +396,13 @@ impl ApiClient {
 
     /// Whether the node is ready for components.
     pub(crate) async fn is_serving(&self) -> anyhow::Result<bool> {
+        Ok(self.health().await?.get_ref().status() == ServingStatus::Serving)
+    }
+
+    async fn health(&self) -> anyhow::Result<tonic::Response<HealthCheckResponse>> {
         let mut client = HealthClient::new(self.channel.clone());
         let response = client.check(HealthCheckRequest::default()).await;
-        let response = response.map_err(|status| self.status_error(&status))?;
-        Ok(response.into_inner().status() == ServingStatus::Serving)
+        response.map_err(|status| self.status_error(&status))
     }
 
     /// Starts a cluster change.
@@ -422,7 +449,7 @@ impl ApiClient {
             return anyhow!("the node at {} is unavailable: {reason}", self.address);
         }
         let hint = match status.code() {
-            Code::Unknown | Code::Unavailable | Code::Internal if !self.address.is_tls => {
+            Code::Unknown | Code::Unavailable | Code::Internal if !self.address.is_tls() => {
                 "; if it uses TLS, pass --api https://HOST:PORT"
             }
             _ => "",
@@ -474,10 +501,7 @@ impl ApiTarget {
 
     /// One node, in plain text and without a token.
     pub(crate) fn plain(host: HostPort) -> Self {
-        let address = ApiAddress {
-            host,
-            is_tls: false,
-        };
+        let address = ApiAddress { host, scheme: None };
         let dialer = Arc::new(PlainDialer);
         Self {
             nodes: vec![ApiNode { address, dialer }],
@@ -486,18 +510,24 @@ impl ApiTarget {
     }
 }
 
+impl ApiAddress {
+    pub(crate) fn is_tls(&self) -> bool {
+        self.scheme == Some(Scheme::Https)
+    }
+}
+
 impl From<SocketAddr> for ApiAddress {
     fn from(address: SocketAddr) -> Self {
         Self {
             host: address.into(),
-            is_tls: false,
+            scheme: None,
         }
     }
 }
 
 impl fmt::Display for ApiAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.is_tls { "https" } else { "http" };
+        let scheme = if self.is_tls() { "https" } else { "http" };
         write!(f, "{scheme}://{}", self.host)
     }
 }
@@ -532,9 +562,10 @@ impl Interceptor for Bearer {
 /// Describes the accepted forms.
 pub(crate) fn parse_address(text: &str, default_port: u16) -> Result<ApiAddress, String> {
     let text = text.trim().to_ascii_lowercase();
-    let (is_tls, address) = match text.strip_prefix("https://") {
-        Some(address) => (true, address),
-        None => (false, text.strip_prefix("http://").unwrap_or(&text)),
+    let (scheme, address) = match text.split_once("://") {
+        Some(("https", address)) => (Some(Scheme::Https), address),
+        Some(("http", address)) => (Some(Scheme::Http), address),
+        _ => (None, &*text),
     };
     let host =
         HostPort::with_default_port(address.trim_end_matches('/'), default_port).map_err(|_| {
@@ -542,7 +573,7 @@ pub(crate) fn parse_address(text: &str, default_port: u16) -> Result<ApiAddress,
                 "expected HOST, HOST:PORT or a URL without a path, such as localhost:{default_port}"
             )
         })?;
-    Ok(ApiAddress { host, is_tls })
+    Ok(ApiAddress { host, scheme })
 }
 
 /// Runs `work` on a single-threaded runtime. Used by the commands that call the API or wait for

@@ -1,7 +1,6 @@
 //! Resolves the API options of a command into addresses, TLS settings and a token.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,13 +9,13 @@ use switchyard_listener::Secret;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
 use switchyard_registry::Dialer;
 
-use super::api_client::{ApiAddress, ApiNode, ApiTarget, block_on};
+use super::api_client::{ApiAddress, ApiNode, ApiTarget, Scheme, block_on};
 use super::args::ApiArgs;
 use super::exit::CommandError;
 use crate::api_access::ApiRole;
 use crate::config::packaged::{self, UnitVariables};
-use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort, LoadError};
-use crate::process::{PlainDialer, stderr_line};
+use crate::config::{self, Api, DEFAULT_API_LISTEN, LoadError};
+use crate::process::{PlainDialer, connect_address, stderr_line};
 use crate::tls::{ApiDialer, ServerTrust};
 
 /// The environment variable for the token, which keeps it out of the process list.
@@ -66,10 +65,7 @@ fn default_or_packaged(args: &ApiArgs) -> anyhow::Result<ApiTarget> {
 fn target(args: &ApiArgs, local: Option<&Api>) -> anyhow::Result<ApiTarget> {
     let addresses = match (&args.api[..], local) {
         ([], Some(api)) => vec![local_address(api)],
-        ([], None) => vec![ApiAddress {
-            host: HostPort::from(DEFAULT_API_LISTEN),
-            is_tls: false,
-        }],
+        ([], None) => vec![DEFAULT_API_LISTEN.into()],
         (addresses, _) => addresses.to_vec(),
     };
     let token = match token(args)? {
@@ -78,6 +74,14 @@ fn target(args: &ApiArgs, local: Option<&Api>) -> anyhow::Result<ApiTarget> {
     };
     let mut nodes = Vec::new();
     for address in addresses {
+        let host = &address.host;
+        let is_remote = !host.is_loopback() && !host.is_unspecified();
+        if token.is_some() && address.scheme.is_none() && is_remote {
+            bail!(
+                "the token would go to {host} unencrypted: write https://{host}, or http://{host} \
+                 if that API has no TLS and you trust the network"
+            );
+        }
         let dialer = dialer(args, &address, local)?;
         nodes.push(ApiNode { address, dialer });
     }
@@ -100,7 +104,7 @@ fn dialer(
     local: Option<&Api>,
 ) -> anyhow::Result<Arc<dyn Dialer>> {
     let identity = identity(args)?;
-    if !address.is_tls {
+    if !address.is_tls() {
         if args.cacert.is_some() || identity.is_some() {
             bail!("certificate options need --api https://{}", address.host);
         }
@@ -169,19 +173,12 @@ fn configured_token(api: &Api) -> Option<Secret> {
 fn local_address(api: &Api) -> ApiAddress {
     ApiAddress {
         host: connect_address(api.listen).into(),
-        is_tls: api.tls.is_some(),
+        // Outside loopback, the file says `insecure` if it has no TLS.
+        scheme: Some(match api.tls {
+            Some(_) => Scheme::Https,
+            None => Scheme::Http,
+        }),
     }
-}
-
-/// The address for connecting to a local socket bound to `address`. An unspecified IP becomes
-/// loopback.
-pub(super) fn connect_address(address: SocketAddr) -> SocketAddr {
-    let ip = match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
-    };
-    SocketAddr::new(ip, address.port())
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

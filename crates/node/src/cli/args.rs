@@ -45,8 +45,7 @@ pub(crate) enum CliCommand {
     /// Run it on the component's machine, and point the component at --listen with its usual secret. The connector keeps
     /// the component's socket open and resumes its instance on another node.
     ///
-    /// To run only one copy of COMMAND at a time, declare its domain in a `[[component]]` table on the nodes, or give
-    /// their listener conflict_behaviour = "share" and balance = "standby".
+    /// Only one copy of COMMAND runs at a time, unless the nodes' files set another balance for its domain.
     #[command(after_help = examples::CONNECT)]
     Connect(ConnectArgs),
     /// Run three nodes on this machine, and kill one while two components exchange messages
@@ -205,7 +204,8 @@ pub(crate) struct ApiArgs {
     /// Private key of the client certificate (PEM)
     #[arg(long, value_name = "FILE", env = "SWITCHYARD_KEY", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
-    /// File with an API token [default: the token in SWITCHYARD_TOKEN]
+    /// File with an API token. Outside loopback, --api must say https:// or http://
+    /// [default: the token in SWITCHYARD_TOKEN, or a local node's api.token]
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Read omitted options from this configuration file of a local node

@@ -104,9 +104,9 @@ impl Display for ConfigSummary<'_> {
         } else {
             "plain text"
         };
-        let authentication = match api.access.is_open() {
-            true => "no authentication",
-            false => "authentication required",
+        let authentication = match api.access.has_credentials() {
+            true => "authentication required",
+            false => "registry queries open, other calls with api.token",
         };
         line(
             f,

@@ -64,10 +64,12 @@ impl Api {
             access: ApiAccess {
                 tokens,
                 certificates: tls.as_ref().and_then(|tls| tls.value.roles.clone()),
+                owner: None,
             },
             tls,
         };
-        let is_open = api.access.is_open() && !has_tokens && (api.tls.is_some() || !has_tls);
+        let is_open =
+            !api.access.has_credentials() && !has_tokens && (api.tls.is_some() || !has_tls);
         if !api.listen.ip().is_loopback() && !insecure {
             match has_tls {
                 false => reject_plaintext(&section, "listen", "api"),

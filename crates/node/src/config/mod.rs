@@ -44,11 +44,11 @@ pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, SERVER
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{DEFAULT_JOIN_BYTES, NODE_KEYS, NodeSection, WaitingLimits, is_name};
-pub(crate) use overruled::policy_of;
+pub(crate) use overruled::{balance_of, policy_of};
 pub(crate) use parser::{
     ConfigError, ConfigSnapshot, FileChange, FromFiles, HostPort, KeyTable, UnusedKeys, list,
     read_secret_file, set, user_name,
 };
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};
 pub(crate) use tls::ComponentTls;
-pub(crate) use uplink::UplinkSection;
+pub(crate) use uplink::{DEFAULT_MAX_STANZA_SIZE, UplinkSection};

@@ -90,7 +90,7 @@ pub(crate) const fn policy_of(balance: Balance) -> Policy {
     }
 }
 
-fn balance_of(policy: Policy) -> Option<Balance> {
+pub(crate) fn balance_of(policy: Policy) -> Option<Balance> {
     let all = [
         Balance::Local,
         Balance::Sender,

@@ -42,8 +42,9 @@ pub(crate) struct UplinkSection {
     pub(crate) max_stanza_size: usize,
     /// Whether the server requires `from` to be at the uplink's domain.
     pub(crate) check_from: bool,
-    /// Whether a gap in the connection ends the streams of the components (contract U6).
-    pub(crate) reset_components: bool,
+    /// Whether the components log in again after every gap, or after none. `None`: after those that
+    /// have cost them their state on the server (contract U6).
+    pub(crate) reset_components: Option<bool>,
     /// How long stanzas wait for the server.
     pub(crate) hold: Duration,
     /// Whether the components are disconnected and refused while the server is down (contract U8).
@@ -52,8 +53,10 @@ pub(crate) struct UplinkSection {
     pub(crate) server_type: Option<ServerType>,
 }
 
-/// Prosody's limit for its own users. Its limit for components is higher.
-pub(super) const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
+/// Just below Prosody's limit for components, which is 512 KiB.
+pub(crate) const DEFAULT_MAX_STANZA_SIZE: usize = 500_000;
+/// The text of `reset_components` if it is not written.
+const DEFAULT_RESET: &str = "when needed";
 /// What every server must accept (RFC 6120 §13.12).
 pub(super) const MIN_STANZA_SIZE: u32 = 10_000;
 const STANZA_SIZES: RangeInclusive<u64> = MIN_STANZA_SIZE as u64..=u32::MAX as u64;
@@ -72,9 +75,16 @@ const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
         list(uplink.tls.as_ref().map(|_| "tls"))
     })
     .cluster_wide(),
-    key!("max_stanza_size", max_stanza_size, bytes(STANZA_SIZES)).cluster_wide(),
+    key!("max_stanza_size", max_stanza_size, bytes(STANZA_SIZES))
+        .cluster_wide_with_default("500000"),
     key!("check_from", check_from, boolean).cluster_wide(),
-    key!("reset_components", reset_components, boolean).cluster_wide(),
+    key!(
+        "reset_components",
+        reset_components,
+        some(boolean),
+        reset_text
+    )
+    .cluster_wide_with_default(DEFAULT_RESET),
     key!("hold", hold, millis(0..=MAX_HOLD_MS), millis_text).cluster_wide(),
     key!("required", required, boolean).cluster_wide(),
     key!("server_type", server_type, some(one_of), list).cluster_wide(),
@@ -134,7 +144,7 @@ impl UplinkSection {
             tls: None,
             max_stanza_size: DEFAULT_MAX_STANZA_SIZE,
             check_from: true,
-            reset_components: false,
+            reset_components: None,
             hold: UPLINK_HOLD,
             required: false,
             server_type: None,
@@ -157,7 +167,7 @@ impl UplinkSection {
         sections.filter_map(read).collect()
     }
 
-    /// The required uplink of a `[[component]]`. Its digest excludes secrets, so that a rotation
+    /// The uplink of a `[[component]]`. Its digest excludes secrets, so that a rotation
     /// keeps the connection.
     pub(super) fn declared(
         server: HostPort,
@@ -170,7 +180,6 @@ impl UplinkSection {
             .map(|size| size.max(MIN_STANZA_SIZE) as usize);
         let uplink = Self {
             is_declared: true,
-            required: true,
             max_stanza_size: own_limit.unwrap_or(DEFAULT_MAX_STANZA_SIZE),
             ..Self::new(server, vec![domain], declaration.secrets.clone())
         };
@@ -211,6 +220,10 @@ impl UplinkSection {
     pub(super) fn settings(&self, name: &str) -> Vec<Setting> {
         KEYS.named_settings(|key| format!("uplink.{key} ({name})"), self)
     }
+}
+
+fn reset_text(reset: Option<bool>) -> String {
+    reset.map_or_else(|| DEFAULT_RESET.to_owned(), |it| it.to_string())
 }
 
 /// Parses the address of a server's component port.

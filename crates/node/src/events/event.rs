@@ -108,6 +108,14 @@ impl Event {
         self.kind == kind.as_ref()
     }
 
+    /// The text for a viewer without credentials. The cause of a dropped join names its user.
+    pub(crate) fn public_text(&self) -> String {
+        match self.is(EventKind::JoinDropped) {
+            true => EventKind::JoinDropped.describe(self),
+            false => self.text.clone(),
+        }
+    }
+
     pub(crate) fn is_ending(&self) -> bool {
         self.is(EventKind::Disconnected) || self.is(EventKind::Hung)
     }

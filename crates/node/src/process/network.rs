@@ -1,7 +1,7 @@
 //! Keeps the network libraries on the sockets, names and clock of the process.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use axum::Router;
 use axum::http::header::DATE;
@@ -62,4 +62,15 @@ pub(crate) fn with_repeatable_date(routes: Router) -> Router {
     routes.layer(map_response(async |response: Response| {
         ([(DATE, "Thu, 01 Jan 1970 00:00:00 GMT")], response)
     }))
+}
+
+/// The address for connecting to a local socket bound to `address`. An unspecified IP becomes
+/// loopback.
+pub(crate) fn connect_address(address: SocketAddr) -> SocketAddr {
+    let ip = match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    SocketAddr::new(ip, address.port())
 }

@@ -43,7 +43,7 @@ pub(crate) use delivery::{PushOutcome, Recorded};
 pub use fuzzing::RoomsDriver;
 pub(crate) use guards::gates::ReleasedDelivery;
 pub(crate) use join::{CrashCount, Join, JoinChange, JoinId, JoinLocation, JoinPhase};
-pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest};
+pub(crate) use presence::{Occupant, Presence, RoomNotice, UserRequest, is_join};
 pub(crate) use rejoin::{Rejoin, RoomRouter};
 pub(crate) use replication::Replication;
 pub(crate) use restart::RecordKeeper;

@@ -65,15 +65,20 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
         mut signals,
     } = start;
     let mut ports = Some(BoundPorts::bind(&config)?);
-    let security = PortSecurity::new(&config);
+    let mut security = PortSecurity::new(&config);
     let secret = fresh_secret()?;
     let settings = settings::registry(&config, security.dialer(), secret);
     // A port that accepts and never responds would keep clients from trying another node (contract R8).
     let close_ports = || ports = None;
+    let opening = async {
+        let opened = data_dir::open(settings, close_ports).await?;
+        security.create_owner_token(&config).await.map(|()| opened)
+    };
     let (registry, peer_services) = tokio::select! {
-        opened = data_dir::open(settings, close_ports) => opened?,
+        opened = opening => opened?,
         () = signals.stop.wait_and_log() => return Ok(()),
     };
+    security.reload(&config);
     let ports = ports.map_or_else(|| BoundPorts::bind(&config), Ok)?;
     ports.log();
     let (mut node, mut reloader) = RunningNode::start(

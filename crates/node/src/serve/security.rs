@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use anyhow::Context;
 use switchyard_registry::Dialer;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
-use crate::api_access::ApiGate;
+use crate::api_access::{ApiAccess, ApiGate, OwnerToken};
 use crate::config::NodeConfig;
-use crate::process::PlainPeerDialer;
+use crate::process::{PlainPeerDialer, spawn_disk_job};
 use crate::tls::expiry::CertificateFiles;
 use crate::tls::{LivePortTls, PeerTls, PortTls, TlsDialer};
 
@@ -18,6 +19,8 @@ pub(super) struct PortSecurity {
     peers: Option<LivePeerTls>,
     api: Option<watch::Sender<PortTls>>,
     gate: Arc<ApiGate>,
+    /// Present once its file is written.
+    owner: Option<OwnerToken>,
     certificates: CertificateFiles,
 }
 
@@ -38,6 +41,7 @@ impl PortSecurity {
             peers,
             api: api.map(|tls| watch::Sender::new(tls.value.port.clone())),
             gate: Arc::new(ApiGate::new(config.api.access.clone())),
+            owner: None,
             certificates: CertificateFiles::new(config.certificates.clone()),
         }
     }
@@ -73,6 +77,21 @@ impl PortSecurity {
         &self.certificates
     }
 
+    /// Writes `api.token`, if `config` is the first to need it. The data directory must be open.
+    pub(super) async fn create_owner_token(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
+        if self.owner.is_some() || config.api.access.has_credentials() {
+            return Ok(());
+        }
+        let owner = OwnerToken::generate(&config.node.data_dir, config.api.listen);
+        let owner = owner.context("cannot generate api.token")?;
+        let failure = format!("cannot write {}", owner.file().display());
+        let (sender, saved) = oneshot::channel();
+        let save = move || drop(sender.send(owner.save().map(|()| owner)));
+        spawn_disk_job("api.token", save)?;
+        self.owner = Some(saved.await?.context(failure)?);
+        Ok(())
+    }
+
     /// Takes certificates, keys and tokens from `config`.
     pub(super) fn reload(&self, config: &NodeConfig) {
         if let (Some(peers), Some(tls)) = (&self.peers, peer_tls(config)) {
@@ -85,7 +104,9 @@ impl PortSecurity {
             api.send_replace(tls.value.port.clone());
         }
         self.certificates.set(config.certificates.clone());
-        self.gate.set(config.api.access.clone());
+        let access = config.api.access.clone();
+        let owner = self.owner.clone().filter(|_| !access.has_credentials());
+        self.gate.set(ApiAccess { owner, ..access });
     }
 }
 

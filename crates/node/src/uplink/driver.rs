@@ -30,7 +30,7 @@ use super::gaps::GapRecorder;
 use super::lease;
 use super::loop_check;
 use super::machine::{
-    StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord,
+    Epoch, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord,
     UplinkView,
 };
 use super::overlap;
@@ -84,6 +84,10 @@ struct DriverResources {
     bouncing: Option<AbortOnDropHandle<()>>,
     /// The type of the server on the last connection.
     server: Option<ServerType>,
+    /// The epoch in which the connection was listed as open.
+    epoch: Option<Epoch>,
+    /// Publishes the latest [`UplinkRecord::Ended`].
+    ended: Option<AbortOnDropHandle<()>>,
 }
 
 impl DriverResources {
@@ -229,13 +233,10 @@ impl UplinkDriver {
             }
             UplinkCommand::Flag(record) => {
                 if resources.records.iter().all(|(it, _)| *it != record) {
-                    let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
                     let lossy = (resources.task.as_ref()).filter(|_| record == UplinkRecord::Lossy);
                     let since = lossy.and_then(|it| it.probes.missing_since());
-                    let task = spawn(flag(UplinkRows { cx, uplink }, record, since));
-                    resources
-                        .records
-                        .push((record, Box::new(AbortOnDropHandle::new(task))));
+                    let task = self.flag(record, since);
+                    resources.records.push((record, Box::new(task)));
                 }
             }
             UplinkCommand::Release(record) => {
@@ -247,9 +248,10 @@ impl UplinkDriver {
             UplinkCommand::ReleaseAll => {
                 resources.announced.clear();
                 while resources.records.pop().is_some() {}
-                let server = resources.server;
                 *resources = DriverResources {
-                    server,
+                    server: resources.server,
+                    epoch: resources.epoch,
+                    ended: resources.ended.take(),
                     ..DriverResources::default()
                 };
             }
@@ -345,6 +347,11 @@ impl UplinkDriver {
                     match failure {
                         // A node whose lease returns during the close has not bounced its stanzas.
                         UplinkFailure::Expired => self.flush_backlog(router, resources),
+                        // A conflict means that the server has another node's connection.
+                        UplinkFailure::Ended { end, .. } if end.fault != HostFault::Conflict => {
+                            let ended = resources.epoch.map(UplinkRecord::Ended);
+                            resources.ended = ended.map(|record| self.flag(record, None));
+                        }
                         UplinkFailure::Dial(_) if uplink.fallback_wait.note_failure() => {
                             cx.cluster.invalidate();
                         }
@@ -354,6 +361,12 @@ impl UplinkDriver {
                 self.tracker.apply(uplink, change);
             }
         }
+    }
+
+    /// Publishes `record` until the result is dropped.
+    fn flag(&self, record: UplinkRecord, since: Option<Instant>) -> AbortOnDropHandle<()> {
+        let (cx, uplink) = (self.rows.cx.clone(), Arc::clone(&self.rows.uplink));
+        AbortOnDropHandle::new(spawn(flag(UplinkRows { cx, uplink }, record, since)))
     }
 
     fn flush_backlog(&self, router: &Arc<impl UplinkRouter>, resources: &DriverResources) {
@@ -388,6 +401,9 @@ impl UplinkDriver {
             resources
                 .announced
                 .push(AnnouncedOutbox(cx.clone(), instance));
+        }
+        if let UplinkRecord::Open(epoch) = record {
+            resources.epoch = epoch;
         }
         if record == UplinkRecord::Ready {
             resources.report = Some(

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
 use switchyard_registry::Name;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -35,8 +34,6 @@ pub(crate) struct UplinkManager {
     handles: Mutex<Vec<DriverHandle>>,
     /// The trackers of `handles`, by the name of their uplink.
     trackers: Mutex<HashMap<Name, Arc<StatusTracker>>>,
-    /// The domains with `reset_components`.
-    reset_domains: watch::Sender<HashSet<Domain>>,
 }
 
 /// A running driver, with its configuration.
@@ -57,8 +54,7 @@ impl UplinkManager {
         router: Arc<impl UplinkRouter>,
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
-        let (reset_domains, watched) = watch::channel(HashSet::default());
-        spawn(reset::watch_gaps(cx.clone(), Arc::clone(&router), watched));
+        spawn(reset::watch_gaps(cx.clone()));
         spawn(reset::watch_outages(cx.clone()));
         spawn(lease::watch_lease(cx.clone()));
         spawn(listed::watch_table(cx.clone()));
@@ -72,7 +68,6 @@ impl UplinkManager {
             stop: Mutex::default(),
             handles: Mutex::default(),
             trackers: Mutex::default(),
-            reset_domains,
         })
     }
 
@@ -135,11 +130,6 @@ impl UplinkManager {
             |handle: &DriverHandle| (handle.uplink.name.clone(), Arc::clone(&handle.tracker));
         *self.trackers.lock() = handles.iter().map(tracker).collect();
         self.cx.set(&uplinks);
-        let resetting = handles
-            .iter()
-            .filter(|it| it.settings.lock().value.reset_components);
-        self.reset_domains
-            .send_replace(resetting.map(|it| it.uplink.domain.clone()).collect());
     }
 
     fn spawn_driver(

@@ -17,14 +17,13 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::announcements::Announcements;
-use crate::config;
+use crate::config::{self, DEFAULT_MAX_STANZA_SIZE};
 use crate::instances::Changed;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
 use crate::process::ShardedMap;
 use crate::stanzas::stanzas_in;
 use crate::timers::{FALLBACK_DELAY, UPLINK_HOLD};
 
-const DEFAULT_MAX_STANZA_SIZE: usize = 262_144;
 /// The shortest time between two looks of a queue at a silent connection.
 const MIN_RECHECK: Duration = Duration::from_millis(250);
 
@@ -49,6 +48,8 @@ pub(crate) struct Uplink {
     pub(crate) hold: Duration,
     /// Whether the domain's components need the connection (contract U8).
     pub(crate) required: bool,
+    /// See [`config::UplinkSection::reset_components`].
+    pub(super) reset_components: Option<bool>,
     /// False if this node knows it only from the table, and never connects it (contract U14).
     pub(crate) is_configured: bool,
     /// The name of the connection in the component table.
@@ -143,6 +144,7 @@ impl Uplink {
             check_from: settings.check_from,
             hold: settings.hold,
             required: settings.required,
+            reset_components: settings.reset_components,
             is_configured: true,
             name,
             fallback_wait: FallbackWait::default(),
@@ -163,6 +165,7 @@ impl Uplink {
             check_from: configured.is_none_or(|own| own.check_from),
             hold: configured.map_or(UPLINK_HOLD, |own| own.hold),
             required: false,
+            reset_components: configured.and_then(|own| own.reset_components),
             is_configured: false,
             name: name.clone(),
             fallback_wait: FallbackWait::default(),

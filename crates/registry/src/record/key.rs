@@ -64,6 +64,8 @@ pub enum UplinkTopic {
     Unreachable,
     /// The server's stanzas wait on a former holder.
     Backlog,
+    /// The server has ended a connection.
+    Ended,
 }
 
 impl DomainKey {
@@ -173,6 +175,7 @@ impl UplinkTopic {
             Self::Silent => "silent/",
             Self::Unreachable => "unreachable/",
             Self::Backlog => "backlog/",
+            Self::Ended => "ended/",
         }
     }
 }

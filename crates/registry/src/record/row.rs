@@ -40,6 +40,8 @@ pub enum UplinkRecord {
     Unreachable,
     /// A former holder still has stanzas from the server. A drain does not wait for them.
     Backlog,
+    /// The server has ended the last connection of this epoch, as in a restart.
+    Ended(Epoch),
 }
 
 /// An encoded record, ready to be registered.
@@ -70,6 +72,7 @@ impl UplinkRecord {
             UplinkTopic::Silent => Self::Silent,
             UplinkTopic::Unreachable => Self::Unreachable,
             UplinkTopic::Backlog => Self::Backlog,
+            UplinkTopic::Ended => Self::Ended(Epoch::new(row.hold_ms)?),
         })
     }
 
@@ -84,6 +87,7 @@ impl UplinkRecord {
     pub fn epoch_of(row: &Registration) -> Option<Epoch> {
         match Self::decode(row)? {
             Self::Open(epoch) | Self::Offer(epoch) => epoch,
+            Self::Ended(epoch) => Some(epoch),
             _ => None,
         }
     }
@@ -111,6 +115,7 @@ impl RecordRow {
             UplinkRecord::Silent => (UplinkTopic::Silent, true, None),
             UplinkRecord::Unreachable => (UplinkTopic::Unreachable, true, None),
             UplinkRecord::Backlog => (UplinkTopic::Backlog, true, None),
+            UplinkRecord::Ended(epoch) => (UplinkTopic::Ended, true, Some(epoch)),
         };
         Self {
             name: topic.name_for(uplink),

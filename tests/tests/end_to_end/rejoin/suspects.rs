@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use switchyard_tests::client::response;
 use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::simulation::Machine;
-use switchyard_tests::{Cluster, Component, Host, HostFailure, SecondConnection};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SecondConnection, http};
 
 use super::{
     ROOMS, connect, is_removal, join, notice, presence, request_join, start_nodes, wait_for_record,
@@ -71,6 +71,39 @@ fn contract_j7_the_other_users_return_together_after_a_crashing_join() -> Result
         let gateway = connect(cluster, 0)?;
         ensure!(is_removal(&host.receive()?, "bad"));
         expect_all_back(&host, gateway, 2 * SECOND)
+    })
+}
+
+#[test]
+fn contract_a2_the_events_name_the_user_of_a_dropped_join_and_the_open_port_does_not() -> Result<()>
+{
+    simulate!();
+    let host = Host::start("")?;
+    start_nodes(1, &host, "standby", 600_000)?.run(|cluster| {
+        let (node, mut gateway) = (&cluster[0], connect(cluster, 0)?);
+        request_join(&host, &mut gateway, "mallory", "hideout/mallory")?;
+        gateway.close()?;
+        for _ in 0..2 {
+            crash_on(connect(cluster, 0)?, "mallory")?;
+        }
+        let _gateway = connect(cluster, 0)?;
+        ensure!(is_removal(&host.receive()?, "mallory"));
+        crate::events::expect(
+            node,
+            "join_dropped",
+            &["mallory@host.test/r joined hideout@"],
+        )?;
+        let get = |path: &str| anyhow::Ok(http::get(node.config().http, path)?.1);
+        for path in ["/page.json", "/metrics", &format!("/readyz/{ROOMS}")] {
+            let text = get(path)?;
+            ensure!(
+                !text.contains("mallory") && !text.contains("hideout"),
+                "{text}"
+            );
+        }
+        ensure!(get("/page.json?search=replayed")?.contains("join_dropped"));
+        ensure!(!get("/page.json?search=mallory")?.contains("join_dropped"));
+        Ok(())
     })
 }
 

@@ -53,6 +53,7 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
     }
 
     fn note_input(&mut self) -> bool {
+        self.rule.check_from = self.settings.checks_from();
         self.resumable
             .as_ref()
             .is_some_and(|it| it.acks.note_input())

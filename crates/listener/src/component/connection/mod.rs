@@ -405,6 +405,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
         outbox.meter().set_logging_in(true);
+        if let Some(rooms) = self.stream.rooms() {
+            outbox.restore_rooms(rooms, self.stream.runs_command());
+        }
         let mut negotiation = self.negotiation(&shared, transport);
         let outcome = negotiation
             .register(component, request.as_ref(), &outbox)

@@ -42,6 +42,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             stanza_acks(
                 registrar,
                 supervision.clone(),
+                Arc::clone(&open.outbox),
                 self.settings.fixed().write_timeout,
             )
         });

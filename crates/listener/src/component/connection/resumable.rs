@@ -32,6 +32,7 @@ const MAX_FAULT_TEXT: usize = 200;
 pub(super) fn stanza_acks(
     registrar: Arc<impl Registrar>,
     supervision: Option<Arc<dyn Supervision>>,
+    outbox: Arc<Outbox>,
     write_timeout: Duration,
 ) -> StanzaAcks {
     let policy = AckPolicy {
@@ -45,7 +46,7 @@ pub(super) fn stanza_acks(
     StanzaAcks::mutual(policy, move |is_moving| {
         let at = opened.elapsed();
         let permit = supervision.as_ref().map(|it| it.permit(is_moving));
-        status(permit, at, registrar.is_isolated())
+        status(permit, at, registrar.is_isolated()) + &outbox.take_server_news()
     })
 }
 

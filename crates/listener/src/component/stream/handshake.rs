@@ -2,6 +2,7 @@
 
 use subtle::{Choice, ConstantTimeEq};
 
+use super::header::check_allowed;
 use crate::client::digest;
 use crate::guard::Secret;
 use crate::settings::{Candidates, ListenerConfig};
@@ -26,10 +27,17 @@ impl Authenticated {
         let candidates = config
             .secrets
             .candidates_for(&self.component, &config.hosts);
-        match config.disconnect_revoked {
+        let has_secret = match config.disconnect_revoked {
             true => candidates.contains(&self.secret),
             false => !candidates.is_empty(),
-        }
+        };
+        let Component {
+            domain,
+            is_subdomain,
+            ..
+        } = &self.component;
+        let allowed = config.domains.as_ref();
+        has_secret && check_allowed(domain.clone(), *is_subdomain, &config.hosts, allowed).is_ok()
     }
 }
 

@@ -62,7 +62,7 @@ fn check_namespaces(header: &StreamHeader) -> Result<(), StreamError> {
 
 /// Restricts names to `allowed`, because a component receives all stanzas for the name that it
 /// claims (contract F2).
-fn check_allowed(
+pub(super) fn check_allowed(
     domain: Domain,
     is_subdomain: bool,
     hosts: &[Domain],

@@ -61,6 +61,8 @@ pub struct ComponentStream {
     runs_command: bool,
     /// Whether it asks only for a check, so that the stream registers nothing.
     is_check: bool,
+    /// The `rooms` attribute of its `<enable/>` or `<resume/>`.
+    rooms: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +90,7 @@ impl ComponentStream {
             supports_resumption: false,
             runs_command: false,
             is_check: false,
+            rooms: None,
         }
     }
 
@@ -491,9 +494,15 @@ impl ComponentStream {
         self.runs_command
     }
 
+    /// What the client's previous node has left with it, if the client takes part in that.
+    pub(crate) fn rooms(&self) -> Option<&str> {
+        self.rooms.as_deref()
+    }
+
     /// The request in the first element, if it is one.
-    pub(crate) fn resumption_request(&self, element: &[u8]) -> Option<ResumptionRequest> {
+    pub(crate) fn resumption_request(&mut self, element: &[u8]) -> Option<ResumptionRequest> {
         let element = self.supports_resumption.then(|| Tree::read(element))??;
+        self.rooms = element.attribute("rooms").map(str::to_owned);
         match (element.namespace(), element.name()) {
             (SM, "enable") => Some(match element.attribute("resume") {
                 Some("true" | "1") => ResumptionRequest::Enable,

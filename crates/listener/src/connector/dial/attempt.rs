@@ -174,16 +174,16 @@ pub(in crate::connector) async fn open(
     })
 }
 
-/// Resumes the instance of `token`, or registers a new one.
+/// Resumes the instance of `token` with the text of its last `<rooms/>`, or registers a new one.
 pub(super) async fn handshake(
     mut opened: OpenedStream,
     secret: Secret,
-    token: Option<String>,
+    (token, rooms): (Option<String>, String),
     timeout: Duration,
 ) -> Result<AcceptedConnection, AttemptError> {
     let deadline = Instant::now() + timeout;
     opened.conversation.set_timeouts(until(deadline));
-    let outcome = negotiate(&mut opened, &secret, token).await;
+    let outcome = negotiate(&mut opened, &secret, token, &rooms).await;
     let conversation = opened.conversation;
     match outcome {
         Ok(token) => Ok(AcceptedConnection {
@@ -248,7 +248,7 @@ pub(in crate::connector) async fn keep_lease(
 ) -> Result<Infallible, AttemptError> {
     let renewal = || until(Instant::now() + RENEWAL_TIMEOUT);
     opened.conversation.set_timeouts(renewal());
-    negotiate(&mut opened, secret, Some(token.to_owned())).await?;
+    negotiate(&mut opened, secret, Some(token.to_owned()), "").await?;
     loop {
         opened.conversation.set_timeouts(renewal());
         while !next_element(&mut opened.conversation).await?.is("run", RS) {}
@@ -260,13 +260,16 @@ async fn negotiate(
     opened: &mut OpenedStream,
     secret: &Secret,
     token: Option<String>,
+    rooms: &str,
 ) -> Result<Option<String>, AttemptError> {
     let unexpected = || AttemptError::Failed("unexpected response to the handshake".to_owned());
     let conversation = &mut opened.conversation;
     let request = match (&token, opened.capabilities.has_resumption) {
         (None, false) => String::new(),
-        (None, true) => format!("<enable xmlns='{SM}' resume='true'/>"),
-        (Some(token), true) => format!("<resume xmlns='{SM}' previd='{token}' h='0'/>"),
+        (None, true) => format!("<enable xmlns='{SM}' resume='true' rooms=''/>"),
+        (Some(token), true) => {
+            format!("<resume xmlns='{SM}' previd='{token}' h='0' rooms='{rooms}'/>")
+        }
         (Some(_), false) if opened.capabilities.is_foreign => {
             return Err(AttemptError::Misconfigured(NOT_SWITCHYARD.to_owned()));
         }

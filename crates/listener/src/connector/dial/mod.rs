@@ -144,7 +144,7 @@ impl NodeDialer {
                     search.refusals.refused(opened.address, failure, now);
                     searching(search)
                 }
-                (search, Ok(opened)) => self.join(search, opened, session.begin_handshake()),
+                (search, Ok(opened)) => self.join(search, opened, session),
                 (search, Err(error)) => failed(search, error, session, now),
             },
             (State::Joining(task), _) if session.is_active() => {
@@ -221,7 +221,12 @@ impl NodeDialer {
         counted.min_by_key(|(_, count)| *count)
     }
 
-    fn join(&self, search: NodeSearch, opened: OpenedStream, token: Option<String>) -> State {
+    fn join(
+        &self,
+        search: NodeSearch,
+        opened: OpenedStream,
+        session: &mut ConnectorSession,
+    ) -> State {
         let secret = self.next_secret(opened.address);
         let attempt = HandshakeAttempt {
             search,
@@ -233,7 +238,7 @@ impl NodeDialer {
         let handshake = handshake(
             opened,
             attempt.secret.clone(),
-            token,
+            (session.begin_handshake(), session.rooms().to_owned()),
             self.handshake_timeout,
         );
         State::Joining(Box::pin(async move { (attempt, handshake.await) }))

@@ -14,12 +14,23 @@ use crate::component::HANDSHAKE;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
 use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING};
+use crate::outbox::GAP_TEXT;
 use crate::timers::{FIRST_REPLY_WAIT, PING_GRACE};
 use crate::xmpp::StanzaCondition;
 
 /// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not
 /// end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
+
+/// How long a command may keep its connection, and send on it, after the stream error `reset`.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The end of a command's stream, after which it logs in again within its instance (contract U6).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct StreamReset {
+    pub(super) close_at: Instant,
+    is_error_queued: bool,
+}
 
 /// How the latest run of a command has responded to its first ping.
 #[derive(Debug, Default, Clone, Copy)]
@@ -54,6 +65,16 @@ impl CommandState {
             (CommandSocket::Open, true) => None,
             (CommandSocket::Absent, false) if self.left_at.is_some() => Some(COMMAND_NOT_CONNECTED),
             _ => problem,
+        }
+    }
+
+    /// A command without a connection is about to log in anyway.
+    pub(super) fn reconnect(&mut self, now: Instant) {
+        if self.socket == CommandSocket::Open {
+            self.reset.get_or_insert(StreamReset {
+                close_at: now + RESET_TIMEOUT,
+                is_error_queued: false,
+            });
         }
     }
 
@@ -133,7 +154,7 @@ impl ConnectorSession {
             (command.socket, command.left_at) = (CommandSocket::Open, None);
             (command.open_ping, command.first_reply) = (None, FirstReply::Unasked);
             self.input = ElementReader::new(header.framer());
-            self.inbound.set_handshake(HANDSHAKE);
+            self.inbound.set_first(HANDSHAKE.into());
         }
     }
 
@@ -215,10 +236,32 @@ impl ConnectorSession {
         closing_bytes.extend_from_slice(b"</stream:stream>");
         if let Some(command) = &mut self.command {
             (command.socket, command.closing_bytes) = (CommandSocket::Absent, Some(closing_bytes));
-            command.left_at = Some(now);
+            (command.left_at, command.reset) = (Some(now), None);
         }
         self.input = ElementReader::new(self.header.framer());
         self.inbound.skip_partly_written();
+    }
+
+    /// Whether the command has been told to end its connection.
+    pub(in crate::connector) fn is_resetting(&self) -> bool {
+        self.command.as_ref().is_some_and(|it| it.reset.is_some())
+    }
+
+    pub(super) fn advance_reset(&mut self, now: Instant) {
+        let may_detach = self.may_detach();
+        let Some(command) = &mut self.command else {
+            return;
+        };
+        match &mut command.reset {
+            Some(_) if !may_detach => command.reset = None,
+            Some(reset) if now >= reset.close_at => self.detach(None, now),
+            Some(reset) if !reset.is_error_queued && self.inbound.begun().is_empty() => {
+                reset.is_error_queued = true;
+                let error = StreamFailure::new("reset", GAP_TEXT).to_xml();
+                self.inbound.set_first(error.freeze());
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn end_first_reply_wait(&mut self, now: Instant) {

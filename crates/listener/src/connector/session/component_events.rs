@@ -205,6 +205,7 @@ impl ConnectorSession {
     pub(in crate::connector) fn for_component(&self) -> &[u8] {
         match self.socket() {
             _ if self.phase == Phase::Starting => &[],
+            Some(CommandSocket::Open) if self.is_resetting() => self.inbound.begun(),
             None | Some(CommandSocket::Open) => self.inbound.unwritten(),
             Some(CommandSocket::Absent | CommandSocket::HungUp) => &[],
         }
@@ -268,7 +269,7 @@ impl ConnectorSession {
     }
 
     /// Whether the end of the component's stream leaves the instance running.
-    fn may_detach(&self) -> bool {
+    pub(super) fn may_detach(&self) -> bool {
         self.has_command() && self.input_mode == InputMode::Forward
     }
 }

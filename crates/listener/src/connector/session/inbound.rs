@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use bytes::{Buf, Bytes};
 use tokio::time::Instant;
 
 use super::elements::FramedElement;
@@ -29,8 +30,8 @@ pub(super) struct InboundBuffer {
     /// For a command, which may reconnect: the start of the first unwritten piece, followed by the
     /// end of each.
     boundaries: Option<VecDeque<u64>>,
-    /// Written first and alone. It does not count as queued.
-    handshake: &'static [u8],
+    /// The handshake response or a stream error, written first and alone. It does not count as queued.
+    first: Bytes,
     /// Nothing is written beyond this offset before [`Self::resume`].
     pause: Option<u64>,
     /// The offset at which the stanzas of the current connection begin.
@@ -47,19 +48,26 @@ impl InboundBuffer {
         }
     }
 
-    pub(super) const fn set_handshake(&mut self, handshake: &'static [u8]) {
-        self.handshake = handshake;
+    pub(super) fn set_first(&mut self, element: Bytes) {
+        self.first = element;
+    }
+
+    /// What must be written before the stream can end: the first element, or the rest of a stanza.
+    pub(super) fn begun(&self) -> &[u8] {
+        if !self.first.is_empty() {
+            return &self.first;
+        }
+        let boundaries = self.boundaries.as_ref();
+        let partial = boundaries.filter(|it| it.front() != Some(&self.written));
+        let end = partial.and_then(|it| it.get(1));
+        &self.bytes.as_slice()[..end.map_or(0, |end| (end - self.written) as usize)]
     }
 
     /// Drops the rest of a stanza whose start went to a connection that has ended.
     pub(super) fn skip_partly_written(&mut self) {
-        self.handshake = &[];
-        let partial = self
-            .boundaries
-            .as_ref()
-            .filter(|it| it.front() != Some(&self.written));
-        if let Some(end) = partial.and_then(|it| it.get(1)) {
-            self.wrote((end - self.written) as usize);
+        self.first.clear();
+        if let rest @ 1.. = self.begun().len() {
+            self.wrote(rest);
         }
     }
 
@@ -190,12 +198,12 @@ impl InboundBuffer {
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {
-        match self.handshake {
+        match &self.first[..] {
             [] => {
                 let allowed = self.pause.and_then(|at| at.checked_sub(self.written));
                 &self.bytes.as_slice()[..allowed.map_or(self.len(), |it| it as usize)]
             }
-            handshake => handshake,
+            first => first,
         }
     }
 
@@ -214,13 +222,8 @@ impl InboundBuffer {
     }
 
     pub(super) fn wrote(&mut self, count: usize) {
-        if let Some(rest) = self
-            .handshake
-            .get(count..)
-            .filter(|_| !self.handshake.is_empty())
-        {
-            self.handshake = rest;
-            return;
+        if !self.first.is_empty() && count <= self.first.len() {
+            return self.first.advance(count);
         }
         self.bytes.consume(count);
         self.written += count as u64;

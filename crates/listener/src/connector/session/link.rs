@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quick_xml::escape::escape as escape_text;
 use tokio::time::Instant;
 
 use super::elements::{FramedElement, RS, SM};
@@ -63,6 +64,10 @@ pub(super) struct NodeLink {
     pub(super) clock: NodeClock,
     /// The text of a new `<cookie/>`.
     pub(super) cookie: Option<String>,
+    /// The text of a new `<rooms/>`.
+    pub(super) rooms: Option<String>,
+    /// A `<reconnect/>` has arrived.
+    pub(super) must_reconnect: bool,
     has_requested_drain: bool,
     has_explained: bool,
     /// The text of the latest `<unfit/>`.
@@ -106,6 +111,8 @@ impl NodeLink {
             begun: 0,
             lease: None,
             cookie: None,
+            rooms: None,
+            must_reconnect: false,
             clock: NodeClock::Unset { last_input: now },
             has_requested_drain: false,
             has_explained: false,
@@ -205,6 +212,8 @@ impl NodeLink {
             (RS, "move") if self.stage == LinkStage::Open => self.stage = LinkStage::Pausing,
             (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
             (RS, "cookie") => self.cookie = Some(element.text.clone()),
+            (RS, "rooms") => self.rooms = Some(escape_text(&element.text).into_owned()),
+            (RS, "reconnect") => self.must_reconnect = true,
             (RS, "isolated") => self.isolated.get_or_insert((now, now)).1 = now,
             (RS, "run") if element.attribute("lease").is_none() => {
                 self.lease = Some(CommandLease::Unlimited);

@@ -30,6 +30,7 @@ use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
 pub(super) use command::FirstReply;
+use command::StreamReset;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};
@@ -123,6 +124,8 @@ struct CommandState {
     /// When the command ended its connection, until it has another.
     left_at: Option<Instant>,
     first_reply: FirstReply,
+    /// Present from a `<reconnect/>` until its connection has ended.
+    reset: Option<StreamReset>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -150,6 +153,8 @@ pub(super) struct ConnectorSession {
     token: Option<String>,
     /// What the latest node has left for the next.
     cookie: String,
+    /// The text of the latest `<rooms/>`.
+    rooms: String,
     /// The capabilities of the latest node.
     capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
@@ -189,6 +194,7 @@ impl ConnectorSession {
             link: None,
             token: None,
             cookie: String::new(),
+            rooms: String::new(),
             capabilities: NodeCapabilities::default(),
             ping_key: None,
             backlog: BacklogTracker::new(now),
@@ -257,6 +263,7 @@ impl ConnectorSession {
     pub(super) fn advance(&mut self, now: Instant) {
         self.await_ack_until.take_if(|until| now >= *until);
         self.end_first_reply_wait(now);
+        self.advance_reset(now);
         self.acknowledge_waiting();
         self.check_reading(now);
         self.advance_link(now);
@@ -349,10 +356,22 @@ impl ConnectorSession {
         let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
         let (reading, abort) = (self.reading_deadline(), self.abort_at());
         let resume = self.command.as_ref().and_then(|it| it.resume_at);
-        [own, link, reading, self.await_ack_until, abort, resume]
-            .into_iter()
-            .flatten()
-            .min()
+        let reset = self
+            .command
+            .as_ref()
+            .and_then(|it| Some(it.reset?.close_at));
+        [
+            own,
+            link,
+            reading,
+            self.await_ack_until,
+            abort,
+            resume,
+            reset,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn abort_at(&self) -> Option<Instant> {

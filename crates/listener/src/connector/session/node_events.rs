@@ -48,6 +48,11 @@ impl ConnectorSession {
         self.token.clone()
     }
 
+    /// The `rooms` attribute for a resumption.
+    pub(in crate::connector) fn rooms(&self) -> &str {
+        &self.rooms
+    }
+
     /// An attempt has failed, and the search continues.
     pub(in crate::connector) fn attempt_failed(&mut self, cause: String) {
         self.cause = cause;
@@ -58,7 +63,7 @@ impl ConnectorSession {
         match self.phase {
             Phase::Starting if self.has_command() => {}
             Phase::Starting => {
-                self.inbound.set_handshake(HANDSHAKE);
+                self.inbound.set_first(HANDSHAKE.into());
                 self.close_by = None;
                 if let ComponentReadState::InDoubt(until) = &mut self.reading {
                     *until = now + ROUND_TRIP;
@@ -179,6 +184,14 @@ impl ConnectorSession {
         }
         if let Some(cookie) = link.cookie.take() {
             self.cookie = cookie;
+        }
+        if let Some(rooms) = link.rooms.take() {
+            self.rooms = rooms;
+        }
+        if std::mem::take(&mut link.must_reconnect)
+            && let Some(command) = &mut self.command
+        {
+            command.reconnect(now);
         }
         match (failure, outcome) {
             (Some(failure), _) => {

@@ -303,7 +303,9 @@ impl<P: Program> SupervisorDriver<P> {
                 tracing::info!(event = "command_connected", domain = %self.domain, "Command connected");
                 return true;
             }
-            Some(relay) if relay.is_component_hung_up() => self.waiting = Some(candidate),
+            Some(relay) if relay.is_component_hung_up() || relay.session.is_resetting() => {
+                self.waiting = Some(candidate);
+            }
             Some(_) => self.refuse(candidate, "The connector's command is already connected"),
             None => self.refuse(candidate, "The connector's command is not running"),
         }

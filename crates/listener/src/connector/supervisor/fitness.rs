@@ -64,8 +64,7 @@ impl Fitness {
             tracing::warn!(
                 event = "command_not_exclusive",
                 domain = %self.domain,
-                fix = "declare the domain in a [[component]] table on the nodes, and leave its \
-                       balance at 'standby'",
+                fix = "remove balance from the domain's [[component]] or listener on the nodes",
                 "The nodes' settings let two copies of the command run at once: balance is not standby"
             );
         }
@@ -105,8 +104,7 @@ impl Fitness {
                 event = "command_not_standby",
                 domain = %self.domain,
                 fix = "declare the domain in a [[component]] table on the nodes",
-                "Refused because the name is taken: this copy is no standby, and without \
-                 balance = standby two copies can run at once"
+                "Refused because the name is taken: this copy is no standby"
             );
         }
     }

@@ -123,7 +123,7 @@ fn content(
         .collect();
     let events = events.iter().rev();
     let events: Vec<_> = events
-        .filter(|it| matches(&[&it.domain, &it.node, &it.kind, &it.text]))
+        .filter(|it| matches(&[&it.domain, &it.node, &it.kind, &it.public_text()]))
         .collect();
     let rows = selection.apply(&snapshot.traffic.connections);
     json!({
@@ -135,7 +135,7 @@ fn content(
         "culprits": top_problems(snapshot),
         "domain_columns": DomainSummary::HEADINGS,
         "domains": first_rows(&domains, |it| json!(DomainSummary::new(it))),
-        "events": first_rows(&events, |it| json!([it.time_ms, it.kind, it.domain, it.text])),
+        "events": first_rows(&events, |it| json!([it.time_ms, it.kind, it.domain, it.public_text()])),
         "node_columns": NodeSummary::HEADINGS,
         "nodes": snapshot.nodes(),
         "descending": selection.is_descending(),

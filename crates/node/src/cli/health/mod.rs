@@ -22,7 +22,6 @@ use tokio_rustls::rustls::ClientConfig;
 
 use super::api_client::{ApiAddress, ApiClient, block_on};
 use super::api_target;
-use super::api_target::connect_address;
 use super::args::{CliCommand, HealthArgs};
 use super::connect::{self, ConnectArgs};
 use super::exit::CommandError;
@@ -32,6 +31,7 @@ use crate::admin::traffic::proto::{Remote, RemotesRequest};
 use crate::admin::verdict::{DomainState, Fault, uplinks_in};
 use crate::config;
 use crate::config::{HostPort, NodeConfig};
+use crate::process::connect_address;
 
 /// Checks whether a node or a connector is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
@@ -68,7 +68,7 @@ fn check_node(file: &Path, domain: Option<&Domain>) -> Result<(), CommandError> 
 /// Checks a node that has no `[http]` section through its gRPC API.
 async fn check_api(config: &NodeConfig, domain: Option<&Domain>) -> anyhow::Result<()> {
     let api = &config.api;
-    if !api.access.is_open() && api.access.tokens.is_empty() {
+    if api.access.has_credentials() && api.access.tokens.is_empty() {
         bail!(
             "the configuration has no [http] section, and the API needs a client certificate: \
              add [http], which listens on loopback by default"
@@ -205,10 +205,11 @@ pub(crate) async fn get(address: impl Into<ApiAddress>, path: &str) -> io::Resul
     parse(&response).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
 }
 
-async fn fetch(ApiAddress { host, is_tls }: ApiAddress, path: &str) -> io::Result<String> {
+async fn fetch(address: ApiAddress, path: &str) -> io::Result<String> {
+    let host = &address.host;
     let stream = TcpStream::connect(host.to_string()).await?;
-    if !is_tls {
-        return exchange(stream, &host, path).await;
+    if !address.is_tls() {
+        return exchange(stream, host, path).await;
     }
     // A node serves plain HTTP, so this is a TLS proxy in front of it.
     let anchors = TrustAnchors::from_system(rustls_native_certs::load_native_certs().certs);
@@ -226,7 +227,7 @@ async fn fetch(ApiAddress { host, is_tls }: ApiAddress, path: &str) -> io::Resul
             "TLS handshake failed: {error}; without a TLS proxy, use http://"
         ))
     })?;
-    exchange(stream, &host, path).await
+    exchange(stream, host, path).await
 }
 
 async fn exchange(

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use switchyard_listener::tls::TlsMode;
 use switchyard_listener::{
-    ConflictBehaviour, DomainPatterns, InstanceOptions, ListenerConfig, Secret, SecretSet,
+    Balance, ConflictBehaviour, DomainPatterns, InstanceOptions, ListenerConfig, Secret, SecretSet,
 };
 
 use crate::config::parser::{
     ConfigKey, ConfigValue, KeyTable, Parsed, Section, boolean, integer, key, list, one_of,
-    positive_or_infinity, set, string, unsigned_or_infinity,
+    positive_or_infinity, set, some, string, unsigned_or_infinity,
 };
 use crate::timers::MAX_HOLD_MS;
 
@@ -43,7 +43,7 @@ const COMPONENT_ONLY: &[ConfigKey<KeyTarget>] = &[
     key!("conflict_scope", conflict_scope, one_of)
         .cluster_wide()
         .always_shown(""),
-    key!("balance", balance, one_of).cluster_wide(),
+    key!("balance", balance, some(one_of), balance_text).cluster_wide_with_default(DEFAULT_BALANCE),
     ConfigKey::<KeyTarget>::new(
         "hold",
         |section, key, it| hold(section, key, &mut it.hold),
@@ -64,7 +64,7 @@ const COMMON: &[ConfigKey<KeyTarget>] = &[
         list(it.tls.as_ref().map(|tls| tls_mode(tls.mode)))
     })
     .external()
-    .cluster_wide(),
+    .cluster_wide_with_default(tls_mode(TlsMode::StartTlsRequired)),
     key!("state_timeout", state_timeout, state_timeout, millis_text).always_shown(" ms"),
     key!("keepalive", keepalive, timeout, millis_text).always_shown(" ms"),
     key!(
@@ -192,6 +192,12 @@ fn state_timeout(value: ConfigValue<'_>) -> Parsed<Duration> {
 fn backlog(value: ConfigValue<'_>) -> Parsed<u32> {
     let backlog = integer(0..=u64::MAX)(value)?;
     Ok(u32::try_from(backlog).unwrap_or(u32::MAX))
+}
+
+const DEFAULT_BALANCE: &str = "local (standby for commands)";
+
+fn balance_text(balance: Option<Balance>) -> String {
+    balance.map_or_else(|| DEFAULT_BALANCE.to_owned(), |it| it.to_string())
 }
 
 fn domains_text(config: &KeyTarget) -> String {

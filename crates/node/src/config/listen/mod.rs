@@ -89,11 +89,11 @@ impl ComponentListener {
                 "conflict_scope = \"cluster\" allows only one instance: remove one of the two keys";
             if config.share {
                 section.error_at_key("conflict_behaviour", reason);
-            } else if config.balance != Balance::Local {
+            } else if config.balance.is_some_and(|it| it != Balance::Local) {
                 section.warn_at_key("balance", reason);
             }
         }
-        if config.balance == Balance::Standby
+        if config.balance == Some(Balance::Standby)
             && config.conflict_scope == ConflictScope::Node
             && !config.share
         {
@@ -155,7 +155,7 @@ impl ComponentListener {
         for listener in all {
             if listener.secrets.is_empty() && declared.is_empty() {
                 let message = "\"listen.component\": no component can connect: declare one with \
-                               [[component]], or give the listener a password";
+                               [[component]]";
                 diagnostics.warning(listener.at, message);
             }
             let names = listener.secrets.names();

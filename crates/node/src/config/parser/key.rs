@@ -18,6 +18,8 @@ pub(crate) struct ConfigKey<T> {
     text: fn(&T) -> String,
     reload: Reload<T>,
     setting: Option<fn(&str, &str) -> Setting>,
+    /// See [`Self::cluster_wide_with_default`].
+    default: Option<&'static str>,
     summary: SummaryPolicy,
     unit: &'static str,
 }
@@ -67,6 +69,7 @@ impl<T> ConfigKey<T> {
             text,
             reload: Reload::Live,
             setting: None,
+            default: None,
             summary: SummaryPolicy::UnlessDefault,
             unit: "",
         }
@@ -85,6 +88,15 @@ impl<T> ConfigKey<T> {
         Self {
             setting: Some(|key, text| Setting::shown(key, text)),
             ..self
+        }
+    }
+
+    /// Like [`Self::cluster_wide`], but the text `default` is not compared with the values of
+    /// another release, which may have another default.
+    pub(crate) const fn cluster_wide_with_default(self, default: &'static str) -> Self {
+        Self {
+            default: Some(default),
+            ..self.cluster_wide()
         }
     }
 
@@ -189,7 +201,13 @@ impl<T> KeyTable<T> {
 
     /// As [`Self::settings`], with the names that `name` gives.
     pub(crate) fn named_settings(&self, name: impl Fn(&str) -> String, target: &T) -> Vec<Setting> {
-        let setting = |key: &ConfigKey<T>| Some(key.setting?(&name(key.name), &(key.text)(target)));
+        let setting = |key: &ConfigKey<T>| {
+            let (setting, name, text) = (key.setting?, name(key.name), (key.text)(target));
+            Some(match key.default == Some(&text) {
+                true => Setting::default_of_release(&name, &text),
+                false => setting(&name, &text),
+            })
+        };
         self.iter().filter_map(setting).collect()
     }
 

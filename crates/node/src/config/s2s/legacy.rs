@@ -67,15 +67,10 @@ impl LegacyTls {
         }
     }
 
-    /// Reads `mode` and `verify_mode` of a `tls` table. If the file has no such table, TLS is
-    /// required by default.
-    pub(super) fn read_security(&self, tls: &mut Section<'_>, has_table: bool) -> TlsSecurity {
+    /// Reads `mode` and `verify_mode` of a `tls` table.
+    pub(super) fn read_security(&self, tls: &mut Section<'_>) -> TlsSecurity {
         let default = self.minimum.unwrap_or(TlsSecurity {
-            mode: if has_table {
-                TlsMode::StartTls
-            } else {
-                TlsMode::StartTlsRequired
-            },
+            mode: TlsMode::StartTlsRequired,
             verify: VerifyMode::Peer,
         });
         let security = TlsSecurity {

@@ -51,7 +51,7 @@ impl ServerListener {
         config.max_rate = max_rate;
         SERVER_KEYS.read(&mut section, &mut config);
         let mut tls = section.section_or_empty("tls");
-        let security = legacy.read_security(&mut tls, section.has("tls"));
+        let security = legacy.read_security(&mut tls);
         if let Some(address) = address
             && !tls.has("certfile")
             && certificates.is_some_and(|certificates| certificates.first().is_none())

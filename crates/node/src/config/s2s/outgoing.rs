@@ -38,7 +38,8 @@ const KEYS: &[ConfigKey<KeyTarget>] = &[
     key!("state_timeout", state_timeout, timeout, millis_text),
     key!("stream_timeout", stream_timeout, timeout, millis_text),
     key!("max_stanza_size", max_stanza_size, stanza_size, list).cluster_wide(),
-    ConfigKey::resolved("tls.mode", |it: &KeyTarget| tls_mode(it.mode).to_owned()).cluster_wide(),
+    ConfigKey::resolved("tls.mode", |it: &KeyTarget| tls_mode(it.mode).to_owned())
+        .cluster_wide_with_default(tls_mode(TlsMode::StartTlsRequired)),
     ConfigKey::resolved("tls.verify_mode", |it| security(it).verify.to_string()).cluster_wide(),
 ];
 
@@ -193,7 +194,7 @@ pub(in crate::config) fn read_tls(
     digest: &mut DefaultHasher,
 ) -> Option<OutgoingTls> {
     let mut section = parent.section_or_empty("tls");
-    let TlsSecurity { mode, verify } = legacy.read_security(&mut section, parent.has("tls"));
+    let TlsSecurity { mode, verify } = legacy.read_security(&mut section);
     if legacy.ciphers.is_some() && section.has("ciphers") {
         section.error_at_key("ciphers", "s2s.ciphers is also set: keep only one of them");
     }

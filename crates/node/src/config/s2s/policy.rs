@@ -108,7 +108,7 @@ impl GlobalS2s<'_, '_> {
         }
         let mut outgoing = section.section_or_empty("outgoing");
         if let Some(mut tls) = outgoing.section("tls") {
-            let required = legacy.read_security(&mut tls, true);
+            let required = legacy.read_security(&mut tls);
             if outbound.is_some_and(|it| !it.satisfies(required)) {
                 unmet.push("outgoing.tls".to_owned());
             }

@@ -31,6 +31,28 @@ fn contract_f1_any_s2s_section_enables_federation() {
 }
 
 #[test]
+fn contract_f5_a_tls_table_requires_tls_and_certificates_unless_it_says_otherwise() {
+    for (keys, mode) in [
+        ("", "STARTTLS required"),
+        ("mode = 'starttls'", "plain text"),
+    ] {
+        let config = load(&format!(
+            "[s2s.outgoing.tls]\ncacertfile = 'gateway.pem'\n{keys}\n\
+             [[listen.s2s]]\nport = 5269\n[listen.s2s.tls]\ndialback = true\n{keys}\n\
+             certfile = 'gateway.pem'\nkeyfile = 'gateway-sec1.key'"
+        ))
+        .config;
+        assert!(config.servers[0].to_string().contains(mode), "{keys}");
+        let outgoing = config.federation().unwrap().to_string();
+        assert_eq!(
+            outgoing.contains("TLS required"),
+            keys.is_empty(),
+            "{outgoing}"
+        );
+    }
+}
+
+#[test]
 fn contract_f1_errors_have_line_numbers() {
     let directory = format!("{}/", file().parent().unwrap().display());
     for (text, expected) in [

@@ -15,7 +15,6 @@ fn every_sample_and_every_documented_file_is_valid() {
     make_compose_volume(&scratch.path().join("certificates"));
     let environment = |name: &str| match name {
         "NODE" => Some("node1".into()),
-        "COMPONENT_PASSWORD" => Some("secret".into()),
         _ => None,
     };
     let mut checked = 0;
@@ -64,7 +63,15 @@ fn make_files(directory: &Path) {
     ] {
         std::fs::copy(keys.join(key), directory.join("tls").join(name)).unwrap();
     }
-    for name in ["components", "irc", "bot", "rooms"] {
+    for name in [
+        "components",
+        "irc",
+        "bot",
+        "rooms",
+        "gateway",
+        "uplink",
+        "weather",
+    ] {
         std::fs::write(directory.join(format!("{name}.secret")), name).unwrap();
     }
     std::fs::write(directory.join("cluster.secret"), "s".repeat(32)).unwrap();

@@ -130,6 +130,7 @@ impl Attempt {
         if let Some(outcome) = self.outcome.take() {
             return Step::Decide(outcome);
         }
+        self.application.inherit_balance(cx);
         match self.application.intent {
             _ if self.is_waiting => Step::Wait(Wait::Event),
             Intent::Release(token) => self.release(&token, has_ended, cx),

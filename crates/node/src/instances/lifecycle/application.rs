@@ -11,7 +11,7 @@ use switchyard_registry::internal::Presence;
 use switchyard_registry::{Claim, DomainKey, Name, Placement, Registration, TokenDigest};
 
 use super::action::{Context, Outcome};
-use crate::config::policy_of;
+use crate::config::{balance_of, policy_of};
 use crate::instances::local_instance::LocalInstance;
 use crate::timers::MIN_COMMAND_HOLD;
 
@@ -40,8 +40,27 @@ impl Application {
         name_of(&self.request.component)
     }
 
+    /// Commands run one at a time, unless the operator has written a policy (contract C7).
+    pub(super) fn balance(&self) -> Balance {
+        self.request.balance.unwrap_or(match self.runs_command {
+            true => Balance::Standby,
+            false => Balance::Local,
+        })
+    }
+
+    /// Without a written policy, a command keeps the one under which it got its permit to run.
+    pub(super) fn inherit_balance(&mut self, cx: Context<'_>) {
+        if let Intent::Resume(token) = &self.intent
+            && self.runs_command
+            && self.request.balance.is_none()
+            && let Some(previous) = cx.table.find_token(&self.name(), token)
+        {
+            self.request.balance = balance_of(previous.registration.placement.policy);
+        }
+    }
+
     pub(super) fn hold(&self) -> Duration {
-        match self.runs_command && self.request.balance == Balance::Standby {
+        match self.runs_command && self.balance() == Balance::Standby {
             true => self.request.hold.max(MIN_COMMAND_HOLD),
             false => self.request.hold,
         }
@@ -62,7 +81,7 @@ impl Application {
 
     pub(super) fn placement(&self) -> Placement {
         Placement {
-            policy: policy_of(self.request.balance),
+            policy: policy_of(self.balance()),
             shares_node: self.request.share,
             is_draining: false,
         }
@@ -87,8 +106,12 @@ impl Application {
         let local = cx.locals.present(&name).into_iter().map(|it| it.placement);
         let mut placements = local.chain(self.remote_rows(cx).map(|it| it.placement));
         let other = placements.find(|it| it.policy != wanted)?.policy;
+        let origin = match (self.request.balance, self.runs_command) {
+            (None, true) => " for commands, by default",
+            _ => "",
+        };
         Some(RegisterError::Conflict(format!(
-            "the connected instances of {} use balance = {other}, but this listener has balance = {wanted}",
+            "the connected instances of {} use balance = {other}, but this listener has balance = {wanted}{origin}",
             name.domain
         )))
     }

@@ -49,7 +49,7 @@ impl Lease {
         let (request, name) = (&application.request, application.name());
         let (token, kicks) = match application.intent {
             _ if !application.runs_command => return None,
-            Intent::New(_) if request.balance != Balance::Standby => return None,
+            Intent::New(_) if application.balance() != Balance::Standby => return None,
             Intent::New(token) => (
                 token?,
                 request.conflict == ConflictBehaviour::KickOld

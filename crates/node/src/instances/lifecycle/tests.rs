@@ -81,7 +81,7 @@ impl Node {
             conflict,
             scope: ConflictScope::Node,
             share: false,
-            balance: Balance::Local,
+            balance: Some(Balance::Local),
             hold: Duration::ZERO,
             deadline: self.now + Duration::from_secs(5),
             outbox: Arc::new(Outbox::new(OutboxLimits::default())),

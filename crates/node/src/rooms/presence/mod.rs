@@ -207,6 +207,19 @@ pub(super) fn is_own_removal(buffer: &[u8], stanza: &Stanza) -> bool {
     id.is_some_and(|it| it.starts_with(REMOVAL_ID.as_bytes()))
 }
 
+/// Whether `stanza` asks to enter a room. This is cheap for other stanzas.
+#[inline]
+pub(crate) fn is_join(buffer: &[u8], stanza: &Stanza) -> bool {
+    // A room's own presence has only longer namespaces that begin in the same way.
+    let names_muc = |xml: &[u8]| {
+        let mut found = memmem::find_iter(xml, MUC);
+        found.any(|at| matches!(xml.get(at + MUC.len()), Some(b'\'' | b'"')))
+    };
+    stanza.kind == StanzaKind::Presence
+        && stanza.type_in(buffer).is_empty()
+        && names_muc(stanza.span.of(buffer))
+}
+
 fn has_id(buffer: &[u8], stanza: &Stanza, id: &str) -> bool {
     stanza.id.is_some_and(|it| it.of(buffer) == id.as_bytes())
 }

@@ -23,7 +23,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use switchyard_listener::internal::CookieSender;
-use switchyard_listener::jid::domain_of;
+use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, OpenConnection, Origin, Outbox, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
 };
@@ -36,7 +36,7 @@ use self::outstanding::Outstanding;
 use self::read::{ReadCursor, RoutedRun};
 use self::source::IqSource;
 use super::route::Route;
-use crate::rooms::PresenceSource;
+use crate::rooms::{PresenceSource, is_join};
 use crate::stanzas::FramedDelivery;
 use crate::undeliverable::Undeliverable;
 
@@ -154,6 +154,19 @@ impl RouterSession {
             .watch_presence(dispatcher, &self.presence, bytes, stanzas)
     }
 
+    /// Notes if a component joins a room behind an uplink, which a gap can remove it from (contract U6).
+    fn watch_joins(&self, bytes: &[u8], stanzas: &[Stanza]) {
+        let (resolver, outbox) = (&self.context.dispatcher.resolver, &self.sender.outbox);
+        let is_remote = |join: &Stanza| {
+            let room = jid::prepared_domain(join.recipient_in(bytes));
+            room.is_ok_and(|room| !resolver.domains.contains(&room))
+        };
+        let mut joins = stanzas.iter().filter(|stanza| is_join(bytes, stanza));
+        if self.is_component && joins.any(is_remote) {
+            outbox.note_room_join();
+        }
+    }
+
     /// Passes a component's iqs to its instance. Returns all stanzas, if it tags or drops any.
     fn tag_iqs(&mut self, bytes: &[u8], stanzas: &[Stanza]) -> Option<(Bytes, Vec<Stanza>)> {
         if !self.is_component {
@@ -224,6 +237,7 @@ impl RouteSession for RouterSession {
     }
 
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        self.watch_joins(bytes, stanzas);
         let kept = self.watch_presence(bytes, stanzas);
         let stanzas = kept.as_deref().unwrap_or(stanzas);
         let tagged = self.tag_iqs(bytes, stanzas);

@@ -120,9 +120,11 @@ impl UplinkMachine {
         let Some(connection) = self.connection.as_mut() else {
             return;
         };
-        let closes_first =
-            connection.is_privileged || view.has_privileges() || !view.supports_handover();
-        let (server, epoch) = (connection.server, connection.epoch);
+        let server = connection.server;
+        let closes_first = connection.is_privileged
+            || view.has_privileges()
+            || !view.supports_handover()
+            || reason == ReplaceReason::HandOver && !server.survives_overlap();
         connection.closes_first = closes_first;
         self.suspects_stale |= connection.is_lossy;
         // From here on, stanzas for the server queue on their senders' nodes.
@@ -139,7 +141,7 @@ impl UplinkMachine {
                 );
                 // Such a server continues to read the old connection.
                 if server.shares_connections() {
-                    self.offer(Some(epoch).filter(|_| !closes_first));
+                    self.offer(None);
                 }
             }
             _ if closes_first => self.close_old(reason),

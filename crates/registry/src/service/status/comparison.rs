@@ -68,7 +68,13 @@ impl Comparison {
 fn hash(reports: &Reports<'_>) -> [u8; 32] {
     let mut hash = Sha256::new();
     for (node, report) in reports {
-        for part in [node.as_bytes(), &report.key_check, &report.settings_digest] {
+        let version = report.version.as_bytes();
+        for part in [
+            node.as_bytes(),
+            version,
+            &report.key_check,
+            &report.settings_digest,
+        ] {
             hash.update(Sha256::digest(part));
         }
         for setting in &report.settings {

@@ -11,7 +11,7 @@ use crate::pb::peer::setting::Value;
 pub(super) type Reports<'a> = [(&'a str, &'a pb::ReportResponse)];
 
 /// The values of one key, each with the nodes that have it.
-type ValueGroups<'a> = Vec<(&'a Value, Vec<&'a str>)>;
+type ValueGroups<'a> = Vec<(Value, Vec<&'a str>)>;
 
 /// A list of more bytes than this is shown without the items that all nodes share.
 const MAX_FULL_LIST_LEN: usize = 60;
@@ -30,6 +30,9 @@ const TABLE_LISTS: [(&str, &str); 2] = [
 /// and is only a warning.
 pub(super) fn compare(reports: &Reports<'_>) -> Findings {
     let key_check = most_common_key_check(reports);
+    let has_one_version = reports
+        .windows(2)
+        .all(|it| it[0].1.version == it[1].1.version);
     let mut by_port = BTreeMap::new();
     let mut keys = BTreeMap::<String, ValueGroups<'_>>::new();
     let mut listeners = BTreeMap::<String, BTreeSet<&str>>::new();
@@ -48,7 +51,15 @@ pub(super) fn compare(reports: &Reports<'_>) -> Findings {
             }
             match &setting.value {
                 Some(Value::Digest(_)) if Some(&*report.key_check) != key_check => {}
-                Some(value) => add(keys.entry(key).or_default(), value, node),
+                Some(Value::DefaultText(_)) if !has_one_version => {}
+                Some(Value::DefaultText(text)) => {
+                    add(
+                        keys.entry(key).or_default(),
+                        Value::Text(text.clone()),
+                        node,
+                    );
+                }
+                Some(value) => add(keys.entry(key).or_default(), value.clone(), node),
                 None => {}
             }
         }
@@ -105,7 +116,7 @@ fn matches_by_port(reports: &Reports<'_>, wanted: &str) -> bool {
     common.is_some_and(|common| !common.is_empty())
 }
 
-fn add<'a>(values: &mut ValueGroups<'a>, value: &'a Value, node: &'a str) {
+fn add<'a>(values: &mut ValueGroups<'a>, value: Value, node: &'a str) {
     match values.iter_mut().find(|(known, _)| *known == value) {
         Some((_, nodes)) => nodes.push(node),
         None => values.push((value, vec![node])),
@@ -155,7 +166,7 @@ fn abridge(items: &[impl Borrow<str>], separator: &str) -> String {
 fn describe(mut values: ValueGroups<'_>) -> Vec<String> {
     values.sort_by_key(|(_, nodes)| nodes.len());
     let texts = values.iter().map(|(value, _)| match value {
-        Value::Text(text) => Some(&**text),
+        Value::Text(text) | Value::DefaultText(text) => Some(&**text),
         Value::Digest(_) => None,
     });
     let texts: Option<Vec<&str>> = texts.collect();
@@ -253,6 +264,27 @@ mod tests {
                 "configuration differs in component: {expected}. Make it the same on all nodes"
             );
             assert_eq!(found.problems, [expected]);
+        }
+    }
+
+    #[test]
+    fn contract_a6_a_changed_default_is_no_difference_between_versions() {
+        let report = |version: &str, setting: Setting| pb::ReportResponse {
+            version: version.to_owned(),
+            settings: Vec::from_iter(setting.to_message(&NodeSecret::default())),
+            ..pb::ReportResponse::default()
+        };
+        let default = || Setting::default_of_release("size", "500");
+        let written = |size: u32| Setting::shown("size", size);
+        for (new, other_version, other, differences) in [
+            (default(), "old", written(262), 0),
+            (default(), "new", written(500), 0),
+            (default(), "new", written(262), 1),
+            (written(100), "old", written(262), 1),
+        ] {
+            let (new, other) = (report("new", new), report(other_version, other));
+            let found = compare(&[("n1", &new), ("n2", &other)]);
+            assert_eq!(found.problems.len(), differences, "{new:?} {other:?}");
         }
     }
 

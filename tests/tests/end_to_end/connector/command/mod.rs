@@ -3,6 +3,7 @@
 //! The command is a shell script that only holds a lock. The tests connect in its name.
 
 mod declared;
+mod defaults;
 mod endings;
 mod events;
 mod fencing;

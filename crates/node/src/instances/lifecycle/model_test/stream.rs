@@ -223,7 +223,7 @@ impl Stream {
                 conflict: listener.conflict,
                 scope: listener.scope,
                 share: listener.share,
-                balance: listener.balance,
+                balance: Some(listener.balance),
                 hold: listener.hold,
                 deadline: env.clock(self.node) + Duration::from_micros(self.deadline - env.now),
                 outbox: Arc::clone(&self.outbox),

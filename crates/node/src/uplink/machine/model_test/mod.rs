@@ -41,7 +41,9 @@ fn name(record: UplinkRecord) -> u8 {
         UplinkRecord::Privileged => 3,
         UplinkRecord::Lossy => 4,
         UplinkRecord::Unreachable => 5,
-        UplinkRecord::Backlog => unreachable!("only the driver publishes a backlog"),
+        UplinkRecord::Backlog | UplinkRecord::Ended(_) => {
+            unreachable!("only the driver publishes it")
+        }
         UplinkRecord::Silent => 6,
     }
 }
