@@ -20,7 +20,7 @@ SHARED = ("first.ejabberd.example", "second.ejabberd.example")
 SINGLE = "single.ejabberd.example"
 # These share another listener, and only the first has privileges.
 PRIVILEGED = ("privileged.ejabberd.example", "neighbour.ejabberd.example")
-WITH_GAP = (REFUSING, *PRIVILEGED)
+WITH_GAP = (REFUSING, SINGLE, *SHARED, *PRIVILEGED)
 PORTS = {KICK_OLD: 5347, REFUSING: 5347, SINGLE: 5348, **dict.fromkeys(SHARED, 5349), **dict.fromkeys(PRIVILEGED, 5350)}
 DELEGATED = (SINGLE, *SHARED, PRIVILEGED[0])
 MESSAGE_INTERVAL = 0.05
@@ -56,7 +56,7 @@ def start_node(cluster, name):
     address = NODES[name]
     uplinks = "".join(
         f'[[uplink]]\nserver = "{server_of(domain).address}:{port}"\ndomains = ["{domain}"]\n'
-        f'password = "{SECRET}"\nreset_components = true\n' for domain, port in PORTS.items())
+        f'password = "{SECRET}"\n' for domain, port in PORTS.items())
     cluster.start_node(name, cluster.write(f"failover-{name}.toml", f"""
 node = {{name = "{name}", data_dir = "failover-{name}"}}
 api = {{listen = "{address}:7381"}}
@@ -106,7 +106,7 @@ class Bot(Delegate):
                     self.join(self, "bot")
                 await self.task
                 self.writer.close()
-                self.resets += "interrupted" in self.ended
+                self.resets += "reset" in self.ended
                 must_join = self.domain in WITH_GAP or "system-shutdown" not in self.ended
             await asyncio.sleep(0.01)
 
@@ -116,9 +116,10 @@ class Bot(Delegate):
     def has_echoed(self, identifier):
         return f"echo-{identifier}" in self.user.by_id
 
-    async def chatter(self, sent):
+    async def chatter(self, sent, direct):
         while True:
             sent.append(self.say())
+            direct.append(self.user.post("message", self.jid, "<body>hello</body>", type="chat"))
             await asyncio.sleep(MESSAGE_INTERVAL)
 
     async def responds(self):
@@ -157,10 +158,10 @@ async def settle(cluster, bots):
 async def restart(cluster, bots, times):
     """Restarts nodes until each uplink has moved so many times."""
     holders, moves = await settle(cluster, bots), collections.Counter()
-    sent = {domain: [] for domain in bots}
+    sent, direct = ({domain: [] for domain in bots} for _ in range(2))
     for bot in bots.values():
         bot.resets, bot.received, bot.user.received = 0, [], []
-    chatter = [asyncio.create_task(bot.chatter(sent[domain])) for domain, bot in bots.items()]
+    chatter = [asyncio.create_task(bot.chatter(sent[domain], direct[domain])) for domain, bot in bots.items()]
     while waiting := [domain for domain in bots if moves[domain] < times]:
         node = holders[min(waiting, key=lambda domain: moves[domain])]
         moves.update(domain for domain in bots if holders[domain] == node)
@@ -176,10 +177,13 @@ async def restart(cluster, bots, times):
         bounces = sum(kind(it) == "message" and it.get("type") == "error" for it in received)
         kicks = sum(it.get("type") == "unavailable" for it in bot.user.received)
         lost = sum(not bot.has_echoed(it) for it in sent[domain])
-        print(f"{domain}: {moves[domain]} moves, {bounces} bounces, {kicks} kicks, {bot.resets} resets, "
-              f"{lost} of {len(sent[domain])} messages lost")
-        # ejabberd discards a stanza that it routes to a connection at the moment it closes.
-        faults[domain] = bounces + kicks + bot.resets + (lost if domain == KICK_OLD else 0)
+        missing = [it for it in direct[domain] if it not in bot.by_id]
+        vanished = sum(it not in bot.user.by_id for it in missing)
+        print(f"{domain}: {moves[domain]} moves, {kicks} kicks, {bot.resets} resets, "
+              f"{lost} of {len(sent[domain])} room messages missed; of {len(direct[domain])} direct messages, "
+              f"{len(missing) - vanished} bounced and {vanished} lost")
+        faults[domain] = bounces + kicks + bot.resets + lost + len(missing)
+    # In a gap, both servers discard a stanza that they route to a connection at the moment it closes.
     expect([domain for domain in bots if faults[domain] and domain not in WITH_GAP], [])
 
 
@@ -241,7 +245,7 @@ async def run(cluster, report, restarts):
         bot.join(bot.user, "user")
         await bot.user.expect("its own presence", lambda stanza: kind(stanza) == "presence")
     tasks = [asyncio.create_task(bot.stay_connected()) for bot in bots.values()]
-    await report.check("failover", f"{restarts} restarts without bounces, kicks or lost delegations",
+    await report.check("failover", f"{restarts} restarts keep bots in their rooms and delegated, and kick_old hides them",
                        restart(cluster, bots, restarts), 3 * PATIENCE * restarts)
     for domain in [SINGLE] * restarts:
         if report.failed:
