@@ -21,12 +21,13 @@ balance = "standby"
 hold = 15000
 ping_timeout = 10000
 rejoin = true
+disconnect_revoked = false
 """
 UPLINK = f'[[uplink]]\nserver = "{PROSODY}:5347"\ndomains = ["{DOMAIN}"]\npassword = "{SECRET}"\nrequired = true\n'
 
 
 class UndeclaredDeployment(GuideDeployment):
-    """The gateway has its listener's secret and settings, so its connection outlasts a change of that secret."""
+    """The gateway has its listener's secret and settings, which let its connection outlast a change of that secret."""
 
     async def declare_gateway(self) -> None:
         for name in self.node_names:
