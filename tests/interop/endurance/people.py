@@ -112,6 +112,11 @@ class Bot(XmppPerson):
         await endpoint.connect(self.connector, SECRET)
         self.attach(endpoint)
 
+    async def follow_reset(self) -> None:
+        await asyncio.wait({self.endpoint.task})
+        assert "reset" in self.endpoint.ended, self.endpoint.ended
+        await self.connect()
+
 
 class IrcUser(Person):
     def __init__(self, ledger: History, name: str) -> None:

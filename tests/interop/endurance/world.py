@@ -169,8 +169,12 @@ class World:
         if fault.kind == "server":
             self.has_stale_joins = True
             self.deployment.spawn(program.name, *program.process.args)
-            await asyncio.gather(*(patiently(user.log_in) for user in self.users))
+            # Only the first bot has an uplink.
+            await asyncio.gather(patiently(self.bots[0].follow_reset), *(patiently(it.log_in) for it in self.users))
             await self.join(list(self.flows))
+            # Unlike biboumi, slidge and jabber-muc may exit when their stream ends.
+            for gateway in (it for it in self.gateways.values() if not isinstance(it, Gateway)):
+                await patiently(lambda gateway=gateway: self.find_command(gateway))
             await self.outlast_old_sessions()
         await patiently(self.deployment.start_nodes)
         fault.recovered = await self.recover()
