@@ -1,12 +1,12 @@
 """What biboumi stores for a user: a channel's settings and its history."""
 
-from driver.endpoints import condition
+from driver.endpoints import Client, condition
 from driver.report import expect
 
 from .chat import Member
 
 OWNER = "<query xmlns='http://jabber.org/protocol/muc#owner'>{}</query>"
-PAGE = "<query xmlns='urn:xmpp:mam:2'><set xmlns='http://jabber.org/protocol/rsm'><max>1000</max></set></query>"
+PAGE = "<query xmlns='urn:xmpp:mam:2'><set xmlns='http://jabber.org/protocol/rsm'><max>50</max>{}</set></query>"
 
 
 async def make_persistent(member: Member) -> None:
@@ -21,7 +21,11 @@ async def is_persistent(member: Member) -> bool:
     return form.findtext(".//{*}field[@var='persistent']/{*}value") == "true"
 
 
-async def history(member: Member) -> list[str]:
-    client, start = member.client, len(member.client.received)
-    await client.expect_id("the end of the archive", client.post("iq", member.room, PAGE, type="set"))
+async def history(client: Client, room: str) -> list[str]:
+    start, after = len(client.received), ""
+    while True:
+        end = await client.expect_id("a page", client.post("iq", room, PAGE.format(after), type="set"))
+        if not (last := end.findtext(".//{*}last")):
+            break
+        after = f"<after>{last}</after>"
     return [it.text for stanza in client.received[start:] for it in stanza.iterfind("{*}result//{*}body")]

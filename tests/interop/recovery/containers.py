@@ -67,7 +67,7 @@ class PackagedDeployment(GuideDeployment):
         for name in [*self.node_names, *GATEWAYS]:
             self.attach(name, revision=1)
         for name in GATEWAYS:
-            self.containers[name].run(f"apt install ./switchyard_*.deb; mkdir -p /etc/biboumi; : >{BIBOUMI_CONFIG}")
+            self.containers[name].run("apt install ./switchyard_*.deb; mkdir -p /etc/biboumi")
             self.append(name, BIBOUMI_CONFIG, direct_biboumi(DOMAIN))
 
     def attach(self, name: str, revision: int, suffix: str = "") -> None:

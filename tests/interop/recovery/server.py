@@ -8,7 +8,7 @@ import time
 
 from driver import machines, page
 from driver.biboumi import INFO
-from driver.endpoints import Client, condition
+from driver.endpoints import Client, condition, eventually
 from driver.report import expect
 from replication import connectors
 from replication.deployment import SECRET
@@ -56,7 +56,10 @@ async def check_gateway_serves(trial: Trial) -> None:
     listening, client = await start_server(trial)
     query = responds(client, "iq", f"<query xmlns='{INFO}'/>", type="get")
     await trial.check("the gateway serves within 3 s", within(3, listening, query))
+    await check_users_return(trial)
 
+
+async def check_users_return(trial: Trial) -> None:
     async def use() -> None:
         await trial.chat.enter()
         await trial.chat.talk()
@@ -67,24 +70,26 @@ async def outage(chat: Chat, how: signal.Signals, seconds: int) -> float:
     """Ends Prosody while an IRC user writes in the first member's channel, which must be persistent.
 
     Returns the seconds from Prosody's return until the gateway responded."""
-    deployment, witness = chat.deployment, chat.members[0].witness
+    deployment, member = chat.deployment, chat.members[0]
     running, lines = deployment.biboumis(), []
     await deployment.stop(deployment.prosody, how=how)
 
     async def write() -> None:
         while True:
-            lines.append(witness.say(f"outage-{len(lines)}", []).text)
+            lines.append(member.witness.say(f"outage-{len(lines)}", []).text)
             await asyncio.sleep(0.5)
     writing = asyncio.create_task(write())
     await asyncio.sleep(seconds)
     listening = await deployment.start_server()
-    await responds(await deployment.log_in("romeo"), "iq", f"<query xmlns='{INFO}'/>", type="get")
+    client = await deployment.log_in(member.nick)
+    await responds(client, "iq", f"<query xmlns='{INFO}'/>", type="get")
     delay = time.monotonic() - listening
-    await chat.enter()
     writing.cancel()
-    await chat.talk()
-    archived = [text for text in await archive.history(chat.members[0]) if text in lines]
-    assert archived == lines, f"the archive has {len(archived)} of {len(lines)} IRC lines"
+
+    async def is_complete() -> None:
+        archived = [text for text in await archive.history(client, member.room) if text in lines]
+        assert archived == lines, f"the archive has {len(archived)} of {len(lines)} IRC lines"
+    await eventually(is_complete)
     expect(deployment.biboumis(), running)
     return delay
 
@@ -99,6 +104,9 @@ async def stopped(trial: Trial, how: signal.Signals) -> None:
         assert delay <= 3, f"it served after {delay:.1f} s"
         return f"{delay:.1f} s"
     await trial.check("biboumi keeps running, archives every IRC line, and serves within 3 s", survives())
+    # After a crash, biboumi removes the users' old sessions only now, and ignores a join meanwhile.
+    if how == signal.SIGTERM:
+        await check_users_return(trial)
 
 
 async def early_gateway(trial: Trial) -> None:
