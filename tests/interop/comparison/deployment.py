@@ -54,7 +54,7 @@ class ComparisonDeployment(Launcher):
         return await connected(route.domain(role), self.address(route, role, **where), factory)
 
 
-async def connected(domain, address, factory=Endpoint):
+async def connected(domain, address, factory=Endpoint, secret=SECRET):
     component = factory(domain)
-    await asyncio.wait_for(component.connect(address, SECRET), PATIENCE)
+    await asyncio.wait_for(component.connect(address, secret), PATIENCE)
     return component

@@ -35,8 +35,10 @@ class Node:
         self.config = directory / f"node{number}.toml"
         self.config.write_text(text)
         for name, secret in {"components": "secret", "cluster": "the secret of this test cluster, on loopback"}.items():
-            (directory / f"{name}.secret").touch(0o600)
-            (directory / f"{name}.secret").write_text(secret)
+            # Another node may be reading it.
+            if not (file := directory / f"{name}.secret").exists():
+                file.touch(0o600)
+                file.write_text(secret)
         self.log = directory / f"node{number}.log"
         self.component = ("127.0.0.1", int(re.search(r"(?m)^port = (\d+)$", text)[1]))
         self.strict = (STRICT_ADDRESS, self.component[1])

@@ -7,7 +7,7 @@ from driver import page
 from driver.endpoints import Endpoint, body, kind
 from driver.report import expect
 
-from .deployment import GUIDE, HOST, NODES, ZONES
+from .deployment import GUIDE, HOST, NODES, SECRET, ZONES
 
 PORT = 8888
 PING = "<ping xmlns='urn:xmpp:ping'/>"
@@ -36,7 +36,7 @@ class Bots:
         ]
 
     async def connect(self, node):
-        self.bots[node] = await connected(self.domain, (NODES[node], PORT), Bot)
+        self.bots[node] = await connected(self.domain, (NODES[node], PORT), Bot, SECRET)
 
     async def served_by(self, localpart="bot"):
         """For each user, the address of the node whose instance replies."""

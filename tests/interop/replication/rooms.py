@@ -74,7 +74,8 @@ class Rooms:
 
     async def connect_observers(self):
         """The users' stanzas all enter at one node. These occupants make the other nodes choose a copy as well."""
-        self.observers = [await connected(OBSERVERS[node, self.route], (NODES[node], PORT)) for node in COPIES]
+        self.observers = [await connected(OBSERVERS[node, self.route], (NODES[node], PORT), secret=SECRET)
+                          for node in COPIES]
 
     async def leave(self, observer, occupant):
         observer.post("presence", occupant, type="unavailable")
