@@ -12,7 +12,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{self, Path, PathBuf};
 
 use switchyard_listener::Secret;
-use switchyard_listener::internal::system;
 use switchyard_registry::Caller;
 use switchyard_registry::internal::replace_private_file;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
@@ -32,10 +31,8 @@ pub(crate) struct OwnerToken {
 }
 
 impl OwnerToken {
-    /// A new token for the API on `address`.
-    pub(crate) fn generate(data_dir: &Path, address: SocketAddr) -> io::Result<Self> {
-        let mut random = [0; 32];
-        system::fill_random(&mut random).map_err(io::Error::other)?;
+    /// The token for the API on `address`. `random` must be new at every start.
+    pub(crate) fn new(random: &[u8], data_dir: &Path, address: SocketAddr) -> io::Result<Self> {
         Ok(Self {
             secret: Secret::new(&format!("{}@{address}", hex::encode(random))),
             address,

@@ -25,6 +25,7 @@ mod withdrawal;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use sha2::{Digest, Sha512};
 use switchyard_listener::internal::system;
 use switchyard_registry::NodeSecret;
 
@@ -37,6 +38,7 @@ use self::readiness::ServiceManager;
 pub(crate) use self::readiness::send_keep_alives;
 use self::security::PortSecurity;
 pub(crate) use self::signals::Signals;
+use crate::api_access::OwnerToken;
 use crate::config::NodeConfig;
 use crate::logging::Logging;
 
@@ -65,14 +67,14 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
         mut signals,
     } = start;
     let mut ports = Some(BoundPorts::bind(&config)?);
-    let mut security = PortSecurity::new(&config);
-    let secret = fresh_secret()?;
+    let (secret, owner) = fresh_secrets(&config)?;
+    let mut security = PortSecurity::new(&config, owner);
     let settings = settings::registry(&config, security.dialer(), secret);
     // A port that accepts and never responds would keep clients from trying another node (contract R8).
     let close_ports = || ports = None;
     let opening = async {
         let opened = data_dir::open(settings, close_ports).await?;
-        security.create_owner_token(&config).await.map(|()| opened)
+        security.save_owner_token(&config).await.map(|()| opened)
     };
     let (registry, peer_services) = tokio::select! {
         opened = opening => opened?,
@@ -106,14 +108,21 @@ pub(crate) async fn run(start: StartOptions) -> anyhow::Result<()> {
 
 /// The registry's settings for commands that work on a stopped node.
 pub(crate) fn registry_settings(config: &NodeConfig) -> switchyard_registry::Config {
-    let dialer = PortSecurity::new(config).dialer();
+    let dialer = security::offline_dialer(config);
     settings::registry(config, dialer, NodeSecret::default())
 }
 
-/// A random secret from which this incarnation derives its dialback keys.
-fn fresh_secret() -> anyhow::Result<NodeSecret> {
-    let mut secret = [0; 32];
-    system::fill_random(&mut secret)
+/// The secrets of this incarnation: the one from which it derives its dialback keys, and its
+/// owner's API token. Neither reveals the other.
+fn fresh_secrets(config: &NodeConfig) -> anyhow::Result<(NodeSecret, OwnerToken)> {
+    let mut seed = [0; 32];
+    system::fill_random(&mut seed)
         .context("cannot get random numbers from the operating system")?;
-    Ok(NodeSecret::new(&secret))
+    let secrets = Sha512::digest(seed);
+    let (dialback, token) = secrets.split_at(seed.len());
+    let owner = OwnerToken::new(token, &config.node.data_dir, config.api.listen);
+    Ok((
+        NodeSecret::new(dialback),
+        owner.context("invalid node.data_dir")?,
+    ))
 }

@@ -90,7 +90,7 @@ impl Reloader {
             tracing::warn!(event = "config_warning", "{warning}");
         }
         let new = loaded.config;
-        self.security.create_owner_token(&new).await?;
+        self.security.save_owner_token(&new).await?;
         let added = self.bind_added(&new)?;
         self.descriptors.reload(&new)?;
         self.apply(&new, added).await;

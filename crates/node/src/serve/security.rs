@@ -19,8 +19,8 @@ pub(super) struct PortSecurity {
     peers: Option<LivePeerTls>,
     api: Option<watch::Sender<PortTls>>,
     gate: Arc<ApiGate>,
-    /// Present once its file is written.
-    owner: Option<OwnerToken>,
+    owner: OwnerToken,
+    has_saved_owner: bool,
     certificates: CertificateFiles,
 }
 
@@ -31,30 +31,21 @@ struct LivePeerTls {
 }
 
 impl PortSecurity {
-    pub(super) fn new(config: &NodeConfig) -> Self {
-        let peers = peer_tls(config).map(|tls| LivePeerTls {
-            tls: watch::Sender::new(tls.clone()),
-            port: watch::Sender::new(tls.port().clone()),
-        });
+    pub(super) fn new(config: &NodeConfig, owner: OwnerToken) -> Self {
         let api = config.api.tls.as_ref();
         Self {
-            peers,
+            peers: LivePeerTls::new(config),
             api: api.map(|tls| watch::Sender::new(tls.value.port.clone())),
             gate: Arc::new(ApiGate::new(config.api.access.clone())),
-            owner: None,
+            owner,
+            has_saved_owner: false,
             certificates: CertificateFiles::new(config.certificates.clone()),
         }
     }
 
     /// The dialer for connections to peers.
     pub(super) fn dialer(&self) -> Arc<dyn Dialer> {
-        match &self.peers {
-            Some(peers) => {
-                let (tls, port) = (peers.tls.subscribe(), peers.port.subscribe());
-                Arc::new(TlsDialer::new(tls, port))
-            }
-            None => Arc::new(PlainPeerDialer),
-        }
+        dialer(self.peers.as_ref())
     }
 
     /// The TLS configuration of `cluster.listen`, if any.
@@ -78,17 +69,16 @@ impl PortSecurity {
     }
 
     /// Writes `api.token`, if `config` is the first to need it. The data directory must be open.
-    pub(super) async fn create_owner_token(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
-        if self.owner.is_some() || config.api.access.has_credentials() {
+    pub(super) async fn save_owner_token(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
+        if self.has_saved_owner || config.api.access.has_credentials() {
             return Ok(());
         }
-        let owner = OwnerToken::generate(&config.node.data_dir, config.api.listen);
-        let owner = owner.context("cannot generate api.token")?;
+        let owner = self.owner.clone();
         let failure = format!("cannot write {}", owner.file().display());
         let (sender, saved) = oneshot::channel();
-        let save = move || drop(sender.send(owner.save().map(|()| owner)));
-        spawn_disk_job("api.token", save)?;
-        self.owner = Some(saved.await?.context(failure)?);
+        spawn_disk_job("api.token", move || drop(sender.send(owner.save())))?;
+        saved.await?.context(failure)?;
+        self.has_saved_owner = true;
         Ok(())
     }
 
@@ -105,8 +95,32 @@ impl PortSecurity {
         }
         self.certificates.set(config.certificates.clone());
         let access = config.api.access.clone();
-        let owner = self.owner.clone().filter(|_| !access.has_credentials());
+        let owner = (!access.has_credentials()).then(|| self.owner.clone());
         self.gate.set(ApiAccess { owner, ..access });
+    }
+}
+
+/// The dialer of a command that works on a stopped node.
+pub(super) fn offline_dialer(config: &NodeConfig) -> Arc<dyn Dialer> {
+    dialer(LivePeerTls::new(config).as_ref())
+}
+
+impl LivePeerTls {
+    fn new(config: &NodeConfig) -> Option<Self> {
+        peer_tls(config).map(|tls| Self {
+            tls: watch::Sender::new(tls.clone()),
+            port: watch::Sender::new(tls.port().clone()),
+        })
+    }
+}
+
+fn dialer(peers: Option<&LivePeerTls>) -> Arc<dyn Dialer> {
+    match peers {
+        Some(peers) => Arc::new(TlsDialer::new(
+            peers.tls.subscribe(),
+            peers.port.subscribe(),
+        )),
+        None => Arc::new(PlainPeerDialer),
     }
 }
 

@@ -46,7 +46,8 @@ fn epochs(cx: &UplinkContext, group: &UplinkGroup, topic: UplinkTopic) -> Vec<u3
     epochs.map(u32::from).collect()
 }
 
-/// Tracks which domains have an open uplink, and resets components whose required one is down.
+/// Tracks which domains have an open uplink, and resets components whose required one is down,
+/// or whose node is cut off from it.
 /// Never returns.
 pub(super) async fn watch_outages(cx: UplinkContext) {
     let mut feed = cx.cluster.locals.by_domain.feed();
@@ -55,19 +56,17 @@ pub(super) async fn watch_outages(cx: UplinkContext) {
         for (domain, group) in cx.table.groups_of(&changed) {
             let now = Instant::now();
             let outage = cx.observe_uplinks(&group, now);
-            let Some((early, last)) = group.required_hold().and_then(|hold| {
-                Some((
-                    outage.deadline(cut_off_hold(hold))?,
-                    outage.deadline(hold)? + BOUNCE_TIME,
-                ))
-            }) else {
+            let early = outage.deadline(cut_off_hold(group.hold()));
+            let Some(early) = early.filter(|_| group.all.iter().any(|it| it.needs_cluster)) else {
                 continue;
             };
+            let last = group.required_hold().and_then(|hold| outage.deadline(hold));
+            let last = last.map(|at| at + BOUNCE_TIME);
             let instances = cx.cluster.locals.all_at(domain.as_str()).into_iter();
             if now < early {
                 feed.remind(&domain, early);
-            } else if now < last {
-                feed.remind(&domain, last);
+            } else if last.is_none_or(|last| now < last) {
+                last.into_iter().for_each(|at| feed.remind(&domain, at));
                 // A resumable client looks for another node by itself.
                 stranded.extend(instances.filter(|instance| instance.token.is_none()));
             } else {

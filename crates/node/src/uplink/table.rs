@@ -48,6 +48,8 @@ pub(crate) struct Uplink {
     pub(crate) hold: Duration,
     /// Whether the domain's components need the connection (contract U8).
     pub(crate) required: bool,
+    /// Whether they must leave a node that is cut off from it.
+    pub(super) needs_cluster: bool,
     /// See [`config::UplinkSection::reset_components`].
     pub(super) reset_components: Option<bool>,
     /// False if this node knows it only from the table, and never connects it (contract U14).
@@ -144,6 +146,7 @@ impl Uplink {
             check_from: settings.check_from,
             hold: settings.hold,
             required: settings.required,
+            needs_cluster: settings.required || settings.is_declared,
             reset_components: settings.reset_components,
             is_configured: true,
             name,
@@ -165,6 +168,7 @@ impl Uplink {
             check_from: configured.is_none_or(|own| own.check_from),
             hold: configured.map_or(UPLINK_HOLD, |own| own.hold),
             required: false,
+            needs_cluster: false,
             reset_components: configured.and_then(|own| own.reset_components),
             is_configured: false,
             name: name.clone(),
