@@ -10,8 +10,6 @@ use crate::campaign::record::{Belief, Event, Exit, Fault, Host};
 
 /// A command's lease outlasts a shorter loss of the quorum, including the election after it.
 const SHORT_OUTAGE: Duration = Duration::from_secs(4);
-const UPLINK_HOLD: Duration = Duration::from_secs(30);
-const HANDOVER_WAIT: Duration = Duration::from_secs(5);
 /// Contract J7.
 const MAX_CRASHES: usize = 3;
 pub(super) const PROBATION: Duration = Duration::from_millis(1500);
@@ -87,30 +85,14 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
             outage.host == node || outage.fault == Fault::CutFrom(node)
         })
     });
-    let gap = since(UPLINK_HOLD + FAILOVER);
-    let down = gap.steps().filter(|time| {
-        !timeline.quorum_reaches(&[Host::Server], *time)
-            || is_failing_over(timeline, *time)
-            || awaits_last_holder(timeline, *time)
-            || is_closing_in_silence(timeline, *time)
+    let has_server_returned = timeline.uplinks.windows(2).any(|pair| {
+        let (previous, returned) = (pair[0].1, pair[1].1.0);
+        run.span.contains(returned)
+            && end <= timeline.next_read(run.host, returned) + FAILOVER
+            && timeline.any(Span(previous.0, returned), |outage| {
+                outage.host == Host::Server || outage.fault == Fault::CutFrom(Host::Server)
+            })
     });
-    let had_no_uplink = STEP * down.count() as u32 >= UPLINK_HOLD - 3 * SECOND
-        && (timeline.uplinks.iter().any(|(uplink, open)| {
-            // A frozen or cut-off server does not notice that the holder has closed its connection.
-            let holder = Host::Node(uplink.node);
-            let a_hold_ago = Span(open.0, end.saturating_sub(UPLINK_HOLD));
-            let has_closed = timeline.outages.iter().any(|outage| {
-                outage.host == holder
-                    && outage.closes_at().is_some_and(|at| a_hold_ago.contains(at))
-            }) || could_be_replaced(timeline, holder, a_hold_ago.1);
-            let is_unnoticed = open.contains(gap.1)
-                && timeline.any(Span(gap.1, gap.1), |outage| {
-                    (outage.host, outage.fault) == (Host::Server, Fault::Frozen)
-                        || outage.separates(holder, Host::Server)
-                })
-                && (has_closed || !timeline.is_healthy(holder, gap.1));
-            open.1 <= gap.1 || is_unnoticed
-        }) || gap.steps().any(|time| is_failing_over(timeline, time)));
     [
         (
             lost_node,
@@ -120,55 +102,8 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
             timeline.time_without_quorum(&[run.host], since(2 * FAILOVER)) >= SHORT_OUTAGE,
             "C7, R6: it could not reach a quorum",
         ),
-        (had_no_uplink, "U8: the uplink's hold ended"),
+        (has_server_returned, "U6: its server has returned"),
     ]
-}
-
-/// Whether other nodes had reached the server until just before `time`, and `holder` had not (contract U14).
-fn could_be_replaced(timeline: &Timeline<'_>, holder: Host, time: Duration) -> bool {
-    let comparing = Span::before(time.saturating_sub(2 * SECOND), 5 * SECOND);
-    comparing.steps().all(|time| {
-        timeline.are_separated(holder, Host::Server, time)
-            && timeline.quorum_reaches(&[Host::Server], time)
-    })
-}
-
-/// Whether the uplink's holder has just failed, and the server still has only its connection.
-fn is_failing_over(timeline: &Timeline<'_>, time: Duration) -> bool {
-    let recently = Span::before(time, FAILOVER);
-    timeline.uplinks.iter().any(|(uplink, open)| {
-        open.contains(time)
-            && timeline.any(Span(time, time), |outage| {
-                let is_lost = match outage.fault {
-                    Fault::CutFrom(_) => timeline.is_isolated(uplink.node, time),
-                    _ => true,
-                };
-                is_lost
-                    && outage.is_failure_of(|host| host == Host::Node(uplink.node))
-                    && recently.contains(outage.span.0)
-            })
-    })
-}
-
-/// Whether a stopping holder waits for a server that it is cut off from, and its successor for it.
-fn is_closing_in_silence(timeline: &Timeline<'_>, time: Duration) -> bool {
-    timeline.uplinks.iter().any(|(uplink, open)| {
-        let holder = Host::Node(uplink.node);
-        open.contains(time)
-            && timeline.are_separated(holder, Host::Server, time)
-            && timeline.any(Span(time, time), |outage| {
-                (outage.host, outage.fault) == (holder, Fault::Stopped)
-                    && Span::before(time, HANDOVER_WAIT).contains(outage.span.0)
-            })
-    })
-}
-
-/// Whether the quorum has just returned without the uplink's last holder, whose lease must expire.
-fn awaits_last_holder(timeline: &Timeline<'_>, time: Duration) -> bool {
-    let last = timeline.uplinks.iter().rfind(|(_, open)| open.0 <= time);
-    let recently = Span::before(time, FAILOVER);
-    last.is_some_and(|(uplink, open)| open.1 <= time && !timeline.is_in_quorum(uplink.node, time))
-        && !timeline.time_without_quorum(&[], recently).is_zero()
 }
 
 /// The cluster must not keep crashing a gateway with one input.

@@ -3,38 +3,21 @@
 use super::*;
 
 #[test]
-fn only_the_failover_of_its_holder_adds_to_an_outage_of_the_uplink() {
-    let with = |node, server_freezes| {
+fn a_gateway_may_end_when_its_server_returns_but_not_while_that_is_away() {
+    let with = |host, returns, ends| {
         let added = [
-            (40, Event::Fault(Host::Node(node), Fault::PoweredOff)),
-            (server_freezes, Event::Fault(Host::Server, Fault::Frozen)),
-            (75, Event::Ended(RUN, Exit::Terminated)),
-        ];
-        report(|_, _| false, &added)
-    };
-    assert!(with(0, 50).contains("by U8"));
-    assert_finds(&with(1, 50), "a working gateway");
-    assert_finds(&with(0, 65), "a working gateway");
-}
-
-#[test]
-fn a_stop_adds_to_an_outage_of_the_uplink_only_while_a_cut_off_holder_closes() {
-    let with = |cut_off, stops, ends| {
-        let added = [
-            (
-                25,
-                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(cut_off))),
-            ),
-            (stops, Event::Fault(Host::Node(0), Fault::Stopped)),
-            (45, Event::Fault(Host::Server, Fault::PoweredOff)),
-            (45, Event::UplinkClosed(UPLINK)),
+            (40, Event::Fault(host, Fault::Killed)),
+            (40, Event::UplinkClosed(UPLINK)),
+            (returns, Event::Healed(host, Fault::Killed)),
+            (returns, Event::UplinkOpened(Uplink { port: 9, ..UPLINK })),
             (ends, Event::Ended(RUN, Exit::Terminated)),
         ];
         report(|_, _| false, &added)
     };
-    assert!(with(UPLINK.node, 40, 70).contains("by U8"));
-    assert_finds(&with(1, 40, 70), "a working gateway");
-    assert_finds(&with(UPLINK.node, 30, 66), "a working gateway");
+    assert!(with(Host::Server, 72, 73).contains("by U6"));
+    assert_finds(&with(Host::Server, 74, 73), "a working gateway");
+    assert_finds(&with(Host::Server, 45, 73), "a working gateway");
+    assert_finds(&with(Host::Node(2), 72, 73), "a working gateway");
 }
 
 #[test]
@@ -60,64 +43,6 @@ fn a_handover_from_a_faulty_node_excuses_only_the_crashes_during_it() {
 }
 
 #[test]
-fn a_restart_adds_a_lease_to_an_outage_of_the_uplink_only_if_its_holder_stays_away() {
-    let without = |absent| {
-        let mut added = vec![
-            (30, Event::UplinkClosed(UPLINK)),
-            (45, Event::Fault(Host::Server, Fault::Frozen)),
-            (63, Event::Ended(RUN, Exit::Terminated)),
-        ];
-        for node in 0..3 {
-            added.push((30, Event::Fault(Host::Node(node), Fault::Stopped)));
-            if node != absent {
-                added.push((33, Event::Healed(Host::Node(node), Fault::Stopped)));
-            }
-        }
-        report(|_, _| false, &added)
-    };
-    assert!(!without(UPLINK.node).contains("violation: a working gateway"));
-    assert_finds(&without(2), "a working gateway");
-}
-
-#[test]
-fn a_frozen_server_hides_only_the_close_by_a_holder_that_stopped_a_hold_ago() {
-    let with_restart = |node, second| {
-        let added = [
-            (39, Event::Fault(Host::Server, Fault::Frozen)),
-            (second, Event::Fault(Host::Node(node), Fault::Stopped)),
-            (second + 2, Event::Healed(Host::Node(node), Fault::Stopped)),
-            (71, Event::Ended(RUN, Exit::Terminated)),
-        ];
-        report(|_, _| false, &added)
-    };
-    assert!(with_restart(UPLINK.node, 40).contains("by U8"));
-    assert_finds(&with_restart(UPLINK.node, 45), "a working gateway");
-    assert_finds(&with_restart(1, 40), "a working gateway");
-}
-
-#[test]
-fn a_partition_hides_that_close_too_but_counts_only_if_no_node_reaches_the_server() {
-    let with = |cut_off_nodes, stops| {
-        let cut = |node| {
-            (
-                39,
-                Event::Fault(Host::Server, Fault::CutFrom(Host::Node(node))),
-            )
-        };
-        let mut added = Vec::from_iter((0..cut_off_nodes).map(cut));
-        added.extend([
-            (stops, Event::Fault(Host::Node(0), Fault::Stopped)),
-            (stops + 2, Event::Healed(Host::Node(0), Fault::Stopped)),
-            (71, Event::Ended(RUN, Exit::Terminated)),
-        ]);
-        report(|_, _| false, &added)
-    };
-    assert!(with(3, 40).contains("by U8"));
-    assert_finds(&with(3, 45), "a working gateway");
-    assert_finds(&with(2, 40), "a working gateway");
-}
-
-#[test]
 fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
     let ending_at = |second| {
         let added = [
@@ -140,22 +65,6 @@ fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
 }
 
 #[test]
-fn a_frozen_server_hides_the_close_after_a_stall_only_if_that_was_long() {
-    let with_stall = |from, to| {
-        let added = [
-            (from, Event::Fault(Host::Node(0), Fault::StalledDisk)),
-            (39, Event::Fault(Host::Server, Fault::Frozen)),
-            (to, Event::Healed(Host::Node(0), Fault::StalledDisk)),
-            (71, Event::Ended(RUN, Exit::Terminated)),
-        ];
-        report(|_, _| false, &added)
-    };
-    assert!(with_stall(30, 55).contains("by U8"));
-    assert_finds(&with_stall(30, 39), "a working gateway");
-    assert_finds(&with_stall(35, 55), "a working gateway");
-}
-
-#[test]
 fn a_gap_of_the_uplink_excuses_only_the_crashes_during_it() {
     let with_gap_until = |second| {
         let mut added = [40, 42, 50, 60].map(poisoning).concat();
@@ -165,27 +74,6 @@ fn a_gap_of_the_uplink_excuses_only_the_crashes_during_it() {
     };
     assert!(!with_gap_until(51).contains("violation: one input"));
     assert_finds(&with_gap_until(49), "one input");
-}
-
-#[test]
-fn a_partition_counts_as_a_failover_only_if_it_isolates_the_holder() {
-    let with_cut_from = |peers: &[usize]| {
-        let cut = |peer: &usize| {
-            (
-                40,
-                Event::Fault(Host::Node(*peer), Fault::CutFrom(Host::Node(0))),
-            )
-        };
-        let mut added = Vec::from_iter(peers.iter().map(cut));
-        added.extend([
-            (51, Event::Fault(Host::Server, Fault::Killed)),
-            (51, Event::UplinkClosed(UPLINK)),
-            (75, Event::Ended(RUN, Exit::Terminated)),
-        ]);
-        report(|_, _| false, &added)
-    };
-    assert!(with_cut_from(&[1, 2]).contains("by U8"));
-    assert_finds(&with_cut_from(&[1]), "a working gateway");
 }
 
 #[test]
@@ -207,23 +95,6 @@ fn a_newer_join_takes_the_blame_for_one_crash_only_after_an_uncounted_one() {
     assert_finds(&with(&[30, 40, 50, 60, 70], 28), "one input");
     assert_finds(&with(&[40, 50, 60, 70], 41), "one input");
     assert_finds(&with(&[30, 40, 50, 60, 70, 80], 41), "one input");
-}
-
-#[test]
-fn a_cut_off_holder_may_close_its_uplink_only_while_others_reach_the_server() {
-    let with = |is_cut, server_freezes| {
-        let cut = Event::Fault(Host::Node(UPLINK.node), Fault::CutFrom(Host::Server));
-        let added = [
-            (is_cut, cut),
-            (server_freezes, Event::Fault(Host::Server, Fault::Frozen)),
-            (72, Event::Ended(RUN, Exit::Terminated)),
-        ];
-        report(|_, _| false, &added)
-    };
-    assert!(with(30, 42).contains("by U8"));
-    for report in [with(40, 42), with(30, 33), with(30, 50)] {
-        assert_finds(&report, "a working gateway");
-    }
 }
 
 #[test]

@@ -151,23 +151,23 @@ fn a_full_disk_excuses_no_reply_on_its_nodes_silent_uplink() {
 }
 
 #[test]
-fn a_reset_excuses_only_the_replies_written_after_the_uplinks_hold() {
+fn a_reset_excuses_only_the_replies_written_after_the_uplinks_return() {
     let reply = Message {
         is_reply: true,
         ..message(60)
     };
-    let with = |closes, ends, reason: &str| {
+    let with = |opens, ends, reason: &str| {
         let added = [
-            (closes, Event::UplinkClosed(UPLINK)),
-            (55, Event::UplinkOpened(Uplink { node: 0, port: 2 })),
+            (30, Event::UplinkClosed(UPLINK)),
+            (opens, Event::UplinkOpened(Uplink { node: 0, port: 2 })),
             (60, Event::Busy(RUN, 5 * SECOND)),
             (ends, Event::Ended(RUN, Exit::Disconnected(reason.into()))),
         ];
         report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
     };
-    assert!(with(20, 65, "reset").contains("as its stream ended"));
-    for (closes, ends, reason) in [(30, 65, "reset"), (20, 70, "reset"), (20, 65, "conflict")] {
-        assert!(!with(closes, ends, reason).contains("as its stream ended"));
+    assert!(with(55, 65, "reset").contains("as its stream ended"));
+    for (opens, ends, reason) in [(62, 65, "reset"), (55, 70, "reset"), (55, 65, "conflict")] {
+        assert!(!with(opens, ends, reason).contains("as its stream ended"));
     }
 }
 
