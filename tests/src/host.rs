@@ -80,8 +80,8 @@ struct State {
     received: Mutex<Sender<Element>>,
 }
 
-/// The default of [`Host::set_max_stanza_size`].
-const MAX_STANZA_SIZE: usize = 262_144;
+/// The default of [`Host::set_max_stanza_size`], which is Prosody's limit for components.
+const MAX_STANZA_SIZE: usize = 512 * 1024;
 /// Long enough for a node that does not wait for the server to get ahead of it.
 const DELAY: Duration = Duration::from_millis(800);
 

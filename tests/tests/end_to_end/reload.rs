@@ -50,7 +50,8 @@ fn rotate_a_secret(node: &Node) -> Result<()> {
     let address = node.listener(Listener::Disconnect);
     let old = format!("password = \"{SECRET}\"");
     let both = format!("password = [\"first hunter\", \"{SECRET}\"]");
-    let new = "password = \"first hunter\"";
+    // The components that carry the traffic have logged in with the old secret.
+    let new = "password = \"first hunter\"\ndisconnect_revoked = false";
     node.reload(|text| text.replacen(&old, &both, 1))?;
     wait_for_reloads(node, "applied", 1)?;
     authenticate(address, SECRET)?.close()?;
@@ -63,7 +64,7 @@ fn rotate_a_secret(node: &Node) -> Result<()> {
         refused.is_err_and(|error| error.to_string().contains("not-authorized")),
         "the old secret is still valid"
     );
-    logged(node, &format!("listen.component {address} (password)"))
+    logged(node, &format!("listen.component {address} (password"))
 }
 
 /// The listener's secret is in a file, which is also reloaded when only that file changes.

@@ -256,7 +256,7 @@ fn contract_a5_the_domains_of_users_are_not_listed_as_components() -> Result<()>
     start(1, &host.uplink(BOT))?.run(|cluster| {
         holder(cluster)?;
         let node = &cluster[0];
-        let (mut bot, long) = (node.connect(BOT)?, "x".repeat(300_000));
+        let (mut bot, long) = (node.connect(BOT)?, "x".repeat(500_000));
         for domain in ["localhost", "remote.example"] {
             bot.send(&format!(
                 "<message from='{BOT}' to='me@{domain}' id='1'><body>{long}</body></message>"

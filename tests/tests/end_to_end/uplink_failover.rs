@@ -100,9 +100,17 @@ fn stop_during_traffic(host: &Host, uplink_keys: &str, gaps: u64) -> Result<()> 
 #[test]
 fn contract_u1_u6_a_handover_has_no_gap_loss_or_reset() -> Result<()> {
     simulate!();
-    for second in [SecondConnection::KickOld, SecondConnection::Share] {
-        let host = Host::start_with("", second)?;
-        stop_during_traffic(&host, RESET, 0)?;
+    stop_during_traffic(&Host::start_with("", SecondConnection::KickOld)?, RESET, 0)
+}
+
+#[test]
+fn contract_b4_the_old_connection_closes_first_unless_the_server_is_prosody() -> Result<()> {
+    simulate!();
+    for (second, keys) in [
+        (SecondConnection::Share, ""),
+        (SecondConnection::KickOld, "server_type = 'mongooseim'"),
+    ] {
+        stop_during_traffic(&Host::start_with("", second)?, keys, 1)?;
     }
     Ok(())
 }
@@ -114,7 +122,7 @@ fn contract_u1_the_uplink_moves_if_the_server_refuses_a_second_connection() -> R
 }
 
 #[test]
-fn contract_u1_u5_a_drained_node_passes_on_the_announcements_for_its_successor() -> Result<()> {
+fn contract_u1_u5_the_successor_of_a_drained_node_has_the_announcements() -> Result<()> {
     simulate!();
     let host = Host::start_with(QUERY, SecondConnection::Share)?;
     let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
@@ -125,7 +133,6 @@ fn contract_u1_u5_a_drained_node_passes_on_the_announcements_for_its_successor()
         let mut late = cluster[other].connect(GATEWAY)?;
         respond(&mut late, "a")?;
         ensure!(host.receive()?.attribute("id") == "query");
-        ensure!(host.gaps() == 0);
         Ok(())
     })
 }
@@ -323,15 +330,23 @@ fn contract_u5_a_query_outlives_an_instance_while_its_own_uplink_is_not_listed()
 #[test]
 fn contract_u5_a_remote_domains_grant_does_not_cause_a_gap() -> Result<()> {
     simulate!();
-    let host = Host::start_with("", SecondConnection::Share)?;
-    let (cluster, holder, [other, _]) = start(&host, RESET, LONG_LEASE)?;
+    let host = Host::start_with(QUERY, SecondConnection::Share)?;
+    let (cluster, holder, _) = start(&host, RESET, LONG_LEASE)?;
     cluster.run(|cluster| {
-        let mut gateway = cluster[other].connect(GATEWAY)?;
+        let mut gateway = cluster[holder].connect(GATEWAY)?;
+        respond(&mut gateway, "old")?;
+        host.receive()?;
         host.wait_for_probes()?;
         host.send(GATEWAY, &GRANT.replace("'host.test'", "'remote.test'"))?;
         expect_id(&mut gateway, "grant")?;
-        cluster[holder].terminate()?;
-        round_trip(&host, &mut gateway)?;
+        gateway.close()?;
+        // Its new features make the uplink reconnect, which closes first if there are privileges.
+        let mut gateway = cluster[holder].connect(GATEWAY)?;
+        while gateway.receive()?.attribute("id") != "query" {}
+        gateway.send(&format!(
+            "<iq type='result' id='query' from='{GATEWAY}' to='host.test'><query><feature var='new'/></query></iq>"
+        ))?;
+        host.wait_for(GATEWAY, 2)?;
         ensure!(host.gaps() == 0);
         Ok(())
     })

@@ -61,7 +61,7 @@ fn contract_v5_an_oversized_result_becomes_an_error_in_both_directions() -> Resu
                 "x".repeat(size)
             )
         };
-        gateway.send(&result(GATEWAY, USER, 300_000))?;
+        gateway.send(&result(GATEWAY, USER, 500_000))?;
         let error = host.receive()?;
         ensure!(
             error.stanza_error() == Some(("policy-violation", "modify"))

@@ -102,7 +102,7 @@ fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
         let received = host.receive()?;
         let from = received.attribute("from");
         ensure!(from == format!("a@{GATEWAY}/x"), "{from}");
-        let long = "x".repeat(300_000);
+        let long = "x".repeat(500_000);
         gateway.send(&format!(
             "<message from='{GATEWAY}' to='{USER}' id='2'><body>{long}</body></message>"
         ))?;
@@ -223,9 +223,8 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
         let _second = expect_grant(1)?;
         // The server sends the grant again after a reconnect.
         host.hang_up()?;
-        let received = first.receive()?;
-        ensure!(received.child("privilege").is_some(), "{received:?}");
-        Ok(())
+        while first.receive()?.child("reset").is_none() {}
+        expect_grant(0).map(drop)
     })
 }
 

@@ -23,8 +23,8 @@ fn table(entries: &[(&str, &str)]) -> BTreeMap<Domain, SecretSet> {
 }
 
 #[tokio::test]
-async fn contract_a4_new_connections_have_the_new_secret_and_open_ones_stay() {
-    let fixture = Fixture::start().await;
+async fn contract_a4_new_connections_have_the_new_secret_and_open_ones_can_stay() {
+    let fixture = Fixture::configured(|config| config.disconnect_revoked = false).await;
     let mut open = fixture.connect("a.example").await;
     fixture.reload(|config| config.secrets = Secret::new("another").into());
     let mut late = Client::attempt(fixture.address, "b.example", SECRET).await;
@@ -91,7 +91,7 @@ async fn contract_a4_a_secret_that_is_revoked_during_a_negotiation_opens_nothing
 
 #[tokio::test]
 async fn contract_a4_a_domain_left_without_a_secret_is_reset() {
-    let fixture = Fixture::start().await;
+    let fixture = Fixture::configured(|config| config.disconnect_revoked = false).await;
     let mut kept = fixture.connect("kept.example").await;
     let mut gone = fixture.connect("gone.example").await;
     let entries = table(&[("kept.example", "another")]);
@@ -108,8 +108,8 @@ async fn contract_a4_a_domain_left_without_a_secret_is_reset() {
 }
 
 #[tokio::test]
-async fn contract_a4_disconnect_revoked_ends_the_connections_of_a_revoked_secret() {
-    let fixture = Fixture::configured(|config| config.disconnect_revoked = true).await;
+async fn contract_a4_a_reload_ends_the_connections_of_a_revoked_secret() {
+    let fixture = Fixture::start().await;
     let mut old = fixture.connect("a.example").await;
     let both = || Secrets::new(Some(rotating("new", SECRET)), BTreeMap::new());
     fixture.reload(|config| config.secrets = both());

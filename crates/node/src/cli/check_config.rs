@@ -391,13 +391,13 @@ mod tests {
                     keepalive = \"infinity\", write_timeout = 1000, hold = 0, max_connections = 10, max_stanza_size = \"infinity\", \
                     conflict_behaviour = \"kick_old\", conflict_scope = \"cluster\", \
                     passwords = {a = \"hunter3\"}, check_from = false, hidden_components = true, \
-                    disconnect_revoked = true, proxy_protocol = true, reuse_port = true, \
+                    disconnect_revoked = false, proxy_protocol = true, reuse_port = true, \
                     ping_timeout = 10000, rejoin = true";
         let given = "127.0.0.1:8888, plain text\n    \
             secrets             secret from password, 1 name with their own\n    \
             access              helpdesk (staff allow, otherwise deny)\n    \
             shaper              fast, 50000 bytes a second\n    \
-            disconnect_revoked  true\n    \
+            disconnect_revoked  false\n    \
             check_from          false\n    \
             hidden_components   true\n    \
             conflict_behaviour  kick_old\n    \

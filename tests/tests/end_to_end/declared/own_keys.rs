@@ -60,13 +60,13 @@ fn contract_l5_u3_a_size_limit_applies_to_the_server_in_both_directions() -> Res
     let keys = format!("server = '{}'\n#limit", host.address());
     start(2, &declare(IRC, &keys))?.run(|cluster| {
         let mut irc = cluster[0].connect(IRC)?;
-        irc.send(&sized("result", IRC, USER, 400_000))?;
+        irc.send(&sized("result", IRC, USER, 500_001))?;
         ensure!(host.receive()?.stanza_error().context("it has passed")?.0 == "policy-violation");
         irc.close_and_receive_rest()?;
 
         let mut old = "#limit";
         for (new, outbound, inbound) in [
-            ("max_stanza_size = 500000", 400_000, 600_000),
+            ("max_stanza_size = 550000", 540_000, 600_000),
             ("max_stanza_size = 'infinity'", 1_100_000, 1_100_000),
         ] {
             let accepted = host.accepted();

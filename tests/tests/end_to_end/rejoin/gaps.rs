@@ -67,6 +67,13 @@ fn contract_j3_after_a_short_gap_only_the_user_who_has_gone_leaves_the_room() ->
             join(&host, &mut service, user, &format!("room/{user}"))?;
         }
         host.hang_up()?;
+        service.receive_stream_error("reset")?;
+        let mut service = connect(cluster, 0)?;
+        for _ in users {
+            let replayed = service.receive()?;
+            service.send(&super::notice(&replayed, "", ""))?;
+            host.receive()?;
+        }
         expect_checks(&host, &users)?;
         for (user, condition) in [
             ("remote", "remote-server-timeout"),

@@ -28,6 +28,7 @@ fn contract_j3_a_node_that_lacks_the_component_ends_no_join_in_an_outage() -> Re
     cluster.start_all()?;
     cluster.run(|cluster| {
         let connect = || eventually("a connection", TIMEOUT, || cluster[1].connect(ROOMS));
+        host.wait_for(ROOMS, 1)?;
         let mut service = connect()?;
         join(&host, &mut service, "amy", "room/amy")?;
         wait_for_record(cluster, 1)?;

@@ -49,7 +49,6 @@ pub(crate) fn join(host: &Host, bot: &mut Component) -> Result<()> {
 fn contract_u3_an_avatar_of_300_kib_arrives() -> Result<()> {
     simulate!();
     let host = Host::start("")?;
-    host.set_max_stanza_size(512 * 1024);
     start(3, &host)?.run(|cluster| {
         let other = (holder(cluster)? + 1) % 3;
         let mut bot = Component::connect(cluster[other].config().spare, BOT)?;

@@ -10,7 +10,7 @@ const GATEWAY: &str = "gateway.host.test";
 
 #[test]
 fn contract_b4_a_member_that_never_joined_does_not_prevent_a_handover() -> Result<()> {
-    let host = Host::start_with("", SecondConnection::Share)?;
+    let host = Host::start_with("", SecondConnection::KickOld)?;
     Cluster::prepare_linked(3, "")?.run(|cluster| {
         // The third node responds to the other initial members, but its own requests do not reach them.
         (0..2).for_each(|to| cluster.links().cut(2, to, Cut::Broken));

@@ -21,7 +21,7 @@ fn read(text: &str) -> Result<Loaded, ConfigError> {
 }
 
 #[test]
-fn contract_l5_three_keys_give_a_standby_pair_behind_a_required_uplink() {
+fn contract_l5_three_keys_give_a_standby_pair_behind_an_uplink() {
     let loaded = read(&format!("{IRC}server = \"10.0.0.21:5347\"")).unwrap();
     assert_eq!(loaded.warnings, [""; 0]);
     let own = &loaded.config.components[0].declaration;
@@ -31,7 +31,7 @@ fn contract_l5_three_keys_give_a_standby_pair_behind_a_required_uplink() {
     assert!(own.instances.rejoin);
     let uplink = &loaded.config.uplinks[0].value;
     assert_eq!(uplink.to_string(), "irc.test at 10.0.0.21:5347");
-    assert!(uplink.required && uplink.secrets == own.secrets);
+    assert!(!uplink.required && uplink.secrets == own.secrets);
     let expected = loaded.config.expected_components();
     let last = expected.filter(|(name, _)| !name.is_subdomain).last();
     assert_eq!(last.map(|(_, hold)| hold), Some(15_000));
@@ -185,8 +185,8 @@ fn contract_l5_contradictions_are_warnings() {
             "",
         ),
         (
-            format!("{IRC}max_stanza_size = 500000\n{UPLINK}"),
-            "still bounces stanzas above 262144",
+            format!("{IRC}max_stanza_size = 600000\n{UPLINK}"),
+            "still bounces stanzas above 500000",
         ),
         (
             format!("{IRC}max_stanza_size = 500000\n{UPLINK}max_stanza_size = 400000"),

@@ -57,7 +57,7 @@ hidden_components = true
 conflict_behaviour = "kick_old"
 max_stanza_size = "infinity"
 state_timeout = 250
-disconnect_revoked = true
+disconnect_revoked = false
 [modules.mod_disco]
 users_can_see_hidden_services = false
 extra_domains = ["Extra.example"]
@@ -102,7 +102,7 @@ fn every_key_has_its_effect() {
     let (first, second) = (&first.config, &second.config);
     assert_eq!(first.address.to_string(), "127.0.0.1:8888");
     assert_eq!(first.secrets, Secret::new("hunter2").into());
-    assert!(!first.disconnect_revoked && second.disconnect_revoked);
+    assert!(first.disconnect_revoked && !second.disconnect_revoked);
     assert!(first.check_from && !first.hidden_components);
     assert_eq!(first.conflict, ConflictBehaviour::Disconnect);
     assert_eq!(first.max_stanza_size, 1_048_576);

@@ -19,7 +19,7 @@ fn contract_u1_p1_an_uplink_is_read_and_its_component_expected() {
         uplink.to_string(),
         "gateway.prosody.test at 127.0.0.21:5347"
     );
-    assert_eq!(uplink.max_stanza_size, 262_144);
+    assert_eq!(uplink.max_stanza_size, 500_000);
     let expected: Vec<_> = config
         .expected_components()
         .map(|(name, _)| name.to_string())

@@ -145,21 +145,21 @@ fn contract_c8_a_registered_standby_reports_a_stale_ca_or_secret() -> Result<()>
 }
 
 #[test]
-fn contract_c8_settings_that_let_two_copies_run_are_named() -> Result<()> {
+fn contract_c8_settings_that_let_two_copies_run_or_keep_a_standby_out_are_named() -> Result<()> {
     simulate!();
-    for keys in [
-        "",
-        "conflict_behaviour = 'share'",
-        "conflict_scope = 'cluster'",
+    for (keys, warning) in [
+        ("", "is no standby"),
+        ("conflict_scope = 'cluster'", "is no standby"),
+        (
+            "conflict_behaviour = 'share'\nbalance = 'local'",
+            "two copies",
+        ),
     ] {
         start(1, keys)?.run(|cluster| {
-            let first = Copy::start(cluster, &[0])?;
+            let _first = Copy::start(cluster, &[0])?;
             let second = Copy::start(cluster, &[0])?;
-            for copy in [first, second].iter() {
-                copy.connector.wait_for_log("two copies")?;
-                copy.connector.wait_for_log("[[component]]")?;
-            }
-            Ok(())
+            second.connector.wait_for_log(warning)?;
+            second.connector.wait_for_log("[[component]]")
         })?;
     }
     Ok(())

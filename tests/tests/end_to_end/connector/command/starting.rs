@@ -110,7 +110,7 @@ fn contract_c7_another_copy_takes_the_share_until_a_late_command_connects() -> R
 #[test]
 fn contract_c7_a_late_command_is_set_aside_only_once_there_is_another_copy() -> Result<()> {
     simulate!();
-    start(3, "conflict_behaviour = 'share'\n")?.run(|cluster| {
+    start(3, "conflict_behaviour = 'share'\nbalance = 'local'")?.run(|cluster| {
         let (_late, _user) = with_waiting_message(cluster)?;
         thread::sleep(Duration::from_secs(15));
         wait_for(&cluster[1], BOT, "role", &["active"])?;
