@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use switchyard_tests::os::thread;
-use switchyard_tests::{Cluster, Component, Connector, Host, HostFailure, SECRET};
+use switchyard_tests::{Cluster, Component, Connector, Cut, Host, HostFailure, SECRET};
 
 use crate::uplinks::holder;
 
@@ -13,7 +13,7 @@ const USER: &str = "romeo@host.test";
 
 /// Starts `count` nodes that declare [`BOT`] behind `host`, with a listener on their spare ports.
 pub(crate) fn start(count: usize, host: &Host) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(count)?;
+    let mut cluster = Cluster::prepare_linked(count, "")?;
     for node in &mut cluster[..] {
         node.configure(|config| {
             let (ip, port, server) = (config.spare.ip(), config.spare.port(), host.address());
@@ -125,4 +125,19 @@ fn contract_u6_a_failover_resets_only_a_component_that_is_in_the_servers_rooms()
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn contract_u8_a_node_that_is_cut_off_from_the_uplink_sends_its_component_away() -> Result<()> {
+    simulate!();
+    let host = Host::start("")?;
+    start(3, &host)?.run(|cluster| {
+        let other = (holder(cluster)? + 1) % 3;
+        let mut bot = Component::connect(cluster[other].config().spare, BOT)?;
+        talk(&host, &mut bot, "before")?;
+        cluster.links().isolate(other, Cut::Silent);
+        let text = bot.receive_stream_error("reset")?;
+        ensure!(text.contains("cut off"), "{text}");
+        Ok(())
+    })
 }

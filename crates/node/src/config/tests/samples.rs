@@ -71,6 +71,8 @@ fn make_files(directory: &Path) {
         "gateway",
         "uplink",
         "weather",
+        "new",
+        "sms",
     ] {
         std::fs::write(directory.join(format!("{name}.secret")), name).unwrap();
     }
