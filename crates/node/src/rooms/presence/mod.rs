@@ -210,14 +210,12 @@ pub(super) fn is_own_removal(buffer: &[u8], stanza: &Stanza) -> bool {
 /// Whether `stanza` asks to enter a room. This is cheap for other stanzas.
 #[inline]
 pub(crate) fn is_join(buffer: &[u8], stanza: &Stanza) -> bool {
-    // A room's own presence has only longer namespaces that begin in the same way.
-    let names_muc = |xml: &[u8]| {
-        let mut found = memmem::find_iter(xml, MUC);
-        found.any(|at| matches!(xml.get(at + MUC.len()), Some(b'\'' | b'"')))
-    };
+    let has = |text: &str| memmem::find(stanza.span.of(buffer), text.as_bytes()).is_some();
+    // A room's own presence has `muc#user`, and can repeat the user's element beside it.
     stanza.kind == StanzaKind::Presence
         && stanza.type_in(buffer).is_empty()
-        && names_muc(stanza.span.of(buffer))
+        && has(MUC)
+        && !has(MUC_USER)
 }
 
 fn has_id(buffer: &[u8], stanza: &Stanza, id: &str) -> bool {

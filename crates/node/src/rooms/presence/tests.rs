@@ -64,3 +64,24 @@ fn contract_j1_spellings_of_one_address_are_one_occupant() {
     });
     assert!(one == same && one != other);
 }
+
+#[test]
+fn contract_u6_a_rooms_own_presence_is_not_a_join() {
+    let (request, report) = (
+        format!("<x xmlns='{MUC}'/>"),
+        format!("<x xmlns='{MUC_USER}'/>"),
+    );
+    for (attributes, children, expected) in [
+        ("", request.clone(), true),
+        ("type='unavailable'", request.clone(), false),
+        ("", String::new(), false),
+        ("", report.clone(), false),
+        ("", request + &report, false),
+    ] {
+        let xml = format!(
+            "<presence from='a@a.test/a' to='b@b.test/b' {attributes}>{children}</presence>"
+        );
+        let found = is_join(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]);
+        assert_eq!(found, expected, "{xml}");
+    }
+}
