@@ -49,9 +49,9 @@ pub(crate) struct Uplink {
     /// Whether the domain's components need the connection (contract U8).
     pub(crate) required: bool,
     /// Whether they must leave a node that is cut off from it.
-    pub(super) needs_cluster: bool,
+    pub(crate) needs_cluster: bool,
     /// See [`config::UplinkSection::reset_components`].
-    pub(super) reset_components: Option<bool>,
+    pub(crate) reset_components: Option<bool>,
     /// False if this node knows it only from the table, and never connects it (contract U14).
     pub(crate) is_configured: bool,
     /// The name of the connection in the component table.

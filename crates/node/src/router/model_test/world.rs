@@ -137,6 +137,8 @@ impl World {
             check_from: true,
             hold: Duration::from_secs(30),
             required: false,
+            needs_cluster: false,
+            reset_components: None,
             is_configured: true,
             name: Name::of_domain(DomainKey::prepared(UPLINK)),
             fallback_wait: Default::default(),

@@ -10,6 +10,7 @@ use crate::campaign::record::{Belief, Event, Exit, Fault, Host};
 
 /// A command's lease outlasts a shorter loss of the quorum, including the election after it.
 const SHORT_OUTAGE: Duration = Duration::from_secs(4);
+const HANDOVER_WAIT: Duration = Duration::from_secs(5);
 /// Contract J7.
 const MAX_CRASHES: usize = 3;
 pub(super) const PROBATION: Duration = Duration::from_millis(1500);
