@@ -312,6 +312,29 @@ impl Outbox {
         self.fence.advance(end)
     }
 
+    /// The component has asked to join a room outside the cluster.
+    pub fn note_room_join(&self) {
+        self.server_state.lock().note_join();
+    }
+
+    /// Call it after each change of the uplinks of the component's domain (contract U6).
+    pub fn observe_uplinks(&self, uplinks: &UplinkEpochs) {
+        let must_reset = self.server_state.lock().update(uplinks);
+        if must_reset {
+            self.reset(GAP_TEXT);
+        }
+    }
+
+    /// Takes the `rooms` attribute of a client's `<enable/>` or `<resume/>`.
+    pub(crate) fn restore_rooms(&self, rooms: &str, runs_command: bool) {
+        self.server_state.lock().restore(rooms, runs_command);
+    }
+
+    /// The elements that tell the client what has changed since the last call.
+    pub(crate) fn take_server_news(&self) -> String {
+        self.server_state.lock().take_news()
+    }
+
     pub(crate) fn account(&self) -> &Arc<OutboxAccount> {
         &self.account
     }

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Outbox;
-
 pub(crate) const GAP_TEXT: &str =
     "The connection to the XMPP server was interrupted, please connect again";
 const RS: &str = "urn:switchyard:resumption:0";
@@ -79,48 +77,38 @@ impl ServerState {
             (true, epochs) => Vec::from_iter(epochs.iter().map(u32::to_string)).join(" "),
         }
     }
-}
 
-impl Outbox {
-    /// The component has asked to join a room outside the cluster.
-    pub fn note_room_join(&self) {
-        self.server_state.lock().has_joined = true;
+    pub(super) fn note_join(&mut self) {
+        self.has_joined = true;
     }
 
-    /// Call it after each change of the uplinks of the component's domain. A connector's command
-    /// is told to reconnect within its instance, and any other stream is reset.
-    pub fn observe_uplinks(&self, uplinks: &UplinkEpochs) {
-        let mut state = self.server_state.lock();
-        if !state.observe(uplinks, Instant::now()) {
-            return;
+    /// True if the stream must be reset. A connector's command is told to reconnect within its
+    /// instance instead.
+    pub(super) fn update(&mut self, uplinks: &UplinkEpochs) -> bool {
+        if !self.observe(uplinks, Instant::now()) {
+            return false;
         }
-        state.has_joined = false;
-        match state.client.as_mut().filter(|client| client.runs_command) {
+        self.has_joined = false;
+        match self.client.as_mut().filter(|client| client.runs_command) {
             Some(client) => client.must_reconnect = true,
-            None => {
-                drop(state);
-                self.reset(GAP_TEXT);
-            }
+            None => return true,
         }
+        false
     }
 
-    /// Takes the `rooms` attribute of a client's `<enable/>` or `<resume/>`.
-    pub(crate) fn restore_rooms(&self, rooms: &str, runs_command: bool) {
-        let mut state = self.server_state.lock();
-        state.epochs = rooms.split(' ').flat_map(str::parse).collect();
-        state.has_joined = !state.epochs.is_empty();
-        state.client = Some(Box::new(ClientState {
-            rooms: state.rooms(),
+    pub(super) fn restore(&mut self, rooms: &str, runs_command: bool) {
+        self.epochs = rooms.split(' ').flat_map(str::parse).collect();
+        self.has_joined = !self.epochs.is_empty();
+        self.client = Some(Box::new(ClientState {
+            rooms: self.rooms(),
             runs_command,
             must_reconnect: false,
         }));
     }
 
-    /// The elements that tell the client what has changed since the last call.
-    pub(crate) fn take_server_news(&self) -> String {
-        let (mut state, mut news) = (self.server_state.lock(), String::new());
-        let rooms = state.rooms();
-        let Some(client) = &mut state.client else {
+    pub(super) fn take_news(&mut self) -> String {
+        let (rooms, mut news) = (self.rooms(), String::new());
+        let Some(client) = &mut self.client else {
             return news;
         };
         if std::mem::take(&mut client.must_reconnect) {

@@ -9,7 +9,10 @@ use tokio::time::Instant;
 use super::elements::ElementReader;
 use super::inbound::InboundBuffer;
 use super::lease::CommandLease;
-use super::{CommandSocket, CommandState, ComponentReadState, ConnectorSession, InputMode, Phase};
+use super::{
+    CommandSocket, CommandState, ComponentReadState, ConnectorSession, InputMode, Phase,
+    StreamReset,
+};
 use crate::component::HANDSHAKE;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
@@ -24,13 +27,6 @@ const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 
 /// How long a command may keep its connection, and send on it, after the stream error `reset`.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The end of a command's stream, after which it logs in again within its instance (contract U6).
-#[derive(Debug, Clone, Copy)]
-pub(super) struct StreamReset {
-    pub(super) close_at: Instant,
-    is_error_queued: bool,
-}
 
 /// How the latest run of a command has responded to its first ping.
 #[derive(Debug, Default, Clone, Copy)]

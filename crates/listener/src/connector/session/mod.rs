@@ -30,7 +30,6 @@ use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
 pub(super) use command::FirstReply;
-use command::StreamReset;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};
@@ -126,6 +125,13 @@ struct CommandState {
     first_reply: FirstReply,
     /// Present from a `<reconnect/>` until its connection has ended.
     reset: Option<StreamReset>,
+}
+
+/// The end of a command's stream, after which it logs in again within its instance (contract U6).
+#[derive(Debug, Clone, Copy)]
+struct StreamReset {
+    close_at: Instant,
+    is_error_queued: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
