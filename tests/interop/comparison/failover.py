@@ -245,7 +245,7 @@ async def run(cluster, report, restarts):
         bot.join(bot.user, "user")
         await bot.user.expect("its own presence", lambda stanza: kind(stanza) == "presence")
     tasks = [asyncio.create_task(bot.stay_connected()) for bot in bots.values()]
-    await report.check("failover", f"{restarts} restarts keep bots in their rooms and delegated, and kick_old hides them",
+    await report.check("failover", f"{restarts} restarts keep bots in rooms and delegated; kick_old hides them",
                        restart(cluster, bots, restarts), 3 * PATIENCE * restarts)
     for domain in [SINGLE] * restarts:
         if report.failed:

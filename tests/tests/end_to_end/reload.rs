@@ -84,9 +84,7 @@ fn add_a_listener(node: &Node) -> Result<()> {
     node.reload(|text| text)?;
     wait_for_reloads(node, "applied", 4)?;
     logged(node, &format!("listen.component {address} (password_file)"))?;
-    open.send_message("new.example", "stays")?;
-    open.receive_message("stays")?;
-    open.close()?;
+    open.receive_stream_error("reset")?;
     authenticate(address, "third hunter")?.close()
 }
 

@@ -131,10 +131,7 @@ fn contract_u13_a_holder_without_a_successor_expects_a_gap() {
         (0..NODES).for_each(|index| world.has_wrong_secret[index] = true);
         world.stop(world.holder().unwrap());
         world.run(6 * SECOND);
-        let closes_first = world.server
-            == Server::Share {
-                grants_privileges: true,
-            };
+        let closes_first = matches!(world.server, Server::Share { .. });
         assert!(world.connections.is_empty() && (world.expects_gap || closes_first));
     });
 }

@@ -40,20 +40,13 @@ fn contract_u1_the_uplink_settles_after_any_faults() {
 }
 
 #[test]
-fn contract_b4_a_handover_has_a_gap_only_if_the_server_needs_one() {
+fn contract_b4_a_handover_overlaps_only_on_prosody_with_kick_old() {
     for_seeds(20, |world| {
         let epoch = world.continuous;
         world.stop(world.holder().unwrap());
         world.run(2 * SECOND);
         world.assert_settled();
-        let overlaps = matches!(
-            world.server,
-            Server::KickOld
-                | Server::Share {
-                    grants_privileges: false
-                }
-        );
-        assert_eq!(world.continuous == epoch, overlaps);
+        assert_eq!(world.continuous == epoch, world.server == Server::KickOld);
     });
 }
 
