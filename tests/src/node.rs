@@ -145,8 +145,7 @@ impl Node {
         fs::remove_dir_all(&self.config.data_dir).context("no data directory to remove")
     }
 
-    /// Wraps the binary in this command from the next start on, such as
-    /// [`SmallDisk::entering`](crate::SmallDisk::entering).
+    /// Wraps the binary in this command from the next start on.
     pub fn run_by(&mut self, wrapper: Vec<String>) {
         self.wrapper = wrapper;
     }

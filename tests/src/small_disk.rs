@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 
 /// An in-memory file system of a few megabytes, which a test can fill to cause `ENOSPC`.
 ///
-/// It is mounted in its own user and mount namespace, which usually needs no privileges on Linux. A
-/// process sees it if it is started with [`Self::entering`]. It is unmounted on drop.
+/// It is mounted in its own user and mount namespace, which usually needs no privileges on Linux.
+/// Other processes reach it through `/proc`. It is unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk {
     /// Keeps the namespaces alive.
@@ -16,18 +16,19 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Creates the directory `dir` and mounts a disk of `megabytes` on it.
+    /// Creates `link`, a symbolic link to a new disk of `megabytes`.
     ///
     /// # Errors
     ///
     /// When the system does not permit it.
-    pub fn mount(dir: &Path, megabytes: u32) -> Result<Self> {
-        std::fs::create_dir_all(dir)?;
+    pub fn mount(link: &Path, megabytes: u32) -> Result<Self> {
+        let dir = link.with_extension("disk");
+        std::fs::create_dir_all(&dir)?;
         let script =
             format!("mount -t tmpfs -o size={megabytes}m tmpfs \"$0\" && echo ready && exec cat");
         let mut holder = Command::new("unshare")
             .args(["--user", "--map-root-user", "--mount", "sh", "-c", &script])
-            .arg(dir)
+            .arg(&dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -36,31 +37,14 @@ impl SmallDisk {
         if let Some(output) = &mut holder.stdout {
             BufReader::new(output).read_line(&mut line)?;
         }
-        let disk = Self {
-            holder,
-            dir: dir.to_owned(),
-        };
+        let disk = Self { holder, dir };
         ensure!(
             line == "ready\n",
             "the system permits no file system in a user namespace"
         );
+        let target = format!("/proc/{}/root{}", disk.holder.id(), disk.dir.display());
+        std::os::unix::fs::symlink(target, link)?;
         Ok(disk)
-    }
-
-    /// What to put before a command line so that the command sees the disk.
-    #[must_use]
-    pub fn entering(&self) -> Vec<String> {
-        let target = self.holder.id().to_string();
-        [
-            "nsenter",
-            "--target",
-            &target,
-            "--user",
-            "--preserve-credentials",
-            "--mount",
-        ]
-        .map(str::to_owned)
-        .to_vec()
     }
 
     /// Leaves no byte free.
@@ -96,9 +80,9 @@ impl SmallDisk {
 
     /// Runs a shell script inside the namespaces, with the directory as `$0`.
     fn run(&self, script: &str) -> Result<()> {
-        let entering = self.entering();
-        let status = Command::new(&entering[0])
-            .args(&entering[1..])
+        let status = Command::new("nsenter")
+            .arg(format!("--target={}", self.holder.id()))
+            .args(["--user", "--preserve-credentials", "--mount"])
             .args(["sh", "-c", script])
             .arg(&self.dir)
             .status()

@@ -14,14 +14,13 @@ const MANY: usize = 5000;
 #[test]
 #[ignore = "slow: .ci/slow-tests"]
 fn a_node_whose_disk_is_full_or_read_only_exits_with_a_reason_and_recovers() -> Result<()> {
-    let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
+    let cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     let mut disks = Vec::new();
-    for node in cluster.iter_mut() {
+    for node in cluster.iter() {
         match SmallDisk::mount(&node.config().data_dir, 8) {
             Ok(disk) => disks.push(disk),
             Err(error) => return skipped("full and read-only disks", &error),
         }
-        node.run_by(disks[disks.len() - 1].entering());
     }
     cluster.run(|cluster| {
         cluster.start_all()?;

@@ -148,7 +148,7 @@ fn verify_component_ports(workstation: &mut Machine, ca: &str) -> Result<()> {
 }
 
 fn rotate(workstation: &mut Machine, nodes: &mut [Machine]) -> Result<()> {
-    workstation.run(inline(TLS, "switchyard cluster secret")?)?;
+    workstation.run(block(TLS, "Create the new secret", "sh")?)?;
     let new_ca = inline(TLS, "switchyard cluster ca --secret-file new")?;
     workstation.run(&format!("{new_ca} >new.pem"))?;
     for node in nodes.iter_mut() {
@@ -170,11 +170,12 @@ fn rotate(workstation: &mut Machine, nodes: &mut [Machine]) -> Result<()> {
 }
 
 fn open_the_api(workstation: &mut Machine, nodes: &mut [Machine]) -> Result<()> {
-    workstation.run(inline(TLS, "openssl rand")?)?;
+    workstation.run(block(TLS, "## Use the API", "sh")?)?;
     for node in nodes.iter_mut() {
         fs::copy(workstation.file("admin.token"), node.file("admin.token"))?;
         append(node, block(TLS, "## Use the API", "text")?)?;
-        node.run("install -m 640 admin.token /etc/switchyard/; systemctl stop switchyard; systemctl start switchyard")?;
+        node.run(inline(TLS, "install -m 640 -g switchyard admin.token")?)?;
+        node.run("systemctl stop switchyard; systemctl start switchyard")?;
         succeed(
             node,
             &format!("switchyard cluster status --config {CONFIG}"),
@@ -182,7 +183,7 @@ fn open_the_api(workstation: &mut Machine, nodes: &mut [Machine]) -> Result<()> 
     }
     let upgrade = block(UPGRADES, "## Upgrade each node", "sh")?.lines();
     let upgrade: Vec<_> = upgrade.filter(|it| it.starts_with("switchyard ")).collect();
-    let script = block(TLS, "## Use the API", "sh")?.to_owned() + &upgrade.join("\n");
+    let script = block(TLS, "On the nodes, run", "sh")?.to_owned() + &upgrade.join("\n");
     let output = succeed(workstation, &script)?;
     ensure!(output.contains("drained"), "{output}");
     Ok(())
