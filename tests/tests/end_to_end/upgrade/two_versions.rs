@@ -1,5 +1,6 @@
 //! This version and a release in one cluster. `tests/upgrade/run` builds the release and runs these tests.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
@@ -252,7 +253,13 @@ fn ask(release: &Release, binary: &Path, node: &Node) -> Result<()> {
             continue;
         }
         let api = ["--api", &node.config().api.to_string()];
-        let output = Command::new(binary).args(command).args(api).output()?;
+        let mut asking = Command::new(binary);
+        // Before 0.5.0, a command does not look for the node's token.
+        if binary == release.binary {
+            let token = fs::read_to_string(node.config().data_dir.join("api.token"))?;
+            asking.env("SWITCHYARD_TOKEN", token.trim_end());
+        }
+        let output = asking.args(command).args(api).output()?;
         ensure!(output.status.success(), "{command:?}: {output:?}");
     }
     Ok(())
