@@ -76,6 +76,10 @@ const _: () = {
 
 /// How long the handshake of a resumable client waits for a required uplink. It then tries again.
 pub(crate) const UPLINK_PATIENCE: Duration = Duration::from_secs(1);
+/// The limit for a TCP connection to one address of another node, and again for its TLS handshake.
+pub(crate) const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a command's connection to a node.
+pub(crate) const API_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the node of a new connection's predecessor gets to respond. A timeout makes the
 /// connection a pending successor, which costs little if the node is merely slow.
 pub(crate) const NODE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);

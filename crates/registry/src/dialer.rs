@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 use futures::future::{BoxFuture, ready};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tonic::codegen::{Service, http};
 
 /// A node to connect to.
@@ -20,11 +19,21 @@ pub struct PeerAddress {
     pub name: Option<String>,
 }
 
-/// Opens connections to peers: [`TcpDialer`], a TLS wrapper around it, or a simulated network.
+/// Opens connections to peers, with or without TLS.
 ///
-/// The returned stream is passed directly to HTTP/2. The caller applies timeouts by dropping the
-/// future.
+/// The returned stream is passed directly to HTTP/2. The dialer limits the time of a connection
+/// attempt itself, because that must not include the lookup of a host name.
 pub trait Dialer: fmt::Debug + Send + Sync {
+    /// The `ip:port` of each address of `host:port`. The first call for a name takes as long as DNS
+    /// does, and spares [`Self::dial`] that wait.
+    ///
+    /// # Errors
+    ///
+    /// The kind is `NotFound` only if DNS says that the name has no address.
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        Box::pin(ready(Ok(vec![address.to_owned()])))
+    }
+
     /// Connects to a peer and, if the transport can, verifies its name.
     ///
     /// # Errors
@@ -67,16 +76,17 @@ pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 
-/// Plain TCP.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct TcpDialer;
+/// Plain TCP, for tests.
+#[cfg(test)]
+#[derive(Debug)]
+pub(crate) struct TcpDialer;
 
+#[cfg(test)]
 impl Dialer for TcpDialer {
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
         let address = peer.address.clone();
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
-            // Messages are small and latency-sensitive.
+            let stream = tokio::net::TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn PeerStream>)
         })

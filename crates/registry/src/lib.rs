@@ -72,7 +72,7 @@ pub use cluster::{Drain, NoQuorum, RaftStatus};
 pub use cluster_version::{ClusterVersion, UpgradeRequired};
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use deprecated::*;
-pub use dialer::{Connector, Dialer, PeerAddress, PeerStream, TcpDialer};
+pub use dialer::{Connector, Dialer, PeerAddress, PeerStream};
 pub use joining::{JoinError, Recovery, RecoveryError};
 pub use name::Name;
 pub use node_secret::NodeSecret;

@@ -11,13 +11,14 @@ use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::cluster::SubmitError;
+use crate::dialer::TcpDialer;
 use crate::pb::peer as pb;
 use crate::raft::ReplicaState;
 use crate::registry::wait_for_raft_exit;
 use crate::table::{CommandBatch, TableCommand};
 use crate::{
     Claim, Config, DomainKey, Incarnation, Name, NewRegistration, NodeId, OnNoQuorum,
-    RegistrationId, Registry, TcpDialer, Timings,
+    RegistrationId, Registry, Timings,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);

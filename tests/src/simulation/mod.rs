@@ -5,6 +5,7 @@
 //! `world.rs`; `docs/internals/testing.md` shows how to write and replay a test.
 
 mod command;
+pub mod dns;
 mod history;
 mod isolation;
 mod machine;

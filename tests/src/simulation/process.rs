@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use rustix::process::Signal;
 use switchyard_listener::Program;
 use switchyard_listener::internal::system::{
-    Release, SimulatedListener, SimulatedStream, Simulator, replace_simulator,
+    NameCache, Release, SimulatedListener, SimulatedStream, Simulator, replace_simulator,
 };
 use tokio::runtime::{Handle, Runtime};
 use tokio::time::{Instant, sleep_until};
@@ -28,6 +28,7 @@ use tracing::Dispatch;
 use tracing::dispatcher::{self, DefaultGuard};
 
 use super::command::SupervisedCommand;
+use super::dns;
 use super::history::{note, record};
 use super::machine::Machine;
 use super::threads::{SimulatedThread, interrupt, wait};
@@ -63,6 +64,7 @@ struct ProcessState {
     handle: Handle,
     logger: OnceLock<Dispatch>,
     random: Mutex<fastrand::Rng>,
+    names: NameCache,
     is_stopped: AtomicBool,
     /// The runtime's clock has missed ticks while the process was stopped.
     is_behind: AtomicBool,
@@ -106,6 +108,7 @@ impl Process {
             handle,
             logger: OnceLock::new(),
             random: Mutex::new(random),
+            names: NameCache::default(),
             is_stopped: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
             signals: Mutex::default(),
@@ -316,11 +319,12 @@ impl Simulator for Process {
         network().listen(self.machine().id(), self.id(), address)
     }
 
-    fn resolve(&self, host: &str) -> Vec<IpAddr> {
-        match host {
-            "localhost" => vec![Ipv4Addr::LOCALHOST.into()],
-            _ => host.parse().into_iter().collect(),
-        }
+    fn resolve(&self, host: &str) -> Pin<Box<dyn Future<Output = io::Result<Vec<IpAddr>>> + Send>> {
+        Box::pin(dns::resolve(host.to_owned()))
+    }
+
+    fn names(&self) -> &NameCache {
+        &self.0.names
     }
 
     fn now(&self) -> SystemTime {

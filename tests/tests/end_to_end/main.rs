@@ -34,6 +34,7 @@ mod intruders;
 mod log;
 mod members;
 mod metrics;
+mod names;
 mod node_tls;
 mod order;
 mod overlapping_faults;

@@ -10,10 +10,12 @@
 )]
 
 mod clock;
+mod dial;
 mod halves;
 mod kernel;
 mod listener;
 mod lookup;
+mod names;
 mod process;
 mod program;
 mod random;
@@ -27,10 +29,12 @@ mod tests;
 
 pub use clock::now;
 pub(crate) use clock::{boot_time, process_time};
+pub use dial::{StaggeredAttempts, dial, is_refused};
 pub use halves::{OwnedReadHalf, OwnedWriteHalf};
 pub(crate) use kernel::ListenOptions;
 pub use listener::TcpListener;
 pub use lookup::lookup_host;
+pub use names::NameCache;
 pub use process::{check_disk, disk_ready, process_id, spawn_blocking};
 pub use program::{Program, ProgramEvent};
 pub use random::{HashMap, HashSet, RandomState, fill_random, random};

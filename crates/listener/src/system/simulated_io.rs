@@ -4,14 +4,13 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::ReadBuf;
 use tokio::task::coop;
 
-use super::lookup::lookup_simulated;
 use super::simulator::{SimulatedStream, Simulator};
 
 /// Charges `poll` to the task's cooperative budget. Simulated time stands still while a task runs,
@@ -27,20 +26,13 @@ pub(super) fn budgeted<T>(
     Poll::Ready(output)
 }
 
-/// Tries each address of the host in turn. Fails with the last error.
 pub(super) async fn connect(
     simulator: &dyn Simulator,
-    address: &str,
+    address: SocketAddr,
 ) -> io::Result<Arc<dyn SimulatedStream>> {
-    let mut last_error = io::ErrorKind::AddrNotAvailable.into();
-    for address in lookup_simulated(simulator, address)? {
-        let stream = simulator.connect(address);
-        match poll_fn(|cx| budgeted(cx, |cx| stream.poll_connected(cx))).await {
-            Ok(()) => return Ok(stream),
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
+    let stream = simulator.connect(address);
+    poll_fn(|cx| budgeted(cx, |cx| stream.poll_connected(cx))).await?;
+    Ok(stream)
 }
 
 #[cold]

@@ -9,10 +9,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
+use futures::future::BoxFuture;
 use tokio::io::ReadBuf;
 use tokio::time::Instant;
 use tracing::Dispatch;
 
+use super::names::NameCache;
 use super::program::Program;
 use super::tcp_info::TcpInfo;
 
@@ -46,8 +48,11 @@ pub trait Simulator: fmt::Debug + Send + Sync {
     /// When it is in use.
     fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn SimulatedListener>>;
 
-    /// The addresses of a host name, or none if it is unknown.
-    fn resolve(&self, host: &str) -> Vec<IpAddr>;
+    /// The addresses of a host name, or none if it is unknown. Fails if no name server responds.
+    fn resolve(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
+
+    /// What a real process keeps in a static variable.
+    fn names(&self) -> &NameCache;
 
     /// The wall clock.
     fn now(&self) -> SystemTime;

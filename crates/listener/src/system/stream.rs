@@ -1,6 +1,5 @@
 //! A TCP connection, real or simulated.
 
-use std::fmt::Display;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -25,12 +24,11 @@ pub enum TcpStream {
 }
 
 impl TcpStream {
-    /// Connects to a socket address, or to the first address of `host:port` that accepts.
-    pub async fn connect(address: impl Display) -> io::Result<Self> {
-        let address = address.to_string();
+    /// Connects to one address, without a time limit. The product calls `dial` instead.
+    pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         Ok(match simulator() {
             None => Self::Real(tokio::net::TcpStream::connect(address).await?),
-            Some(simulator) => Self::Simulated(simulated_io::connect(&*simulator, &address).await?),
+            Some(simulator) => Self::Simulated(simulated_io::connect(&*simulator, address).await?),
         })
     }
 

@@ -1,10 +1,10 @@
 //! The command line's client for the gRPC API (contract A1), and the runtime that drives it.
 
 use std::error::Error;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use anyhow::anyhow;
 use switchyard_listener::internal::system::lookup_host;
@@ -43,8 +43,6 @@ use crate::config::HostPort;
 use crate::events::proto::events_client::EventsClient;
 use crate::events::proto::{ListEventsRequest, ListEventsResponse};
 use crate::process::{PlainDialer, ProcessRuntime, connect_address};
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout for connecting and checking readiness, when there are other nodes to try.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -135,19 +133,28 @@ impl ApiClient {
     /// Fails if no node responds, with the reason for each.
     pub(crate) async fn connect(target: ApiTarget) -> anyhow::Result<Self> {
         let bearer = Bearer::new(target.token.as_ref())?;
-        if let [node] = &target.nodes[..] {
-            let client = Self::open(node.clone(), bearer).await;
-            let client =
-                client.map_err(|error| anyhow!("{error}; is a node running there? see --api"))?;
-            return Ok(client.greet(node).await?.0);
-        }
         let mut not_ready = None;
         let mut reasons = String::new();
-        for node in target.nodes {
-            match Self::probe(node, bearer.clone()).await {
-                Ok((client, true)) => return Ok(client),
-                Ok((client, false)) => not_ready = not_ready.or(Some(client)),
-                Err(reason) => reasons.push_str(&format!("\n  {reason}")),
+        for named in &target.nodes {
+            let nodes = match named.at_each_address().await {
+                Ok(nodes) => nodes,
+                Err(error) => {
+                    reasons.push_str(&format!("\n  {error}"));
+                    continue;
+                }
+            };
+            if let ([_], [node]) = (&target.nodes[..], &nodes[..]) {
+                let client = Self::open(node.clone(), bearer).await;
+                let client = client
+                    .map_err(|error| anyhow!("{error}; is a node running there? see --api"))?;
+                return Ok(client.greet(node).await?.0);
+            }
+            for node in nodes {
+                match Self::probe(node, bearer.clone()).await {
+                    Ok((client, true)) => return Ok(client),
+                    Ok((client, false)) => not_ready = not_ready.or(Some(client)),
+                    Err(reason) => reasons.push_str(&format!("\n  {reason}")),
+                }
             }
         }
         not_ready.ok_or_else(|| anyhow!("no node in --api is reachable:{reasons}"))
@@ -182,9 +189,8 @@ impl ApiClient {
 
     async fn open(node: ApiNode, bearer: Bearer) -> anyhow::Result<Self> {
         let ApiNode { address, dialer } = node;
-        let endpoint = Endpoint::from_shared(format!("http://{}", address.host))?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT);
+        let endpoint =
+            Endpoint::from_shared(format!("http://{}", address.host))?.timeout(REQUEST_TIMEOUT);
         let server = PeerAddress {
             address: address.host.to_string(),
             name: None,
@@ -484,6 +490,23 @@ impl ChangeSteps {
                 self.address
             )),
         }
+    }
+}
+
+impl ApiNode {
+    /// A name stands for one node at each of its addresses, except that `localhost` is one node.
+    /// TLS still verifies the name, which the dialer has.
+    async fn at_each_address(&self) -> io::Result<Vec<Self>> {
+        let found = lookup_host(&self.address.host.to_string()).await?;
+        if found.len() == 1 || self.address.host.is_loopback() {
+            return Ok(vec![self.clone()]);
+        }
+        let nodes = found.into_iter().map(|address| {
+            let mut node = self.clone();
+            node.address.host = address.into();
+            node
+        });
+        Ok(nodes.collect())
     }
 }
 

@@ -191,7 +191,7 @@ fn parse_node_name(text: &str) -> Result<String, String> {
 /// Arguments of commands that ask a node.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct ApiArgs {
-    /// API address of any node: HOST, HOST:PORT or https://HOST:PORT. A list (A,B,C) is tried in order
+    /// API address of any node: HOST, HOST:PORT or https://HOST:PORT. A list (A,B,C), and a name's addresses, are tried in order
     /// [default: 127.0.0.1:7381]
     #[arg(long, value_name = "ADDR", env = "SWITCHYARD_API", value_parser = parse_api, value_delimiter = ',')]
     pub(crate) api: Vec<ApiAddress>,

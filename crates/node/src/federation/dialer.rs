@@ -5,20 +5,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{BoxStream, FuturesUnordered};
+use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use switchyard_listener::internal::system::TcpStream;
+use switchyard_listener::internal::system::{StaggeredAttempts, TcpStream};
 use switchyard_listener::internal::verify_dialback_on;
 use switchyard_listener::tls::{CertificatePolicy, TlsMode, server_name};
 use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::dns::{self, DNS_TIMEOUT, ServerResolver, ServerTarget, TargetList};
 use super::failure::{S2sFailure, S2sFailureKind};
 use super::settings::FederationSettings;
 
-/// The delay before the next address is tried while an attempt is pending (RFC 8305 §5).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long the lookup of the other IP version may still take after a server has refused or ignored
 /// a connection.
 const LATE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -180,8 +178,8 @@ impl ServerDialer<'_> {
         let is_configured = self.settings.addresses.contains_key(self.remote);
         let mut lookups = self.resolver.addresses(&target.host, self.settings);
         let (mut is_resolving, mut dns_deadline) = (true, Instant::now() + DNS_TIMEOUT);
-        let mut attempts = FuturesUnordered::new();
-        let (mut started, mut next_start) = (0, Instant::now());
+        let mut attempts = StaggeredAttempts::new(self.settings.connection_timeout);
+        let mut started = 0;
         // Reported in this order of preference.
         let (mut refused, mut timed_out, mut forbidden, mut unresolved) = (None, None, None, None);
         loop {
@@ -193,16 +191,15 @@ impl ServerDialer<'_> {
                                           s2s.outgoing.address may name";
                             forbidden = Some(S2sFailure::new(S2sFailureKind::Forbidden, detail));
                         } else if started < MAX_ADDRESSES {
-                            let start = next_start.max(Instant::now());
-                            attempts.push(self.attempt(SocketAddr::new(ip, target.port), start));
-                            (started, next_start) = (started + 1, start + ATTEMPT_DELAY);
+                            attempts.extend([SocketAddr::new(ip, target.port)]);
+                            started += 1;
                         }
                     },
                     Ok(Some(Err(failure))) => unresolved = Some(failure),
                     Ok(None) => is_resolving = false,
                     Err(_) => (is_resolving, unresolved) = (false, Some(dns::timed_out())),
                 },
-                Some(attempt) = attempts.next() => {
+                Some((_, attempt)) = attempts.next() => {
                     let error = match attempt {
                         Ok(socket) => return Ok(socket),
                         Err(error) => error,
@@ -223,15 +220,6 @@ impl ServerDialer<'_> {
         }
         let failure = refused.or(timed_out).or(forbidden).or(unresolved);
         Err(failure.unwrap_or_else(|| dns::no_address(&target.host)))
-    }
-
-    async fn attempt(&self, address: SocketAddr, start: Instant) -> std::io::Result<TcpStream> {
-        sleep_until(start).await;
-        timeout(
-            self.settings.connection_timeout,
-            TcpStream::connect(address),
-        )
-        .await?
     }
 
     /// The options for negotiating a stream on a new connection.

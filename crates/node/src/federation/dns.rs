@@ -1,8 +1,9 @@
 //! Finds the servers of a remote domain by SRV and address lookups (RFC 6120 §3.2, XEP-0368).
 
+use std::fs;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use futures::stream::FuturesUnordered;
@@ -30,9 +31,15 @@ const SRV_GRACE: Duration = Duration::from_millis(400);
 /// Head start of the preferred IP version (RFC 8305 §3).
 const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
 
+/// The resolver reads these only when it is built.
+const RESOLVER_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+
 /// Looks up the servers of a domain, using the system's DNS configuration (`/etc/resolv.conf`).
 #[derive(Default)]
-pub(super) struct ServerResolver(ArcSwapOption<TokioResolver>);
+pub(super) struct ServerResolver(ArcSwapOption<(FileTimes, TokioResolver)>);
+
+/// When each of [`RESOLVER_FILES`] was changed.
+type FileTimes = [Option<SystemTime>; 2];
 
 /// The targets found for a domain.
 pub(super) struct TargetList {
@@ -82,7 +89,7 @@ impl TargetList {
 impl ServerResolver {
     #[cfg(test)]
     pub(super) fn with_resolver(resolver: TokioResolver) -> Self {
-        Self(ArcSwapOption::from_pointee(resolver))
+        Self(ArcSwapOption::from_pointee((file_times(), resolver)))
     }
 
     /// Returns shortly after there is a target to try: some DNS servers never answer a query that
@@ -280,7 +287,8 @@ impl ServerResolver {
         kind: RecordType,
         settings: &FederationSettings,
     ) -> Result<Vec<IpAddr>, S2sFailure> {
-        if let Some(mut addresses) = simulated_addresses(host) {
+        if let Some(found) = simulated_addresses(host).await {
+            let mut addresses = found.map_err(|_| timed_out())?;
             addresses.retain(|address| address.is_ipv4() == (kind == RecordType::A));
             return Ok(addresses);
         }
@@ -304,18 +312,25 @@ impl ServerResolver {
         self.0.store(None);
     }
 
-    fn resolver(&self, settings: &FederationSettings) -> Result<Arc<TokioResolver>, NetError> {
-        if let Some(resolver) = self.0.load_full() {
-            return Ok(resolver);
+    fn resolver(&self, settings: &FederationSettings) -> Result<TokioResolver, NetError> {
+        let times = file_times();
+        if let Some((built_from, resolver)) = self.0.load().as_deref()
+            && *built_from == times
+        {
+            return Ok(resolver.clone());
         }
         let mut builder = TokioResolver::builder_tokio()?;
         let options = builder.options_mut();
         options.timeout = settings.dns_timeout;
         options.attempts = settings.dns_retries;
-        let resolver = Arc::new(builder.build()?);
-        self.0.store(Some(Arc::clone(&resolver)));
+        let resolver = builder.build()?;
+        self.0.store(Some(Arc::new((times, resolver.clone()))));
         Ok(resolver)
     }
+}
+
+fn file_times() -> FileTimes {
+    RESOLVER_FILES.map(|file| fs::metadata(file).and_then(|it| it.modified()).ok())
 }
 
 pub(super) fn timed_out() -> S2sFailure {

@@ -1,14 +1,13 @@
 //! Asks other nodes whether they run, and whether their instances respond.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use switchyard_listener::internal::PingStanding;
-use switchyard_listener::internal::system::TcpStream;
+use switchyard_listener::internal::system::is_refused;
 use switchyard_registry::{DomainKey, Name, NodeId, Registration, Registry};
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -76,8 +75,7 @@ pub(crate) async fn refuses_connections(
     let Some(address) = registry.member_address(node) else {
         return false;
     };
-    let outcome = timeout(limit, TcpStream::connect(&*address)).await;
-    matches!(outcome, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    is_refused(&address, limit).await
 }
 
 /// Whether this node has lost its lease, while enough other voters for a quorum may be running.

@@ -9,7 +9,7 @@ use tonic::transport::{Endpoint, Server};
 
 use crate::process::PlainPeerDialer;
 use crate::telemetry::meters::Meters;
-use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, LINK_PING_TIMEOUT};
+use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, LINK_PING_TIMEOUT, PEER_CONNECT_TIMEOUT};
 
 /// HTTP/2 stream window in bytes, sized for a path with a high bandwidth-delay product.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -112,7 +112,7 @@ impl Default for WindowLimits {
 impl Default for LinkTimings {
     fn default() -> Self {
         Self {
-            connect: Duration::from_secs(1),
+            connect: PEER_CONNECT_TIMEOUT,
             handshake: Duration::from_secs(2),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),
@@ -128,7 +128,6 @@ pub(super) fn endpoint(address: &str, timings: &LinkTimings) -> Option<Endpoint>
     let (interval, timeout) = timings.keepalive;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
-        .connect_timeout(timings.connect)
         .http2_keep_alive_interval(interval)
         .keep_alive_timeout(timeout)
         .keep_alive_while_idle(true)

@@ -22,8 +22,7 @@ use sd_notify::NotifyState;
 use switchyard_listener::internal::system::simulator;
 
 pub(crate) use self::network::{
-    PlainDialer, PlainPeerDialer, connect_address, connect_to_peer, simulated_addresses,
-    with_repeatable_date,
+    PlainDialer, PlainPeerDialer, connect_address, simulated_addresses, with_repeatable_date,
 };
 pub(crate) use self::registry::open_registry;
 pub(crate) use self::runtime::{ProcessRuntime, run_on_own_thread, spawn_disk_job};

@@ -2,25 +2,28 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use axum::Router;
 use axum::http::header::DATE;
 use axum::middleware::map_response;
 use axum::response::Response;
 use futures::future::BoxFuture;
-use switchyard_listener::internal::system::{SocketOption, TcpStream, simulator};
+use switchyard_listener::internal::system::{
+    SocketOption, TcpStream, dial, lookup_host, simulator,
+};
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
 
-use crate::timers::PEER_ACK_TIMEOUT;
+use crate::timers::{API_CONNECT_TIMEOUT, PEER_ACK_TIMEOUT, PEER_CONNECT_TIMEOUT};
 
-/// Connects without TLS. The registry's own dialer knows only real sockets.
+/// Connects to an API without TLS.
 #[derive(Debug)]
 pub(crate) struct PlainDialer;
 
 impl Dialer for PlainDialer {
-    fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
-        let address = peer.address.clone();
-        Box::pin(async move { Ok(Box::new(connect(address).await?) as Box<dyn PeerStream>) })
+    fn dial(&self, server: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
+        let connecting = connect(server.address.clone(), API_CONNECT_TIMEOUT);
+        Box::pin(async { Ok(Box::new(connecting.await?) as Box<dyn PeerStream>) })
     }
 }
 
@@ -29,28 +32,35 @@ impl Dialer for PlainDialer {
 pub(crate) struct PlainPeerDialer;
 
 impl Dialer for PlainPeerDialer {
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        let address = address.to_owned();
+        Box::pin(async move {
+            let found = lookup_host(&address).await?;
+            Ok(found.iter().map(ToString::to_string).collect())
+        })
+    }
+
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
-        Box::pin(connect_to_peer(peer.address.clone()))
+        let connecting = connect(peer.address.clone(), PEER_CONNECT_TIMEOUT);
+        Box::pin(async {
+            let stream = connecting.await?;
+            stream.set(SocketOption::UserTimeout(PEER_ACK_TIMEOUT))?;
+            Ok(Box::new(stream) as Box<dyn PeerStream>)
+        })
     }
 }
 
-/// Opens a TCP connection to another node.
-pub(crate) async fn connect_to_peer(address: String) -> io::Result<Box<dyn PeerStream>> {
-    let stream = connect(address).await?;
-    stream.set(SocketOption::UserTimeout(PEER_ACK_TIMEOUT))?;
-    Ok(Box::new(stream))
-}
-
-async fn connect(address: String) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+async fn connect(address: String, limit: Duration) -> io::Result<TcpStream> {
+    let stream = dial(address, limit).await?;
     // Messages are small and latency-sensitive.
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
 /// The addresses of `host` in the simulated DNS, or `None` in a real process.
-pub(crate) fn simulated_addresses(host: &str) -> Option<Vec<IpAddr>> {
-    Some(simulator()?.resolve(host.trim_end_matches('.')))
+pub(crate) async fn simulated_addresses(host: &str) -> Option<io::Result<Vec<IpAddr>>> {
+    let lookup = simulator()?.resolve(host.trim_end_matches('.'));
+    Some(lookup.await)
 }
 
 /// Fixes the `Date` header of a simulated server. hyper takes it from the real clock, and each new

@@ -5,12 +5,12 @@ use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use switchyard_listener::internal::signature_methods;
-use switchyard_listener::internal::system::TcpStream;
 use switchyard_listener::tls::{
     CipherSuites, ClientVerification, Identity, RevocationLists, ServerTls, ServerTlsError,
     TlsVersion, TrustAnchors, provider,
 };
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
@@ -19,6 +19,8 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 
 use super::{ALPN, PortTls, explain_with};
+use crate::process::PlainDialer;
+use crate::timers::API_CONNECT_TIMEOUT;
 
 /// Builds the API's server configuration. With `clients`, a client may present a certificate from
 /// these CAs. Whether it needs one is decided per call, where the error can explain itself.
@@ -127,12 +129,11 @@ impl fmt::Debug for ApiDialer {
 
 impl Dialer for ApiDialer {
     fn dial(&self, server: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
-        let (dialer, address) = (self.clone(), server.address.clone());
+        let (dialer, connecting) = (self.clone(), PlainDialer.dial(server));
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = connecting.await?;
             let connecting = TlsConnector::from(dialer.client).connect(dialer.host, stream);
-            match connecting.await {
+            match timeout(API_CONNECT_TIMEOUT, connecting).await? {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn PeerStream>),
                 Err(error) => Err(io::Error::new(
                     error.kind(),

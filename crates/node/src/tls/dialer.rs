@@ -9,11 +9,13 @@ use futures::future::BoxFuture;
 use switchyard_listener::LogLimit;
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{LivePortTls, PeerTls, Revocable, explain_with};
-use crate::process::connect_to_peer;
+use crate::process::PlainPeerDialer;
+use crate::timers::PEER_CONNECT_TIMEOUT;
 
 /// Connects to peers over TLS, and verifies that each is the expected node.
 #[derive(Clone)]
@@ -54,11 +56,15 @@ impl fmt::Debug for TlsDialer {
 }
 
 impl Dialer for TlsDialer {
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        PlainPeerDialer.resolve(address)
+    }
+
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
         let (dialer, peer) = (self.clone(), peer.clone());
         Box::pin(async move {
-            let stream = connect_to_peer(peer.address.clone()).await?;
-            dialer.speak(stream, &peer).await
+            let stream = PlainPeerDialer.dial(&peer).await?;
+            timeout(PEER_CONNECT_TIMEOUT, dialer.speak(stream, &peer)).await?
         })
     }
 

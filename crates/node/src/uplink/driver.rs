@@ -19,7 +19,7 @@ use switchyard_listener::{
 use switchyard_registry::internal::UplinkTopic;
 use switchyard_registry::{Claim, DomainKey, NodeId, Registry};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -114,6 +114,9 @@ impl Drop for AnnouncedOutbox {
 
 impl UplinkDriver {
     pub(super) async fn run(self, router: Arc<impl UplinkRouter>) {
+        // The node that fails can also be the name server, so a takeover must not need one.
+        let server = self.settings.server.to_string();
+        spawn(async move { drop(system::lookup_host(&server).await) });
         let (rows, cluster) = (&self.rows, &self.rows.cx.cluster);
         let (mut machine, mut resources) = (
             UplinkMachine::new(system::random()),
@@ -430,13 +433,13 @@ impl UplinkDriver {
             let settings = latest.lock().value.clone();
             let secrets: Vec<_> = settings.secrets.secrets().cloned().collect();
             let address = settings.server.to_string();
+            let lost = |error: io::Error| DialError::Lost(error.to_string());
+            system::lookup_host(&address).await.map_err(lost)?;
             let mut refusal = HostError::from(DialError::TimedOut);
             for secret in secrets {
                 let deadline = Instant::now() + DIAL_TIMEOUT;
                 let header_by = Instant::now() + header_timeout;
-                let socket = timeout_at(header_by, connect(&address)).await;
-                let socket = socket.map_err(|_| DialError::TimedOut)?;
-                let socket = socket.map_err(|error| DialError::Lost(error.to_string()))?;
+                let socket = connect(&address, header_by).await.map_err(lost)?;
                 let domain = domain.clone();
                 let dial = HostDial {
                     joining: HostHandshake { domain, secret },
@@ -506,10 +509,11 @@ pub(super) type LatestSettings = Arc<Mutex<FromFiles<config::UplinkSection>>>;
 
 /// Starts a new attempt every [`STAGGER`]. TCP retransmits a SYN at growing intervals, so a single
 /// attempt would notice a rebooted host late.
-async fn connect(address: &str) -> io::Result<TcpStream> {
+async fn connect(address: &str, deadline: Instant) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     loop {
-        attempts.push(TcpStream::connect(address));
+        let left = deadline.saturating_duration_since(Instant::now());
+        attempts.push(system::dial(address, left));
         if let Ok(Some(outcome)) = timeout(STAGGER, attempts.next()).await {
             return outcome;
         }

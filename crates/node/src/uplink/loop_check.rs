@@ -6,12 +6,13 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 
-use switchyard_listener::internal::system::TcpStream;
+use switchyard_listener::internal::system::{self, TcpStream};
 use switchyard_listener::internal::{OWN_CLUSTER_TEXT, uplink_check_name};
 use switchyard_listener::{DialError, HostDial, HostError, HostFault, HostStream};
 use tokio::time::{Instant, timeout_at};
 
 use super::context::UplinkContext;
+use crate::timers::DIAL_TIMEOUT;
 
 const LOOP: &str = "this address leads back to this cluster, through a listener or a connector, so stanzas would loop";
 const MAYBE_LOOP: &str =
@@ -60,7 +61,7 @@ async fn is_loop(
     let uplink = BuildHasherDefault::<DefaultHasher>::default().hash_one(uplink);
     let name = uplink_check_name(cluster, uplink);
     dial.joining.domain.clone_from(&name);
-    let socket = TcpStream::connect(address).await.map_err(lost)?;
+    let socket = system::dial(address, DIAL_TIMEOUT).await.map_err(lost)?;
     match HostStream::connect_on(socket, dial).await {
         // Releases up to 0.2.0 register the name.
         Ok(_registered) => {

@@ -4,6 +4,8 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -87,6 +89,24 @@ pub(crate) async fn send_hello(core: &Core, peer: PeerAddress) -> HelloResult {
     }
 }
 
+/// Sends `Hello` to a configured address, after its lookup. A seed, whose name is unknown, stands
+/// for one node at each of its addresses. Yields each response with the address that gave it.
+pub(crate) fn send_hellos(core: &Core, peer: PeerAddress) -> BoxStream<'_, (String, HelloResult)> {
+    let responses = async move {
+        let addresses = match core.config.dialer.resolve(&peer.address).await {
+            Ok(addresses) if addresses.len() > 1 && peer.name.is_none() => addresses,
+            Ok(_) => vec![peer.address],
+            Err(error) => return stream::iter([(peer.address, Err(error.to_string()))]).boxed(),
+        };
+        let hellos = addresses.into_iter().map(|address| {
+            let (name, label) = (peer.name.clone(), address.clone());
+            send_hello(core, PeerAddress { address, name }).map(|response| (label, response))
+        });
+        FuturesUnordered::from_iter(hellos).boxed()
+    };
+    responses.flatten_stream().boxed()
+}
+
 async fn hello_once(core: &Core, peer: PeerAddress) -> HelloResult {
     match call_hello(core, core.client(peer.clone())).await {
         // A machine that has rebooted resets the old connection too, but not a new one.
@@ -97,6 +117,8 @@ async fn hello_once(core: &Core, peer: PeerAddress) -> HelloResult {
 
 /// Sends `Hello` over an unpooled connection, for an address that is not verified yet.
 pub(crate) async fn probe_address(core: &Core, peer: PeerAddress) -> HelloResult {
+    let found = core.config.dialer.resolve(&peer.address).await;
+    found.map_err(|error| error.to_string())?;
     let channel = core.channels.unpooled(peer);
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()));
     call_hello(core, channel.map(MembershipClient::new)).await

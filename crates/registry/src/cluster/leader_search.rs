@@ -1,15 +1,18 @@
 //! Discovers the leader and the membership by polling peers.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::stream::select_all;
+use tokio::time::sleep;
 
 use super::core::{Core, Leader};
 use super::hello;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
+use crate::timers::REACH_TIMEOUT;
 use crate::{ClusterId, NodeId};
 
 /// Asks all known peers for the leader, and updates the hint with each response, because some peers
@@ -48,16 +51,16 @@ pub(crate) async fn discover_membership(core: &Core) {
 /// promoted.
 async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse)) {
     let (mut has_voter, mut by_learners) = (false, Vec::new());
-    let requests = contacts(core).into_iter().map(|(address, name)| async {
-        let peer = PeerAddress {
-            address: address.clone(),
-            name,
-        };
-        (address, hello::send_hello(core, peer).await)
-    });
-    let mut responses: FuturesUnordered<_> = requests.collect();
+    let contacts = contacts(core).into_iter();
+    let peers = contacts.map(|(address, name)| PeerAddress { address, name });
+    let responses = select_all(peers.map(|peer| hello::send_hellos(core, peer)));
+    // A lookup that takes longer serves the next poll.
+    let mut responses = pin!(responses.take_until(sleep(REACH_TIMEOUT)));
     while let Some((address, response)) = responses.next().await {
-        let Ok(mut response) = response else { continue };
+        // A seed's addresses can include this node's.
+        let Some(mut response) = response.ok().filter(|it| it.id != core.id().0) else {
+            continue;
+        };
         let theirs = ClusterId(response.cluster_id);
         let is_same = core.cluster().is_none_or(|own| own == theirs);
         if response.cluster_id == 0 {

@@ -22,7 +22,7 @@ mod version;
 pub(crate) use self::core::{Core, Leader, not_the_leader, removed, write_status};
 pub use self::drain::Drain;
 pub use self::fitness::{Fitness, NodeFault};
-pub(crate) use self::hello::{HelloResult, probe_address, send_hello};
+pub(crate) use self::hello::{HelloResult, probe_address, send_hello, send_hellos};
 pub(crate) use self::leader_requests::SubmitError;
 pub(crate) use self::leader_search::{discover_membership, find_leader};
 pub(crate) use self::pre_vote::{run_pre_vote, watch_leader};

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
@@ -69,7 +70,10 @@ async fn hello_initial_members(core: &Core) -> Vec<(InitialMember, HelloResult)>
             address: initial.address.clone(),
             name: Some(initial.name.clone()),
         };
-        let response = cluster::send_hello(core, peer).await;
+        let response = match core.config.dialer.resolve(&peer.address).await {
+            Ok(_) => cluster::send_hello(core, peer).await,
+            Err(error) => Err(error.to_string()),
+        };
         (initial, response)
     }))
     .await
@@ -79,15 +83,13 @@ async fn hello_seeds(
     core: &Core,
     addresses: impl IntoIterator<Item = String>,
 ) -> Vec<(String, HelloResult)> {
-    join_all(addresses.into_iter().map(|address| async {
-        let peer = PeerAddress {
-            address: address.clone(),
-            name: None,
-        };
-        let response = cluster::send_hello(core, peer).await;
-        (address, response)
-    }))
-    .await
+    let seeds = addresses.into_iter().map(|address| {
+        let name = None;
+        cluster::send_hellos(core, PeerAddress { address, name }).collect::<Vec<_>>()
+    });
+    let mut responses = join_all(seeds).await.concat();
+    responses.sort_by(|first, second| first.0.cmp(&second.0));
+    responses
 }
 
 async fn decide(core: &Core) -> Result<JoinStep, JoinError> {

@@ -60,6 +60,9 @@ pub enum RecoveryError {
         "{0} may not be lost: it is running, but the TLS handshake fails ({1}); fix TLS or stop that node"
     )]
     NoTls(String, String),
+    /// No name server says whether a member's host name has an address.
+    #[error("{0} may not be lost: {1}; fix DNS, or add that name to /etc/hosts")]
+    NoDns(String, String),
     /// Another node has already been recovered.
     #[error("{}", superseded_by(.0))]
     Superseded(String),
@@ -135,7 +138,7 @@ impl Recovery {
         Box::pin(async move {
             try_join_all(
                 self.others()
-                    .map(|(id, member)| self.check_tls(*id, member)),
+                    .map(|(id, member)| self.check_path(*id, member)),
             )
             .await?;
             let responses = join_all(
@@ -164,14 +167,15 @@ impl Recovery {
         })
     }
 
-    /// Certificates that were issued together expire together, which looks like a lost majority.
-    async fn check_tls(&self, id: u64, member: &RaftMember) -> Result<(), RecoveryError> {
-        match timeout(
-            REQUEST_TIMEOUT,
-            self.config.dialer.dial(&self.peer(id, member)),
-        )
-        .await
+    /// A dead name server looks like a lost majority, and so do certificates that expire together.
+    async fn check_path(&self, id: u64, member: &RaftMember) -> Result<(), RecoveryError> {
+        let (dialer, peer) = (&self.config.dialer, self.peer(id, member));
+        if let Err(error) = dialer.resolve(&peer.address).await
+            && error.kind() != ErrorKind::NotFound
         {
+            return Err(RecoveryError::NoDns(member.name.clone(), error.to_string()));
+        }
+        match timeout(REQUEST_TIMEOUT, dialer.dial(&peer)).await {
             Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
                 Err(RecoveryError::NoTls(member.name.clone(), error.to_string()))
             }

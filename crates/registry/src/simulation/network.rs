@@ -3,10 +3,12 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::Stream;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::timeout;
 use tonic::transport::server::Connected;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -33,7 +35,7 @@ impl Dialer for SimulatedDialer {
             return Box::pin(async move { Err(io::Error::other(error)) });
         }
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
+            let stream = timeout(Duration::from_secs(1), TcpStream::connect(address)).await??;
             Ok(Box::new(stream) as Box<dyn PeerStream>)
         })
     }

@@ -1,18 +1,21 @@
 //! Registries in one process, over real loopback sockets and real files.
 
 use std::future::Future;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use switchyard_registry::{
-    Claim, Config, DEFAULT_VOTERS, DomainKey, Incarnation, InitialMember, JoinError, Name,
-    NewRegistration, NodeId, OnNoQuorum, RegistrationId, Registry, TcpDialer, Timings,
+    Claim, Config, DEFAULT_VOTERS, Dialer, DomainKey, Incarnation, InitialMember, JoinError, Name,
+    NewRegistration, NodeId, OnNoQuorum, PeerAddress, PeerStream, RegistrationId, Registry,
+    Timings,
 };
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
@@ -274,4 +277,19 @@ pub(crate) async fn eventually<F: Future<Output = bool>>(
     timeout(TIMEOUT, wait)
         .await
         .unwrap_or_else(|_| panic!("never happened: {what}"));
+}
+
+/// Plain TCP.
+#[derive(Debug)]
+pub(crate) struct TcpDialer;
+
+impl Dialer for TcpDialer {
+    fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
+        let connecting = TcpStream::connect(peer.address.clone());
+        Box::pin(async {
+            let stream = connecting.await?;
+            stream.set_nodelay(true)?;
+            Ok(Box::new(stream) as Box<dyn PeerStream>)
+        })
+    }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use switchyard_registry::{Config, Dialer, PeerAddress, PeerStream, TcpDialer};
+use switchyard_registry::{Config, Dialer, PeerAddress, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use tokio::time::sleep;
 
+use crate::fixture::TcpDialer;
 use crate::fixture::{Node, Plan, start};
 
 /// Writes to the node at this address with about 50 kB/s.

@@ -3,12 +3,13 @@
 //! [`check`] only proves a secret.
 
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error as TlsError};
 
 use super::node::ConfiguredNode;
@@ -19,7 +20,7 @@ use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD, NodeCapabilities
 use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
-use crate::system::{SocketOption, TcpStream};
+use crate::system::{SocketOption, TcpStream, dial};
 use crate::timers::{COMMIT_TIMEOUT, OPEN_TIMEOUT, RENEWAL_TIMEOUT};
 use crate::wire::{DialError, Initiator, NegotiationTimeouts, TlsFailure, Transport, with_tcp};
 use crate::xmpp::Tree;
@@ -335,10 +336,11 @@ fn checked(element: Tree) -> Result<Tree, AttemptError> {
 }
 
 async fn connect(address: SocketAddr, deadline: Instant) -> Result<TcpStream, AttemptError> {
-    let connected = timeout_at(deadline, TcpStream::connect(address)).await;
-    let socket = connected
-        .map_err(|_| AttemptError::TimedOut)?
-        .map_err(|error| AttemptError::Failed(error.to_string()))?;
+    let connected = dial(address, deadline.saturating_duration_since(Instant::now())).await;
+    let socket = connected.map_err(|error| match error.kind() {
+        ErrorKind::TimedOut => AttemptError::TimedOut,
+        _ => AttemptError::Failed(error.to_string()),
+    })?;
     // No write timeout: a node may apply backpressure for any time.
     let _best_effort = sockets::set_options(socket.socket(), Duration::ZERO);
     Ok(socket)

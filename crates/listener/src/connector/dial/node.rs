@@ -1,23 +1,17 @@
-//! A configured node, with its DNS cache and log limits. All sessions share it.
+//! A configured node, with its log limits. All sessions share it.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::guard::{LogLimit, Printable};
 use crate::system::{HashMap, lookup_host};
 
-/// Sessions that search at the same time share one lookup.
-const LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
-/// The previous addresses are used if a lookup takes longer.
-const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 const MAX_LOG_LIMITS: usize = 64;
 
 /// Where a connector finds a node's component listener. A name with several addresses stands for
@@ -49,9 +43,6 @@ pub(in crate::connector) struct ConfiguredNode {
     pub(super) address: NodeAddress,
     /// The listener used STARTTLS the last time.
     pub(super) uses_starttls: AtomicBool,
-    /// When the last lookup ended, and its error. Locked during a lookup.
-    lookup: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
-    addresses: Mutex<Vec<SocketAddr>>,
     log_limits: Mutex<HashMap<String, LogLimit>>,
 }
 
@@ -60,46 +51,14 @@ impl ConfiguredNode {
         Self {
             address,
             uses_starttls: AtomicBool::new(false),
-            lookup: tokio::sync::Mutex::default(),
-            addresses: Mutex::default(),
             log_limits: Mutex::default(),
         }
     }
 
     /// The node's current addresses, or the previous ones while DNS is slow or fails.
-    pub(in crate::connector) async fn resolve(self: Arc<Self>) -> Result<Vec<SocketAddr>, String> {
-        if let Ok(ip) = self.address.host.parse::<IpAddr>() {
-            return Ok(vec![SocketAddr::new(ip, self.address.port)]);
-        }
-        let lookup = tokio::spawn(Arc::clone(&self).look_up());
-        let is_known = !self.addresses.lock().is_empty();
-        let finished = match is_known {
-            true => timeout(LOOKUP_GRACE, lookup).await.ok(),
-            false => Some(lookup.await),
-        };
-        let error = finished.and_then(Result::ok).flatten();
-        match self.addresses.lock().clone() {
-            addresses if addresses.is_empty() => Err(format!(
-                "cannot resolve the name: {}",
-                error.as_deref().unwrap_or("it has no address")
-            )),
-            addresses => Ok(addresses),
-        }
-    }
-
-    /// Updates the addresses, or returns the error.
-    async fn look_up(self: Arc<Self>) -> Option<String> {
-        let mut last = self.lookup.lock().await;
-        if let Some((at, error)) = &*last
-            && at.elapsed() < LOOKUP_INTERVAL
-        {
-            return error.clone();
-        }
-        let found = lookup_host(&format!("{}:{}", self.address.host, self.address.port)).await;
-        let stored = found.map(|found| *self.addresses.lock() = found);
-        let error = stored.err().map(|error| error.to_string());
-        *last = Some((Instant::now(), error.clone()));
-        error
+    pub(in crate::connector) async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
+        let found = lookup_host(&self.to_string()).await;
+        found.map_err(|error| error.to_string())
     }
 
     /// Logs a failed attempt, rate-limited per address and cause. Returns its description.

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
 use bytes::{Buf, BytesMut};
+use switchyard_listener::internal::system::{OwnedReadHalf, OwnedWriteHalf, dial};
 use switchyard_listener::xml::{Framer, Limits, Outcome, StreamHeader};
 use switchyard_listener::{HostHandshake, Secret, Stanza, Tree};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
+use crate::timers::API_CONNECT_TIMEOUT;
 
 /// The read half of a connection that [`connect`] has opened.
 #[derive(Debug)]
@@ -26,7 +27,7 @@ pub(crate) async fn connect(
     domain: &str,
     password: &str,
 ) -> anyhow::Result<(StanzaReader, OwnedWriteHalf)> {
-    let connecting = TcpStream::connect(address).await;
+    let connecting = dial(address, API_CONNECT_TIMEOUT).await;
     let stream = connecting.with_context(|| format!("cannot connect to {address}"))?;
     stream.set_nodelay(true)?;
     let (read, mut write) = stream.into_split();

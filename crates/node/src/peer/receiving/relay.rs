@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use switchyard_listener::internal::system::{OwnedWriteHalf, TcpStream};
+use switchyard_listener::internal::system::{OwnedWriteHalf, dial};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -30,8 +30,7 @@ pub(super) async fn relay(
     requests: Streaming<DetourRequest>,
     end: impl Future<Output = ()> + Send + 'static,
 ) -> Result<impl Stream<Item = Result<DetourResponse, Status>>, Status> {
-    let connected = timeout(connect_timeout, TcpStream::connect(address)).await;
-    let stream = connected.unwrap_or_else(|elapsed| Err(elapsed.into()))?;
+    let stream = dial(address, connect_timeout).await?;
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
     let (done_tx, done_rx) = oneshot::channel::<()>();

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use switchyard_registry::{
-    Caller, Config, DEFAULT_VOTERS, NodeId, OnNoQuorum, Registry, TcpDialer, Timings,
-};
+use switchyard_registry::{Caller, Config, DEFAULT_VOTERS, NodeId, OnNoQuorum, Registry, Timings};
 use tonic::Code;
 
 use crate::peer::PeersConfig;
@@ -26,7 +24,7 @@ async fn contract_a2_the_sender_must_match_its_certificate() {
         voters: DEFAULT_VOTERS,
         data_dir: dir.path().to_owned(),
         timings: Timings::default(),
-        dialer: Arc::new(TcpDialer),
+        dialer: Arc::new(crate::process::PlainPeerDialer),
         on_no_quorum: OnNoQuorum::Refuse,
     };
     let (registry, _services) = Registry::open(config).await.expect("a registry");

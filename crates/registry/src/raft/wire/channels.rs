@@ -40,7 +40,6 @@ pub(crate) enum ChannelKind {
 #[error("{0:?} is not a valid peer address")]
 pub(crate) struct BadAddress(String);
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// On a slow link, a ping waits behind all of the snapshot that the sockets have buffered.
@@ -98,7 +97,6 @@ fn endpoint(address: &str) -> Result<Endpoint, BadAddress> {
     let endpoint = endpoint.http2_reset_stream_duration(Duration::from_secs(3600));
     // Fixed windows, because hyper's adaptive ones always start at 64 KiB.
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use tonic::{Code, Request};
 
 use crate::NodeId;
+use crate::dialer::TcpDialer;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server::Membership as _;
 use crate::pb::peer::raft_server::Raft as _;
 use crate::table::{CommandBatch, TableCommand};
-use crate::{Caller, Config, OnNoQuorum, Registry, TcpDialer, Timings};
+use crate::{Caller, Config, OnNoQuorum, Registry, Timings};
 
 /// A request from a caller whose certificate carries `name`.
 fn from<T>(name: &str, message: T) -> Request<T> {
