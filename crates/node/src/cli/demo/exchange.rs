@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use switchyard_listener::internal::system::OwnedWriteHalf;
 use switchyard_listener::{Connector, ConnectorConfig, NodeAddress, Secret, Stanza, StanzaKind};
 use tokio::io::AsyncWriteExt;
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::TcpStream;
+use switchyard_listener::internal::system::{TcpStream, dial};
 use switchyard_listener::tls::{TrustAnchors, provider, server_name};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -200,14 +200,15 @@ pub(crate) struct Response {
 ///
 /// Fails on a timeout or an I/O error, or if the response is not HTTP.
 pub(crate) async fn get(address: impl Into<ApiAddress>, path: &str) -> io::Result<Response> {
-    let response = timeout(REQUEST_TIMEOUT, fetch(address.into(), path));
+    let address = address.into();
+    let stream = dial(&address.host, REQUEST_TIMEOUT).await?;
+    let response = timeout(REQUEST_TIMEOUT, fetch(stream, address, path));
     let response = response.await.map_err(|_| ErrorKind::TimedOut)??;
     parse(&response).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
 }
 
-async fn fetch(address: ApiAddress, path: &str) -> io::Result<String> {
+async fn fetch(stream: TcpStream, address: ApiAddress, path: &str) -> io::Result<String> {
     let host = &address.host;
-    let stream = TcpStream::connect(host.to_string()).await?;
     if !address.is_tls() {
         return exchange(stream, host, path).await;
     }
