@@ -7,6 +7,8 @@ use super::plan::{Setup, StaleFile};
 pub(super) const DOMAIN: &str = "irc.chat.example";
 pub(super) const SERVED_HOST: &str = "router.example";
 pub(super) const SECRET: &str = "the gateway's secret";
+/// All machines share one address, and differ by port.
+pub(super) const HOST_NAME: &str = "machines.test";
 /// The secret of [`Port::Shared`].
 pub(super) const SHARED_SECRET: &str = "another team's secret";
 
@@ -37,6 +39,10 @@ pub(super) fn node_file(
     stale: Option<StaleFile>,
     secrets: &[&str],
 ) -> String {
+    let dialled = |address: SocketAddr| match setup.network {
+        Some(_) => format!("{HOST_NAME}:{}", address.port()),
+        None => address.to_string(),
+    };
     let mut sections = vec![
         format!("[general]\nhosts = [\"{SERVED_HOST}\"]\nloglevel = \"info\""),
         format!("[node]\nname = \"node{node}\"\ndata_dir = \"node{node}\""),
@@ -49,11 +55,12 @@ pub(super) fn node_file(
         );
     }
     if setup.nodes > 1 {
-        let members =
-            (0..setup.nodes).map(|member| format!("node{member}={}", Port::Peers.of(member)));
+        let members = (0..setup.nodes)
+            .map(|member| format!("node{member}={}", dialled(Port::Peers.of(member))));
         sections.push(format!(
-            "[cluster]\nname = \"test\"\nlisten = \"{0}\"\nadvertise = \"{0}\"\nmembers = {1:?}",
+            "[cluster]\nname = \"test\"\nlisten = \"{}\"\nadvertise = \"{}\"\nmembers = {:?}",
             Port::Peers.of(node),
+            dialled(Port::Peers.of(node)),
             members.collect::<Vec<_>>()
         ));
     }
@@ -75,6 +82,7 @@ pub(super) fn node_file(
         Some(StaleFile::OldServer) => (secrets, Port::Server.of(1)),
         None => (secrets, Port::Server.of(0)),
     };
+    let server = dialled(server);
     sections.push(format!(
         "[[component]]\ndomain = \"{DOMAIN}\"\npassword = {secrets:?}\nserver = \"{server}\"\n{}",
         setup.key

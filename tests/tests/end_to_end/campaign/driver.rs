@@ -14,6 +14,7 @@ use super::plan::{
     Action, Packets, Peers, Plan, SECOND, SERVICE_LIMIT, START_TIME, StaleFile, Step,
     TRAFFIC_START, Target,
 };
+use super::poor_network;
 use super::record::{Entry, Event, Fault, Host, Place, Record};
 
 const TICK: Duration = Duration::from_millis(200);
@@ -51,7 +52,9 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         is_rotating: false,
         end: plan.traffic.end,
     };
+    poor_network::publish_names(&plan.setup)?;
     driver.deploy()?;
+    poor_network::begin(&plan.setup);
     for step in &plan.steps {
         driver.run_until(step.at);
         driver.take(step)?;

@@ -10,6 +10,7 @@ mod driver;
 mod models;
 mod observer;
 mod plan;
+mod poor_network;
 mod record;
 
 use anyhow::{Context, Result, ensure};
@@ -19,12 +20,14 @@ use self::plan::Plan;
 
 /// Runs and checks the plan of the simulation's seed.
 pub(crate) fn run() -> Result<()> {
-    let seed = simulation::seed();
-    let plan = Plan::from_seed(seed);
-    simulation::note(&plan);
-    let entries = driver::run(&plan).with_context(|| plan.to_string())?;
-    let report = checks::check(&plan, &entries);
-    println!("seed {seed}: {report}");
+    run_plan(&Plan::from_seed(simulation::seed()))
+}
+
+fn run_plan(plan: &Plan) -> Result<()> {
+    simulation::note(plan);
+    let entries = driver::run(plan).with_context(|| plan.to_string())?;
+    let report = checks::check(plan, &entries);
+    println!("seed {}: {report}", simulation::seed());
     ensure!(report.has_passed(), "{plan}\n{}", report.explain(&entries));
     Ok(())
 }
@@ -32,4 +35,9 @@ pub(crate) fn run() -> Result<()> {
 #[test]
 fn users_are_served_under_random_faults() -> Result<()> {
     crate::simulated_seeds(4, run)
+}
+
+#[test]
+fn poor_networks_serve_users_under_random_faults() -> Result<()> {
+    crate::simulated_seeds(3, || run_plan(&Plan::on_poor_network(simulation::seed())))
 }

@@ -41,6 +41,18 @@ pub(super) struct Setup {
     pub(super) has_connectors: bool,
     /// The node that each copy tries first.
     pub(super) first_nodes: [usize; 2],
+    /// With one, the nodes know each other and the server by host name.
+    pub(super) network: Option<PoorNetwork>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PoorNetwork {
+    /// The first of two.
+    SilentNameServer,
+    /// The first address of each host name drops packets.
+    DeadAddress,
+    /// That of this node.
+    SlowLine(usize),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -222,6 +234,17 @@ impl Plan {
             steps,
         }
     }
+
+    /// The same plan on a poor network. Consecutive seeds take turns among the conditions.
+    pub(super) fn on_poor_network(seed: u64) -> Self {
+        let mut plan = Self::from_seed(seed);
+        plan.setup.network = Some(match seed % 3 {
+            0 => PoorNetwork::SilentNameServer,
+            1 => PoorNetwork::DeadAddress,
+            _ => PoorNetwork::SlowLine(plan.setup.first_nodes[0]),
+        });
+        plan
+    }
 }
 
 impl Setup {
@@ -251,6 +274,7 @@ impl Setup {
             copies,
             has_connectors: percent(rng, 70),
             first_nodes: [rng.usize(..nodes), rng.usize(..nodes)],
+            network: None,
         }
     }
 
