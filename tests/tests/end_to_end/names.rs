@@ -29,6 +29,7 @@ fn place(node: &mut Node, index: usize) -> Result<()> {
     node.configure(|config| {
         config.peers = SocketAddr::new(ip(index), PEER_PORT);
         config.advertise = config.peers;
+        config.cluster_keys = "secret = \"0123456789abcdef0123456789abcdef\"".to_owned();
         config.api = SocketAddr::new(ip(index), API_PORT);
         for (index, member) in config.initial_members.iter_mut().enumerate() {
             member.address = SocketAddr::new(ip(index), PEER_PORT);

@@ -58,10 +58,11 @@ pub(super) fn node_file(
         let members = (0..setup.nodes)
             .map(|member| format!("node{member}={}", dialled(Port::Peers.of(member))));
         sections.push(format!(
-            "[cluster]\nname = \"test\"\nlisten = \"{}\"\nadvertise = \"{}\"\nmembers = {:?}",
+            "[cluster]\nname = \"test\"\nlisten = \"{}\"\nadvertise = \"{}\"\nmembers = {:?}\ninsecure = {}",
             Port::Peers.of(node),
             dialled(Port::Peers.of(node)),
-            members.collect::<Vec<_>>()
+            members.collect::<Vec<_>>(),
+            setup.network.is_some()
         ));
     }
     let listener = |port: Port| {
