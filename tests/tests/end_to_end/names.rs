@@ -1,5 +1,6 @@
 //! Host names: slow and dead name servers, silent addresses, and one name for all nodes.
 
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ fn place(node: &mut Node, index: usize) -> Result<()> {
     node.configure(|config| {
         config.peers = SocketAddr::new(ip(index), PEER_PORT);
         config.advertise = config.peers;
-        config.cluster_keys = "secret = \"0123456789abcdef0123456789abcdef\"".to_owned();
+        config.cluster_keys = "secret_file = \"cluster.secret\"".to_owned();
         config.api = SocketAddr::new(ip(index), API_PORT);
         for (index, member) in config.initial_members.iter_mut().enumerate() {
             member.address = SocketAddr::new(ip(index), PEER_PORT);
@@ -42,6 +43,8 @@ fn place(node: &mut Node, index: usize) -> Result<()> {
 /// Three stopped nodes that know each other only by host name.
 fn named_cluster() -> Result<Cluster> {
     let mut cluster = Cluster::prepare(3)?;
+    let secret = cli::run(["cluster", "secret"])?.stdout;
+    fs::write(cluster.dir().join("cluster.secret"), secret)?;
     for (index, node) in cluster.iter_mut().enumerate() {
         place(node, index)?;
         for member in 0..3 {
