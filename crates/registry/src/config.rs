@@ -92,7 +92,7 @@ pub struct Timings {
     pub election_min: Duration,
     /// Maximum election timeout.
     pub election_max: Duration,
-    /// Timeout for transferring one snapshot.
+    /// Timeout for each 32 KiB of a snapshot.
     pub snapshot: Duration,
     /// Timeout for committing a registration. It is below the listeners' default `state_timeout` of
     /// 5 s, so that the component is told the reason.

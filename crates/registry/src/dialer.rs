@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::codegen::{Service, http};
 
+use crate::keepalive::{Heartbeats, PEER_SILENCE, Watchdog};
+
 /// A node to connect to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PeerAddress {
@@ -23,7 +25,7 @@ pub struct PeerAddress {
 /// Opens connections to peers: [`TcpDialer`], a TLS wrapper around it, or a simulated network.
 ///
 /// The returned stream is passed directly to HTTP/2. The caller applies timeouts by dropping the
-/// future.
+/// future. Only a [`Watchdog`] in the stream ends a connection whose peer has vanished.
 pub trait Dialer: fmt::Debug + Send + Sync {
     /// Connects to a peer and, if the transport can, verifies its name.
     ///
@@ -78,7 +80,7 @@ impl Dialer for TcpDialer {
             let stream = TcpStream::connect(address).await?;
             // Messages are small and latency-sensitive.
             stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(Watchdog::new(stream, PEER_SILENCE)) as Box<dyn PeerStream>)
         })
     }
 }
@@ -99,7 +101,7 @@ impl Connector {
 }
 
 impl Service<http::Uri> for Connector {
-    type Response = TokioIo<Box<dyn PeerStream>>;
+    type Response = TokioIo<Heartbeats<Box<dyn PeerStream>>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -109,6 +111,6 @@ impl Service<http::Uri> for Connector {
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
         let dialing = self.dialer.dial(&self.peer);
-        Box::pin(async { Ok(TokioIo::new(dialing.await?)) })
+        Box::pin(async { Ok(TokioIo::new(Heartbeats::new(dialing.await?))) })
     }
 }

@@ -38,6 +38,7 @@ mod instance;
 #[doc(hidden)]
 pub mod internal;
 mod joining;
+pub mod keepalive;
 mod leader;
 mod log_limit;
 mod name;

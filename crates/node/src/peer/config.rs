@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::OutboxAccount;
+use switchyard_registry::keepalive::{NO_PING_TIMEOUT, PEER_PING_INTERVAL, with_pings};
 use switchyard_registry::{Dialer, NodeId, PeerGate};
 use tonic::transport::{Endpoint, Server};
 
 use crate::process::PlainPeerDialer;
 use crate::telemetry::meters::Meters;
-use crate::timers::{LINK_GRACE, LINK_PING_INTERVAL, LINK_PING_TIMEOUT};
+use crate::timers::LINK_GRACE;
 
 /// HTTP/2 stream window in bytes, sized for a path with a high bandwidth-delay product.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -17,6 +18,8 @@ const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// Largest HTTP/2 frame in bytes. The default of 16 KiB would split a link frame into sixteen.
 const MAX_HTTP2_FRAME: u32 = 256 * 1024;
+/// Bytes per message of a relayed connection. The far end hears nothing until one is complete.
+pub(super) const RELAY_CHUNK: usize = 8 * 1024;
 /// Limit on streams that a peer reset before this node accepted them.
 ///
 /// After a pause or a partition, this node finds all the calls that its peers attempted meanwhile.
@@ -63,8 +66,6 @@ pub(crate) struct LinkTimings {
     pub(crate) refused: Duration,
     /// How long stanzas wait for a reconnect before they bounce (contract D3).
     pub(crate) grace: Duration,
-    /// The idle time before a keepalive ping, and the timeout for its response.
-    pub(crate) keepalive: (Duration, Duration),
 }
 
 /// Limits of a link's send window.
@@ -118,33 +119,27 @@ impl Default for LinkTimings {
             backoff_max: Duration::from_secs(1),
             refused: Duration::from_secs(5),
             grace: LINK_GRACE,
-            keepalive: (LINK_PING_INTERVAL, LINK_PING_TIMEOUT),
         }
     }
 }
 
 /// The client endpoint for `address` (`host:port`), or `None` if the address is invalid.
 pub(super) fn endpoint(address: &str, timings: &LinkTimings) -> Option<Endpoint> {
-    let (interval, timeout) = timings.keepalive;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
         .connect_timeout(timings.connect)
-        .http2_keep_alive_interval(interval)
-        .keep_alive_timeout(timeout)
-        .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_HTTP2_FRAME);
-    Some(endpoint)
+    Some(with_pings(endpoint))
 }
 
-/// Configures the server on `cluster.listen` for link throughput, and to detect vanished peers.
-pub(crate) fn configure_server(server: Server, timings: &LinkTimings) -> Server {
-    let (interval, timeout) = timings.keepalive;
+/// Configures the server on `cluster.listen` for link throughput, and to ping idle peers.
+pub(crate) fn configure_server(server: Server) -> Server {
     server
         .tcp_nodelay(true)
-        .http2_keepalive_interval(Some(interval))
-        .http2_keepalive_timeout(Some(timeout))
+        .http2_keepalive_interval(Some(PEER_PING_INTERVAL))
+        .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

@@ -22,7 +22,7 @@ mod sending;
 pub(crate) use batch::{
     ConnectionRef, Destination, InstanceSetHash, LinkBatch, ReturnReason, ReturnSink,
 };
-pub(crate) use config::{LinkTimings, PeersConfig, WindowLimits, configure_server};
+pub(crate) use config::{PeersConfig, WindowLimits, configure_server};
 pub(crate) use hello::{LinkPeer, LocalIncarnation};
 pub(crate) use peers::Peers;
 pub(crate) use receiving::{DeliveryOutcome, LocalDelivery};

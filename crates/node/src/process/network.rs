@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use axum::Router;
 use axum::http::header::DATE;
@@ -9,9 +10,8 @@ use axum::middleware::map_response;
 use axum::response::Response;
 use futures::future::BoxFuture;
 use switchyard_listener::internal::system::{SocketOption, TcpStream, simulator};
+use switchyard_registry::keepalive::{PEER_SILENCE, SocketState, Watchdog};
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
-
-use crate::timers::PEER_ACK_TIMEOUT;
 
 /// Connects without TLS. The registry's own dialer knows only real sockets.
 #[derive(Debug)]
@@ -37,8 +37,22 @@ impl Dialer for PlainPeerDialer {
 /// Opens a TCP connection to another node.
 pub(crate) async fn connect_to_peer(address: String) -> io::Result<Box<dyn PeerStream>> {
     let stream = connect(address).await?;
-    stream.set(SocketOption::UserTimeout(PEER_ACK_TIMEOUT))?;
-    Ok(Box::new(stream))
+    Ok(Box::new(watched(stream, PEER_SILENCE)))
+}
+
+/// Ends `stream` once its peer has been silent for `limit`.
+pub(crate) fn watched(stream: TcpStream, limit: Duration) -> Watchdog<TcpStream> {
+    let inspect = |stream: &TcpStream| SocketState {
+        unread: stream.unread(),
+        backlog_at: (stream.info().ok()).and_then(|it| it.has_unsent.then_some(it.acknowledged)),
+    };
+    // The kernel would otherwise go on sending the rest, beside the next connection.
+    let abort = |stream: &TcpStream| {
+        if stream.info().is_ok_and(|info| !info.is_drained) {
+            let _already_closed = stream.set(SocketOption::ResetOnClose);
+        }
+    };
+    Watchdog::new(stream, limit).with_socket(inspect, abort)
 }
 
 async fn connect(address: String) -> io::Result<TcpStream> {

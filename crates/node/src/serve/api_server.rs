@@ -10,6 +10,7 @@ use anyhow::Context;
 use futures::StreamExt;
 use switchyard_listener::internal::system::TcpListener;
 use switchyard_registry::cluster_api::domains_server::SERVICE_NAME as DOMAINS;
+use switchyard_registry::keepalive::NO_PING_TIMEOUT;
 use switchyard_registry::{API_DESCRIPTOR_SET, API_SERVICES, MAX_REQUEST_BYTES};
 use tokio_util::sync::CancellationToken;
 use tonic::service::RoutesBuilder;
@@ -31,8 +32,8 @@ use crate::tls::{
 
 /// An idle client gets an HTTP/2 ping after this long. A `Watch` may be idle indefinitely.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// A client that does not respond to the ping within this time is disconnected.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A client that is silent for this long is disconnected.
+const MAX_SILENCE: Duration = Duration::from_secs(50);
 
 /// The HTTP/2 stream limit per connection. It exceeds the call limit, so that an excess call fails
 /// with an error. At the HTTP/2 limit a client would wait silently.
@@ -75,14 +76,14 @@ pub(super) async fn serve(
         .add_service(health_service.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(reflection_v1.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(reflection_v1alpha.max_decoding_message_size(MAX_REQUEST_BYTES));
-    let incoming = incoming(listener, tls, limits, "API");
+    let incoming = incoming(listener, tls, limits, MAX_SILENCE, "API");
     let routes = authenticate_on_success(guard(authenticate_on_entry(services.routes()), gate));
     let serving = Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
         .add_routes(with_repeatable_date(routes.into_axum_router()).into())
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     tokio::select! {

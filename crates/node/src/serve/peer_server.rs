@@ -7,7 +7,9 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use futures::TryStreamExt;
 use switchyard_listener::internal::system::TcpListener;
+use switchyard_registry::keepalive::{Heartbeats, PEER_SILENCE};
 use switchyard_registry::{Caller, PeerGate};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +17,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::peer::{self, LinkTimings};
+use crate::peer;
 use crate::process::with_repeatable_date;
 use crate::tls::{
     GrpcPortLimits, LivePortTls, StayUnauthenticated, authenticate_on_success, incoming,
@@ -34,9 +36,9 @@ pub(super) async fn serve(
     gate: PeerGate,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let incoming = incoming(listener, tls, limits, "peers");
+    let incoming = incoming(listener, tls, limits, PEER_SILENCE, "peers").map_ok(Heartbeats::new);
     let routes = authenticate_on_success(guard(services, gate));
-    peer::configure_server(Server::builder(), &LinkTimings::default())
+    peer::configure_server(Server::builder())
         .add_routes(with_repeatable_date(routes.into_axum_router()).into())
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await

@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
 
-/// Deadline for the HTTP/2 client preface. After it, pings detect dead clients.
+/// Deadline for the HTTP/2 client preface. After it, only silence ends a connection.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// RFC 9113 §3.4.
 const PREFACE_LEN: usize = 24;

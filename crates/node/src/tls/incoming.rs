@@ -10,6 +10,7 @@ use switchyard_listener::internal::accept_on;
 use switchyard_listener::internal::system::{TcpListener, TcpStream};
 use switchyard_listener::tls::{self, dns_names};
 use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit};
+use switchyard_registry::keepalive::Watchdog;
 use switchyard_registry::{Caller, PeerStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -17,6 +18,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{GrpcConnection, LivePortTls, PortTls, Revocable, explain_with};
+use crate::process::watched;
 use crate::task::spawn;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +40,8 @@ pub(crate) struct GrpcPortLimits {
 struct GrpcPort {
     /// Names the port in log lines.
     purpose: &'static str,
+    /// How long a client may be silent.
+    silence: Duration,
     tls: Option<LivePortTls>,
     unauthenticated: Arc<ConnectionLimiter>,
     authenticated: Arc<ConnectionLimiter>,
@@ -54,11 +58,13 @@ pub(crate) fn incoming(
     listener: TcpListener,
     tls: Option<LivePortTls>,
     limits: GrpcPortLimits,
+    silence: Duration,
     purpose: &'static str,
 ) -> impl Stream<Item = io::Result<GrpcConnection>> {
     let (ready, connections) = mpsc::channel(READY_QUEUE);
     let port = GrpcPort {
         purpose,
+        silence,
         tls,
         unauthenticated: ConnectionLimiter::new(purpose, limits.unauthenticated),
         authenticated: ConnectionLimiter::new(purpose, limits.authenticated),
@@ -89,6 +95,7 @@ impl GrpcPort {
             return;
         }
         let permit = self.unauthenticated.admit(address.ip()).await;
+        let stream = watched(stream, self.silence);
         let Some(tls) = &self.tls else {
             let caller = Caller {
                 address: Some(address),
@@ -118,9 +125,9 @@ impl GrpcPort {
     async fn handshake(
         &self,
         tls: &PortTls,
-        stream: TcpStream,
+        stream: Watchdog<TcpStream>,
         address: SocketAddr,
-    ) -> Option<(TlsStream<TcpStream>, Caller)> {
+    ) -> Option<(TlsStream<Watchdog<TcpStream>>, Caller)> {
         match timeout(
             HANDSHAKE_TIMEOUT,
             tls::accept(&tls.server, address.ip(), stream),
@@ -185,7 +192,7 @@ impl GrpcPort {
 }
 
 /// Returns the DNS names in the client's verified certificate.
-fn names(stream: &TlsStream<TcpStream>) -> Option<Arc<[String]>> {
+fn names(stream: &TlsStream<Watchdog<TcpStream>>) -> Option<Arc<[String]>> {
     let (_, session) = stream.get_ref();
     let own = session.peer_certificates()?.first()?;
     Some(dns_names(own).into())
@@ -217,7 +224,7 @@ mod tests {
             authenticated: 2,
             unauthenticated: 3,
         };
-        let _ready = incoming(listener, Some(tls), limits, "test");
+        let _ready = incoming(listener, Some(tls), limits, HANDSHAKE_TIMEOUT, "test");
         let mut clients = Vec::new();
         for _ in 0..100 {
             clients.push(TcpStream::connect(address).await.unwrap());
@@ -238,7 +245,7 @@ mod tests {
             authenticated: 2,
             unauthenticated: 3,
         };
-        let mut ready = pin!(incoming(listener, None, limits, "test"));
+        let mut ready = pin!(incoming(listener, None, limits, HANDSHAKE_TIMEOUT, "test"));
         let mut clients = Vec::new();
         for _ in 0..100 {
             clients.push(TcpStream::connect(address).await.unwrap());

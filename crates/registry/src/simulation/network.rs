@@ -12,6 +12,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::Caller;
 use crate::dialer::{Dialer, PeerAddress, PeerStream};
+use crate::keepalive::{PEER_SILENCE, Watchdog};
 
 /// Where every node listens.
 pub(super) const PORT: u16 = 7000;
@@ -34,7 +35,7 @@ impl Dialer for SimulatedDialer {
         }
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(Watchdog::new(stream, PEER_SILENCE)) as Box<dyn PeerStream>)
         })
     }
 

@@ -5,6 +5,8 @@ mod cuts;
 pub(crate) mod relay;
 mod replicas;
 mod servers;
+mod slow_lines;
+mod uplinks;
 
 use std::time::Duration;
 

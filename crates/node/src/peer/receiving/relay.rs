@@ -3,20 +3,18 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use switchyard_listener::internal::system::{OwnedWriteHalf, TcpStream};
-use tokio::io::AsyncWriteExt;
+use switchyard_listener::internal::system::TcpStream;
+use switchyard_registry::keepalive::PEER_SILENCE;
+use tokio::io::{AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 use tonic::{Status, Streaming};
 
+use crate::peer::config::RELAY_CHUNK;
 use crate::peer::proto::{DetourRequest, DetourResponse};
+use crate::process::watched;
 use crate::task::spawn;
-
-/// By the time a write has stalled this long, both ends have abandoned the connection.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum bytes per message.
-const MAX_CHUNK: usize = 256 * 1024;
 
 /// Connects to the peer at `address` on behalf of another. Copies bytes until either side closes or
 /// `end` completes.
@@ -33,25 +31,25 @@ pub(super) async fn relay(
     let connected = timeout(connect_timeout, TcpStream::connect(address)).await;
     let stream = connected.unwrap_or_else(|elapsed| Err(elapsed.into()))?;
     stream.set_nodelay(true)?;
-    let (read, write) = stream.into_split();
-    let (done_tx, done_rx) = oneshot::channel::<()>();
+    let (read, write) = split(watched(stream, PEER_SILENCE));
+    let (mut done_tx, done_rx) = oneshot::channel::<()>();
     spawn(async move {
         tokio::select! {
             () = copy_to_peer(requests, write) => {}
+            () = done_tx.closed() => {}
             () = end => {}
         }
         drop(done_tx);
     });
-    let octets = ReaderStream::with_capacity(read, MAX_CHUNK);
+    let octets = ReaderStream::with_capacity(read, RELAY_CHUNK);
     let octets = octets.map(|octets| Ok(DetourResponse { octets: octets? }));
     Ok(octets.take_until(done_rx))
 }
 
-/// Returns when the call ends, or a write fails or times out.
-async fn copy_to_peer(mut requests: Streaming<DetourRequest>, mut to: OwnedWriteHalf) {
+/// Returns when the call ends, or a write fails.
+async fn copy_to_peer(mut requests: Streaming<DetourRequest>, mut to: impl AsyncWrite + Unpin) {
     while let Ok(Some(request)) = requests.message().await {
-        let written = timeout(WRITE_TIMEOUT, to.write_all(&request.octets)).await;
-        if !matches!(written, Ok(Ok(()))) {
+        if to.write_all(&request.octets).await.is_err() {
             return;
         }
     }

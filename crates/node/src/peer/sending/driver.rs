@@ -15,6 +15,7 @@ use futures::{Stream, StreamExt};
 use hyper::rt::Executor;
 use switchyard_listener::WhenWoken;
 use switchyard_listener::internal::system;
+use switchyard_registry::keepalive::PEER_SILENCE;
 use switchyard_registry::{Connector, Dialer, Incarnation};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout};
@@ -94,14 +95,9 @@ impl LinkDriver {
                 Err(error) => (error, false),
             };
             *self.link.current.lock() = None;
-            // A keepalive timeout looks like a reset. The next attempt tells them apart.
+            // Silence looks like a reset. The next attempt tells them apart.
             if was_open {
-                let (interval, timeout) = timings.keepalive;
-                self.note_contact(
-                    ended_at
-                        .insert(system::now())
-                        .checked_sub(interval + timeout),
-                );
+                self.note_contact(ended_at.insert(system::now()).checked_sub(PEER_SILENCE));
             } else if let Some(at) = ended_at.take().filter(|_| error.has_response()) {
                 self.note_contact(Some(at));
             }

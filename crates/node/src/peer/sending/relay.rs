@@ -8,6 +8,7 @@ use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use switchyard_registry::keepalive::{PEER_SILENCE, Watchdog};
 use switchyard_registry::{Connector, Dialer, NodeId, PeerAddress, PeerStream};
 use tokio::io::{AsyncWriteExt, DuplexStream, WriteHalf, duplex, split};
 use tokio::time::{sleep, timeout};
@@ -50,7 +51,7 @@ impl RelayDialer {
             to: self.to.0,
             ..DetourRequest::default()
         };
-        let octets = ReaderStream::with_capacity(read, BUFFER_SIZE);
+        let octets = ReaderStream::with_capacity(read, config::RELAY_CHUNK);
         let octets = octets.filter_map(|octets| ready(octets.ok()));
         let others = octets.map(|octets| DetourRequest {
             octets,
@@ -90,6 +91,7 @@ impl Dialer for RelayDialer {
         Box::pin(async move {
             let dialer = Arc::clone(&relay.config.dialer);
             let stream = relay.connect().await.map_err(io::Error::other)?;
+            let stream = Watchdog::new(stream, PEER_SILENCE);
             dialer.speak(Box::new(stream), &peer).await
         })
     }

@@ -205,7 +205,6 @@ impl Node {
             unwritten: Mutex::default(),
             alive: Mutex::new(Some(Incarnation(id * 10))),
         });
-        let timings = config.timings;
         let local = Arc::clone(&ledger);
         let returns = Arc::clone(&ledger);
         let peers = Peers::new(config, local, returns).expect("random numbers");
@@ -213,7 +212,7 @@ impl Node {
         let address = listener.local_addr().expect("it is bound");
         let service = peers.service();
         let server = tokio::spawn(async move {
-            configure_server(Server::builder(), &timings)
+            configure_server(Server::builder())
                 .add_service(service)
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await

@@ -13,6 +13,7 @@ use super::fixture::{
     Node, STANZA, batch, batch_of, destination, local_incarnation, send, until_open,
 };
 use super::proxy::Proxy;
+use crate::peer::config::LinkTimings;
 use crate::peer::config::endpoint;
 use crate::peer::hello::WindowPosition;
 use crate::peer::proto::link_client::LinkClient;
@@ -20,8 +21,7 @@ use crate::peer::proto::link_request::Frame;
 use crate::peer::proto::{Hello, LinkRequest};
 use crate::peer::sending::LinkState;
 use crate::peer::{
-    DeliveryOutcome, LinkTimings, PeerLink, PeersConfig, ReturnReason, SendError, WindowLimits,
-    hello,
+    DeliveryOutcome, PeerLink, PeersConfig, ReturnReason, SendError, WindowLimits, hello,
 };
 
 /// Two nodes, and a link from the first to the second.

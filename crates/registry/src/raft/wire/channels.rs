@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::dialer::{Connector, Dialer, PeerAddress};
+use crate::keepalive::with_pings;
 
 /// One connection for each peer and [`ChannelKind`], kept until the peer's address changes.
 ///
@@ -41,10 +42,6 @@ pub(crate) enum ChannelKind {
 pub(crate) struct BadAddress(String);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// On a slow link, a ping waits behind all of the snapshot that the sockets have buffered.
-const SNAPSHOT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 
@@ -60,14 +57,11 @@ impl Channels {
 
     /// Opens an unpooled connection to `peer`, because a joining node can name any address.
     pub(crate) fn unpooled(&self, peer: PeerAddress) -> Result<Channel, BadAddress> {
-        self.connect(peer, ChannelKind::Control)
+        self.connect(peer)
     }
 
-    fn connect(&self, peer: PeerAddress, lane: ChannelKind) -> Result<Channel, BadAddress> {
-        let endpoint = endpoint(&peer.address)?.keep_alive_timeout(match lane {
-            ChannelKind::Snapshot => SNAPSHOT_KEEPALIVE_TIMEOUT,
-            _ => KEEPALIVE_TIMEOUT,
-        });
+    fn connect(&self, peer: PeerAddress) -> Result<Channel, BadAddress> {
+        let endpoint = endpoint(&peer.address)?;
         let connector = Connector::new(Arc::clone(&self.dialer), peer);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
@@ -83,7 +77,7 @@ impl Channels {
         let PeerAddress { name, .. } = &key.0;
         open.retain(|(known, lane), _| name.is_none() || known.name != *name || *lane != key.1);
         let _guard = self.runtime.enter();
-        let channel = self.connect(key.0.clone(), lane)?;
+        let channel = self.connect(key.0.clone())?;
         open.insert(key, channel.clone());
         Ok(channel)
     }
@@ -97,10 +91,8 @@ fn endpoint(address: &str) -> Result<Endpoint, BadAddress> {
     #[cfg(test)]
     let endpoint = endpoint.http2_reset_stream_duration(Duration::from_secs(3600));
     // Fixed windows, because hyper's adaptive ones always start at 64 KiB.
-    Ok(endpoint
+    Ok(with_pings(endpoint)
         .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW))
 }
