@@ -1,10 +1,12 @@
-//! openraft's Tokio runtime, with a seed for the election timeout.
+//! openraft's Tokio runtime, with a seed for the election timeout, and longer timeouts.
 
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+
+use crate::timers::QUORUM_ROUND_TIMEOUT;
 
 tokio::task_local! {
     static SEED: u64;
@@ -15,7 +17,7 @@ pub(crate) async fn with_seed<T>(seed: u64, start: impl Future<Output = T>) -> T
     SEED.scope(seed, start).await
 }
 
-/// Differs from [`TokioRuntime`] only inside [`with_seed`].
+/// Differs from [`TokioRuntime`] inside [`with_seed`], and in [`Self::timeout`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SeededRuntime;
 
@@ -52,11 +54,13 @@ impl AsyncRuntime for SeededRuntime {
         TokioRuntime::sleep_until(deadline)
     }
 
+    /// openraft would give the confirmation of a leader one heartbeat, which a full queue in a router
+    /// exceeds. All leases would then expire. `RaftPeer` applies the shorter limits of other calls.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.max(QUORUM_ROUND_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
