@@ -11,7 +11,7 @@ use super::status::wait_for_status;
 fn a_long_round_trip_is_logged_with_settings_that_fix_it() -> Result<()> {
     simulate!();
     Cluster::prepare_linked(3, "")?.run(|cluster| {
-        cluster.links().set_round_trip(Duration::from_millis(270));
+        cluster.links().set_round_trip(Duration::from_millis(600));
         cluster.iter_mut().try_for_each(Node::start)?;
         let settings = eventually("the warning", TIMEOUT, || {
             let log = cluster[0].log();
