@@ -17,7 +17,7 @@ use switchyard_listener::{
     ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
 };
 use switchyard_registry::internal::UplinkTopic;
-use switchyard_registry::{Claim, DomainKey, NodeId, Registry};
+use switchyard_registry::{Claim, DomainKey};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -37,16 +37,15 @@ use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};
 use super::status::StatusTracker;
 use crate::config::{self, FromFiles};
-use crate::instances::{LocalInstance, refuses_connections};
+use crate::instances::LocalInstance;
 use crate::peer::Destination;
 use crate::task::spawn;
 use crate::telemetry::meters::ConnectionKind;
-use crate::timers::{DIAL_TIMEOUT, NODE_PROBE_INTERVAL, QUICK_DIAL_TIMEOUT};
+use crate::timers::{DIAL_TIMEOUT, QUICK_DIAL_TIMEOUT};
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);
 /// The delay before another TCP connection is tried in parallel with a pending one.
 const STAGGER: Duration = Duration::from_secs(1);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds one uplink, or waits until no other node does.
 pub(super) struct UplinkDriver {
@@ -281,7 +280,7 @@ impl UplinkDriver {
                 ));
             }
             UplinkCommand::WaitUntilRefused(node) => {
-                let refused = until_refused(cx.registry.clone(), node);
+                let refused = cx.table.refusals.of(&cx.registry, node);
                 resources.operation = Some(Box::pin(
                     refused.map(|()| OperationResult::Event(UplinkEvent::PortRefused)),
                 ));
@@ -512,17 +511,6 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
         attempts.push(TcpStream::connect(address));
         if let Ok(Some(outcome)) = timeout(STAGGER, attempts.next()).await {
             return outcome;
-        }
-    }
-}
-
-/// Waits until the peer port of `node` refuses a connection. A timeout proves nothing, so the lease
-/// decides then.
-async fn until_refused(registry: Registry, node: NodeId) {
-    loop {
-        sleep(NODE_PROBE_INTERVAL).await;
-        if refuses_connections(&registry, node, CHECK_TIMEOUT).await {
-            return;
         }
     }
 }

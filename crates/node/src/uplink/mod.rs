@@ -22,6 +22,7 @@ mod loss;
 mod machine;
 mod manager;
 mod overlap;
+mod refusals;
 mod reset;
 mod restart;
 mod rows;

@@ -131,6 +131,20 @@ impl UplinkView for UplinkRows {
         self.cx.cluster.topology.is_last_node()
     }
 
+    fn is_in_own_share(&self) -> bool {
+        let (topology, holder) = (
+            &self.cx.cluster.topology,
+            self.holder().map(|it| it.owner.0),
+        );
+        let joined = self.cx.registry.routes().nodes().into_iter();
+        let mut nodes = Vec::from_iter(joined.map(|(id, _)| id));
+        nodes.retain(|id| Some(*id) != holder && topology.has_survived(*id, u64::MAX));
+        nodes.sort_unstable();
+        let position = self.cx.table.position(&self.uplink);
+        let turn = position.and_then(|it| it.checked_rem(nodes.len()));
+        turn.is_none_or(|turn| nodes[turn] == topology.own_node())
+    }
+
     fn holder(&self) -> Option<ListedRecord> {
         self.listed(&self.uplink.name)
     }

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::announcements::Announcements;
+use super::refusals::Refusals;
 use crate::config::{self, DEFAULT_MAX_STANZA_SIZE};
 use crate::instances::Changed;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
@@ -116,6 +117,7 @@ pub(crate) struct Uplinks {
     sources: Mutex<UplinkSources>,
     /// See `lease.rs`.
     pub(super) is_lease_ending: AtomicBool,
+    pub(super) refusals: Refusals,
     announced: ShardedMap<Domain, Vec<Arc<Announcements>>>,
     /// The handovers in which this node waits for the previous holder, by the name of the
     /// [`UplinkTopic::Successor`] row.
@@ -213,6 +215,12 @@ impl Uplinks {
         sources.configured = uplinks.to_vec();
         sources.configured_names = uplinks.iter().map(|uplink| uplink.name.clone()).collect();
         self.rebuild(&sources);
+    }
+
+    /// The index of `uplink` among the configured ones.
+    pub(super) fn position(&self, uplink: &Arc<Uplink>) -> Option<usize> {
+        let sources = self.sources.lock();
+        (sources.configured.iter()).position(|it| Arc::ptr_eq(it, uplink))
     }
 
     pub(super) fn listed(&self) -> HashSet<Name> {

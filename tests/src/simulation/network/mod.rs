@@ -189,6 +189,12 @@ impl Network {
         self.0.lock().wire.path(from, to).bytes_sent
     }
 
+    /// The attempts to connect in one direction, including retransmissions.
+    #[must_use]
+    pub fn syns_sent(&self, from: MachineId, to: MachineId) -> u64 {
+        self.0.lock().wire.path(from, to).syns_sent
+    }
+
     /// What waits in the receive buffers of a process.
     #[must_use]
     pub fn unread_input(&self, process: u32) -> Vec<u8> {

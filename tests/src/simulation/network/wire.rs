@@ -46,6 +46,7 @@ pub(super) struct Path {
     pub(super) is_cut: bool,
     pub(super) latency: Duration,
     pub(super) bytes_sent: u64,
+    pub(super) syns_sent: u64,
     /// Later packets do not overtake this one when the latency falls.
     last_arrival: Duration,
 }
@@ -74,6 +75,7 @@ impl Wire {
                 is_cut: false,
                 latency: LATENCY,
                 bytes_sent: 0,
+                syns_sent: 0,
                 last_arrival: Duration::ZERO,
             });
         }
@@ -153,6 +155,7 @@ impl Wire {
         if let Packet::Segment(segment) = &packet {
             path.bytes_sent += segment.traffic() as u64;
         }
+        path.syns_sent += u64::from(matches!(packet, Packet::Syn));
         if path.is_cut {
             return None;
         }

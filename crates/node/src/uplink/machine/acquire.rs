@@ -112,7 +112,7 @@ impl UplinkMachine {
                         .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);
                     self.step(Acquiring::Comparing(holder, None));
                 }
-                Some(availability) => self.delay_claim(availability, now),
+                Some(availability) => self.delay_claim(availability, view, now),
                 None if checked.is_some() => {
                     self.command(UplinkCommand::Cancel);
                     self.step(Acquiring::Watching(None));
@@ -137,7 +137,7 @@ impl UplinkMachine {
         }
         match (step, event) {
             (Acquiring::Watching(Some(holder)), UplinkEvent::PortRefused) => {
-                self.delay_claim(Availability::Orphaned(holder), now);
+                self.delay_claim(Availability::Orphaned(holder), view, now);
             }
             (Acquiring::AwaitingServer, UplinkEvent::Checked(outcome)) => match outcome {
                 Err(error) if error.fault == HostFault::Unreachable => {
@@ -148,7 +148,7 @@ impl UplinkMachine {
             (Acquiring::Comparing(holder, since), UplinkEvent::Checked(outcome)) => {
                 let since = outcome.ok().map(|()| since.unwrap_or(now));
                 if since.is_some_and(|it| now - it >= CUT_OFF_AFTER) {
-                    return self.delay_claim(Availability::CutOff(holder), now);
+                    return self.delay_claim(Availability::CutOff(holder), view, now);
                 }
                 self.command(UplinkCommand::Check(SERVER_CHECK_PAUSE));
                 self.step(Acquiring::Comparing(holder, since));
@@ -255,12 +255,13 @@ impl UplinkMachine {
         self.enter(State::Acquiring(step), None);
     }
 
-    fn delay_claim(&mut self, availability: Availability, now: Instant) {
-        let max_delay = match availability {
-            Availability::Free => MAX_CLAIM_DELAY,
-            _ => MAX_CLAIM_DELAY / 10,
+    /// The node whose share this is goes first. The others follow in case it cannot.
+    fn delay_claim(&mut self, availability: Availability, view: &impl UplinkView, now: Instant) {
+        let jitter = MAX_CLAIM_DELAY.mul_f64(self.random.f64() / 10.0);
+        let until = match view.is_in_own_share() {
+            true => now,
+            false => now + MAX_CLAIM_DELAY - jitter,
         };
-        let until = now + max_delay.mul_f64(self.random.f64());
         self.command(UplinkCommand::Cancel);
         self.enter(
             State::Acquiring(Acquiring::Delaying(availability)),

@@ -38,6 +38,9 @@ pub(crate) trait UplinkView {
     /// Whether all members act on offers and notice when their uplink is taken over.
     fn supports_handover(&self) -> bool;
     fn is_last_node(&self) -> bool;
+    /// Whether this node should be the next holder. The configured uplinks are dealt out in turn to
+    /// the reachable nodes other than the present holder.
+    fn is_in_own_share(&self) -> bool;
     /// [`UplinkRecord::Turn`] or [`UplinkRecord::Open`].
     fn holder(&self) -> Option<ListedRecord>;
     /// [`UplinkRecord::Reconnecting`] or [`UplinkRecord::Offer`].

@@ -176,6 +176,9 @@ impl UplinkView for Seen<'_> {
     fn is_last_node(&self) -> bool {
         false
     }
+    fn is_in_own_share(&self) -> bool {
+        self.1 == 0
+    }
     fn holder(&self) -> Option<ListedRecord> {
         self.listed(UplinkRecord::Turn)
     }
