@@ -9,6 +9,7 @@ use switchyard_listener::ListenerConfig;
 pub(crate) use switchyard_listener::internal::timers::COMMAND_LEASE;
 use switchyard_listener::internal::timers::{self as listener, fits, sum};
 use switchyard_registry::internal::timers::{self as registry, DEFAULT_TIMINGS};
+use switchyard_registry::keepalive::PEER_SILENCE;
 
 /// How long a cluster with default timings takes to replace a failed leader.
 const ELECTION: Duration = registry::election_timeout(&DEFAULT_TIMINGS);
@@ -143,14 +144,6 @@ const _: () = {
 
 // === Links to other nodes ===
 
-/// How long a link is idle before it sends a keepalive ping.
-pub(crate) const LINK_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the peer gets to respond.
-pub(crate) const LINK_PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a peer's TCP gets to acknowledge data before the connection is replaced. TCP's next
-/// retransmission would come after more than 6 seconds, and delay the return of a quorum until then.
-/// A link's keepalive gives up no later than this.
-pub(crate) const PEER_ACK_TIMEOUT: Duration = LINK_PING_INTERVAL.saturating_add(LINK_PING_TIMEOUT);
 /// How long stanzas wait for a broken link before they bounce (contract D3).
 pub(crate) const LINK_GRACE: Duration = Duration::from_secs(3);
 /// A lease up to this long can expire before the link to its node times out.
@@ -158,10 +151,7 @@ pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(6);
 
 const _: () = {
     // A dead node's link gives up within the default lease.
-    assert!(fits(
-        &[LINK_PING_INTERVAL, LINK_PING_TIMEOUT, LINK_GRACE],
-        DEFAULT_TIMINGS.lease
-    ));
+    assert!(fits(&[PEER_SILENCE, LINK_GRACE], DEFAULT_TIMINGS.lease));
 };
 
 // === Moving an uplink ===
@@ -171,9 +161,8 @@ pub(crate) fn uplink_lease_margin(lease: Duration) -> Duration {
     lease / 24
 }
 
-/// The longest random delay before a node asks for a free uplink. It spreads the uplinks over the
-/// nodes.
-pub(crate) const MAX_CLAIM_DELAY: Duration = Duration::from_millis(200);
+/// The longest delay before a node asks for an uplink that is in another node's share.
+pub(crate) const MAX_CLAIM_DELAY: Duration = Duration::from_millis(300);
 /// How long a holder that is cut off gets to see its successor, and to suspend its connection.
 pub(crate) const DISPLACE_DELAY: Duration = Duration::from_millis(300);
 /// The time limit from dialling until the server has accepted the handshake.
@@ -416,7 +405,7 @@ mod tests {
     fn only_a_short_lease_can_expire_before_the_link_times_out() {
         for Timings { lease, .. } in allowed_timings() {
             let soonest = lease - registry::renewal_interval(lease);
-            let expires_first = soonest <= LINK_PING_INTERVAL + LINK_PING_TIMEOUT;
+            let expires_first = soonest <= PEER_SILENCE;
             assert_eq!(expires_first, lease <= SHORT_LEASE, "{lease:?}");
         }
     }

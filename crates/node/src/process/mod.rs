@@ -22,7 +22,7 @@ use sd_notify::NotifyState;
 use switchyard_listener::internal::system::simulator;
 
 pub(crate) use self::network::{
-    PlainDialer, PlainPeerDialer, connect_address, connect_to_peer, simulated_addresses,
+    PlainDialer, PlainPeerDialer, connect_address, connect_to_peer, simulated_addresses, watched,
     with_repeatable_date,
 };
 pub(crate) use self::registry::open_registry;

@@ -2,6 +2,7 @@
 
 mod channels;
 mod identity;
+mod late_calls;
 mod log_check;
 mod network;
 mod reachability;

@@ -17,13 +17,14 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend};
 use prost::Message;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_stream::iter;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 use super::channels::{ChannelKind, Channels};
 use super::identity::NodeIdentity;
+use super::late_calls::LateCalls;
 use super::log_check::AcknowledgedIndexes;
 use super::reachability::Reachability;
 use crate::NodeId;
@@ -52,6 +53,11 @@ pub(crate) struct RaftPeer {
     address: String,
     network: Network,
     in_flight: Option<AppendCall>,
+    /// By vote and previous entry.
+    heartbeats: LateCalls<(Vote, Option<LogId>), AppendResult>,
+    is_new: bool,
+    /// How much the next call may carry.
+    append_bytes: usize,
 }
 
 /// An `AppendEntries` call with entries. openraft gives each attempt one heartbeat, which a slow
@@ -62,6 +68,7 @@ struct AppendCall {
     previous: Option<LogId>,
     last: Option<LogId>,
     started: Instant,
+    deadline: Instant,
     response: AbortOnDropHandle<AppendResult>,
 }
 
@@ -72,11 +79,11 @@ type SnapshotRpcError = StreamingError<TypeConfig, Fatal<u64>>;
 
 /// The receiver has a timeout for each chunk.
 const SNAPSHOT_CHUNK_BYTES: usize = 32 * 1024;
-/// A snapshot gets the time that it needs at this rate, in addition to its timeout.
-const MIN_BYTES_PER_SECOND: u64 = 8 * 1024;
 /// Heartbeats queue behind a call, so only a single entry may be larger.
 const MAX_APPEND_BYTES: usize = 32 * 1024;
-/// A call that has had no response for this long is sent again.
+/// On a slow line, calls shrink until the peer hears its leader before an election timeout.
+const MIN_APPEND_BYTES: usize = 4 * 1024;
+/// A call is sent again if it has had no response for this long for each [`MAX_APPEND_BYTES`].
 const MAX_APPEND_TIME: Duration = Duration::from_secs(20);
 /// Delay before an unreachable peer is retried.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -114,6 +121,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             address: node.address.clone(),
             network: self.clone(),
             in_flight: None,
+            heartbeats: LateCalls::new(),
+            is_new: true,
+            append_bytes: MAX_APPEND_BYTES,
         }
     }
 }
@@ -161,12 +171,18 @@ impl RaftPeer {
         };
         let mut client = self.client(ChannelKind::Raft)?;
         // A peer whose disk has stalled refuses every call, so entries follow only an empty one.
-        let must_probe = !rpc.entries.is_empty() && self.network.peers.is_unreachable(self.id);
+        let is_unreachable = self.network.peers.is_unreachable(self.id);
+        // openraft searches for the end of a peer's log with full calls, most of which conflict.
+        let is_searching = rpc.entries.len() > 1 && request.acknowledged == 0;
+        let must_probe = is_searching || !rpc.entries.is_empty() && is_unreachable;
         Ok(Box::pin(async move {
             if must_probe {
                 let mut probe = request.clone();
                 probe.entries.clear();
-                client.append_entries(probe).await?;
+                let response = client.append_entries(probe).await?;
+                if append_outcome(*response.get_ref()) != Some(AppendEntriesResponse::Success) {
+                    return Ok(response);
+                }
             }
             match client.append_entries(request.clone()).await {
                 Err(status) if status.code() == tonic::Code::InvalidArgument => {
@@ -182,14 +198,15 @@ impl RaftPeer {
     async fn send_entries(
         &mut self,
         rpc: &AppendEntriesRequest<TypeConfig>,
+        heartbeat: Duration,
     ) -> Result<(AppendResult, Option<LogId>), RpcError> {
         let earlier = self.in_flight.take().filter(|call| {
             (call.vote, call.previous) == (rpc.vote, rpc.prev_log_id)
-                && call.started.elapsed() < MAX_APPEND_TIME
+                && Instant::now() < call.deadline
         });
         let call = match earlier {
             Some(call) => call,
-            None if let Some(count) = entries_that_fit(&rpc.entries) => {
+            None if let Some(count) = entries_that_fit(&rpc.entries, self.append_bytes) => {
                 return Err(PayloadTooLarge::new_entries_hint(count as u64).into());
             }
             None => AppendCall {
@@ -197,13 +214,32 @@ impl RaftPeer {
                 previous: rpc.prev_log_id,
                 last: rpc.entries.last().map(|entry| entry.log_id),
                 started: Instant::now(),
+                deadline: Instant::now() + append_time(&rpc.entries),
                 response: AbortOnDropHandle::new(tokio::spawn(self.append_call(rpc)?)),
             },
         };
-        let last = call.last;
+        let (last, started) = (call.last, call.started);
         let response = (&mut self.in_flight.insert(call).response).await;
         self.in_flight = None;
+        let in_time =
+            self.append_bytes as f64 * (3 * heartbeat).div_duration_f64(started.elapsed());
+        self.append_bytes = (in_time as usize).clamp(MIN_APPEND_BYTES, MAX_APPEND_BYTES);
         Ok((response.map_err(|error| NetworkError::new(&error))?, last))
+    }
+
+    /// Sends `rpc`, which has no entries. If its response takes longer than `limit`, the late response
+    /// to an earlier heartbeat counts instead. A conflict does not, because it may be outdated.
+    async fn send_heartbeat(
+        &mut self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        limit: Duration,
+    ) -> Result<Option<AppendResult>, Unreachable> {
+        let is_lasting = |result: &AppendResult| {
+            let outcome = result.as_ref().map(|it| append_outcome(*it.get_ref()));
+            matches!(outcome, Ok(Some(AppendEntriesResponse::Success)) | Err(_))
+        };
+        let (request, call) = ((rpc.vote, rpc.prev_log_id), self.append_call(rpc)?);
+        Ok(self.heartbeats.call(request, call, limit, is_lasting).await)
     }
 
     /// Records whether the peer has responded.
@@ -242,42 +278,42 @@ impl RaftPeer {
         }
     }
 
-    /// Applies the timeout `limit`, because a hung call would block openraft. openraft retries
-    /// immediately after a timeout, and backs off after any other failure.
-    async fn call_with_timeout<T, E: From<Timeout<u64>> + From<Unreachable>>(
-        &self,
-        limit: Duration,
-        action: RPCTypes,
-        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Result<T, E> {
-        match tokio::time::timeout(limit, call).await {
-            Ok(response) => Ok(self.record_response(response)?),
-            Err(_) => Err(E::from(Timeout {
-                action,
-                id: self.network.identity.id().0,
-                target: self.id,
-                timeout: limit,
-            })),
+    /// A hung call would block openraft. It retries immediately after this error, and backs off after
+    /// any other.
+    fn timed_out(&self, action: RPCTypes, limit: Duration) -> Timeout<u64> {
+        Timeout {
+            action,
+            id: self.network.identity.id().0,
+            target: self.id,
+            timeout: limit,
         }
     }
 }
 
 impl RaftNetwork<TypeConfig> for RaftPeer {
-    /// openraft applies the timeout of this call itself.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         if self.network.peers.is_suppressed(self.id) {
             let reason = AnyError::error("leadership is being handed over");
             return Err(Unreachable::new(&reason).into());
         }
         let last = rpc.entries.last().map(|entry| entry.log_id);
-        let (response, sent) = match last {
-            None => (self.append_call(&rpc)?.await, None),
-            Some(_) => self.send_entries(&rpc).await?,
+        let (limit, is_new) = (option.hard_ttl(), std::mem::take(&mut self.is_new));
+        let response = match last {
+            // openraft confirms the leadership through new clients. Nothing waits behind that call,
+            // so only the longer timeout of `SeededRuntime` applies.
+            None if is_new => Some((self.append_call(&rpc)?.await, None)),
+            None => self.send_heartbeat(&rpc, limit).await?.map(|it| (it, None)),
+            Some(_) => timeout(limit, self.send_entries(&rpc, limit))
+                .await
+                .ok()
+                .transpose()?,
         };
+        let (response, sent) =
+            response.ok_or_else(|| self.timed_out(RPCTypes::AppendEntries, limit))?;
         let outcome = match append_outcome(self.record_response(response)?) {
             Some(AppendEntriesResponse::Success) if sent < last => {
                 AppendEntriesResponse::PartialSuccess(sent)
@@ -299,10 +335,9 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             vote: Some(rpc.vote.into()),
             last_log_id: rpc.last_log_id.map(Into::into),
         };
-        let call = client.vote(request);
-        let response =
-            self.call_with_timeout::<_, RpcError>(option.hard_ttl(), RPCTypes::Vote, call);
-        let response = response.await?;
+        let response = timeout(option.hard_ttl(), client.vote(request)).await;
+        let response = response.map_err(|_| self.timed_out(RPCTypes::Vote, option.hard_ttl()))?;
+        let response = self.record_response(response)?;
         let vote: Vote = response.vote.ok_or_else(|| malformed("vote"))?.into();
         Ok(VoteResponse {
             vote,
@@ -316,7 +351,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         vote: Vote,
         snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, SnapshotRpcError> {
         let mut client = self.client(ChannelKind::Snapshot)?;
         let head = pb::SnapshotHead {
@@ -324,12 +359,10 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             vote: Some(vote.into()),
             size: snapshot.snapshot.len() as u64,
         };
-        let limit = option.hard_ttl() + Duration::from_secs(head.size / MIN_BYTES_PER_SECOND);
+        // It takes as long as the line needs. A silent peer ends the connection.
         let call = client.install_snapshot(iter(chunks(head, *snapshot.snapshot)));
-        let response =
-            self.call_with_timeout::<_, SnapshotRpcError>(limit, RPCTypes::InstallSnapshot, call);
         let response = tokio::select! {
-            response = response => response?,
+            response = call => self.record_response(response)?,
             closed = cancel => return Err(closed.into()),
         };
         let vote = response.vote.ok_or_else(|| malformed("snapshot"))?;
@@ -342,13 +375,21 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
 }
 
 /// How many of `entries` one call may carry. `None` if it may carry all.
-fn entries_that_fit(entries: &[LogEntry]) -> Option<usize> {
+fn entries_that_fit(entries: &[LogEntry], limit: usize) -> Option<usize> {
     let mut size = 0;
     let first_beyond = entries.iter().position(|entry| {
         size += pb::Entry::from(entry).encoded_len();
-        size > MAX_APPEND_BYTES
+        size > limit
     })?;
     Some(first_beyond.max(1)).filter(|count| *count < entries.len())
+}
+
+fn append_time(entries: &[LogEntry]) -> Duration {
+    // Only a single entry can be larger than one part.
+    let size = entries
+        .first()
+        .map_or(0, |entry| pb::Entry::from(entry).encoded_len());
+    MAX_APPEND_TIME * (1 + size / MAX_APPEND_BYTES) as u32
 }
 
 /// Omits the commands that version 1 rejects, for a node that was added or downgraded after they

@@ -1,7 +1,5 @@
 //! The `Raft` peer service: replication, votes and snapshots.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::time::timeout;
@@ -34,8 +32,6 @@ enum SenderRole {
 
 /// The maximum size of a received snapshot, in bytes.
 const MAX_SNAPSHOT: u64 = 1 << 30;
-/// Maximum wait for the next chunk. The sender has the whole snapshot ready.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftService {
     /// Stops the node. openraft, here and on the leader, sees the call as undelivered.
@@ -92,7 +88,7 @@ impl RaftService {
             return Err(Status::resource_exhausted("the snapshot is too large"));
         }
         let mut bytes = BytesMut::new();
-        while let Some(chunk) = next(&mut chunks).await? {
+        while let Some(chunk) = self.next(&mut chunks).await? {
             check_sender()?;
             if (bytes.len() + chunk.data.len()) as u64 > size {
                 return Err(invalid("the snapshot is longer than announced"));
@@ -113,6 +109,17 @@ impl RaftService {
             meta: content.meta(),
             snapshot: Box::<Bytes>::new(bytes),
         })
+    }
+
+    async fn next(
+        &self,
+        chunks: &mut Streaming<pb::SnapshotChunk>,
+    ) -> Result<Option<pb::SnapshotChunk>, Status> {
+        let timed_out =
+            |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
+        timeout(self.core.config.timings.snapshot, chunks.message())
+            .await
+            .map_err(timed_out)?
     }
 }
 
@@ -182,7 +189,7 @@ impl raft_server::Raft for RaftService {
     ) -> Result<Response<pb::InstallSnapshotResponse>, Status> {
         let caller = Caller::of(request.extensions());
         let mut chunks = request.into_inner();
-        let first = next(&mut chunks).await?;
+        let first = self.next(&mut chunks).await?;
         let head = first
             .and_then(|chunk| chunk.head)
             .ok_or_else(|| invalid("the first chunk has no head"))?;
@@ -198,15 +205,6 @@ impl raft_server::Raft for RaftService {
             vote: Some(response.map_err(stopped)?.vote.into()),
         }))
     }
-}
-
-async fn next(
-    chunks: &mut Streaming<pb::SnapshotChunk>,
-) -> Result<Option<pb::SnapshotChunk>, Status> {
-    let timed_out = |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
-    timeout(CHUNK_TIMEOUT, chunks.message())
-        .await
-        .map_err(timed_out)?
 }
 
 fn vote(vote: Option<pb::Vote>) -> Result<Vote, Status> {
