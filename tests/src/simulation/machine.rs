@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use rustix::process::Signal;
 
 use super::history::note;
-use super::network::MachineId;
+use super::network::{MachineId, SlowLine};
 use super::process::Process;
 use super::world::{World, network};
 
@@ -118,6 +118,15 @@ impl Machine {
         for writer in mem::take(&mut state.stalled_writers) {
             writer.wake();
         }
+    }
+
+    /// Limits the bandwidth to all other machines, or ends the limit.
+    pub fn set_line(self, limit: Option<SlowLine>) {
+        match limit {
+            Some(limit) => self.note(&format!("has a {limit:?}")),
+            None => self.note("has a fast line"),
+        }
+        network().set_line(self.0, limit);
     }
 
     pub(super) fn poll_disk(self, cx: &Context<'_>) -> Poll<()> {

@@ -17,7 +17,7 @@ pub use self::command::install;
 pub use self::history::note;
 pub use self::isolation::{Outcome, Simulation, run_test};
 pub use self::machine::{Disk, Machine};
-pub use self::network::{MachineId, Network};
+pub use self::network::{MachineId, Network, SlowLine, Way};
 pub use self::process::{Process, block_on};
 pub(crate) use self::threads::SimulatedThread;
 pub use self::threads::wait;

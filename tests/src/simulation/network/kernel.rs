@@ -7,6 +7,7 @@ use std::time::Duration;
 use switchyard_listener::internal::system::SocketOption;
 
 use super::connection::{Connection, State};
+use super::line::SlowLine;
 use super::packet::Packet;
 use super::ports::{Listening, Ports};
 use super::wakers::Wakers;
@@ -104,6 +105,14 @@ impl Kernel {
         }
     }
 
+    pub(super) fn set_line(&mut self, machine: MachineId, limit: Option<SlowLine>) {
+        self.wire.set_line(machine, limit);
+        for socket in self.sockets.iter_mut().flatten() {
+            let path = self.wire.measure(socket.local, socket.remote.machine);
+            socket.connection.set_path(path);
+        }
+    }
+
     /// Closes listening sockets, and resets the connections in their queues.
     pub(super) fn close_listeners(&mut self, is_closed: impl Fn(&Listening) -> bool) {
         let now = self.wire.now;
@@ -124,6 +133,7 @@ impl Kernel {
     pub(super) fn advance(&mut self, now: Duration) {
         while let Some(event) = self.wire.step(now) {
             match event {
+                Event::Queued(delivery) => self.wire.enqueue(delivery),
                 Event::Arrival(delivery) => self.deliver(*delivery),
                 Event::Timer(id) => self.expire(id),
                 Event::Wake(waker) => self.woken.register(&waker),
@@ -210,8 +220,10 @@ impl Kernel {
                 None => socket.connection.forget(),
             }
         }
-        let round_trip = self.wire.round_trip(from.machine, to.machine);
-        socket.connection.receive(packet, round_trip, self.wire.now);
+        socket
+            .connection
+            .set_path(self.wire.measure(to, from.machine));
+        socket.connection.receive(packet, self.wire.now);
         self.flush(to.socket);
     }
 

@@ -1,12 +1,13 @@
 //! Simulated TCP with the behaviour of Linux. It has no clock or thread of its own, and nothing
 //! about a packet is random. `tests/end_to_end/sockets.rs` compares it with loopback TCP.
 //!
-//! It has no slow start, bandwidth limit, segment size, Nagle's algorithm, delayed acknowledgements
-//! or growing buffers.
+//! It has no slow start, Nagle's algorithm, delayed acknowledgements or growing buffers. Only a
+//! [`SlowLine`] has a bandwidth limit and a segment size.
 
 mod connection;
 mod handles;
 mod kernel;
+mod line;
 mod packet;
 mod ports;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use switchyard_listener::internal::system::{SimulatedListener, SimulatedStream};
 
 use self::handles::{Listener, Stream};
 use self::kernel::Kernel;
+pub use self::line::{SlowLine, Way};
 use self::wire::Event;
 pub use self::wire::MachineId;
 
@@ -173,6 +175,11 @@ impl Network {
     /// Sets the latency of one direction. The default is 1 ms.
     pub fn set_latency(&self, from: MachineId, to: MachineId, latency: Duration) {
         self.0.lock().wire.path(from, to).latency = latency;
+    }
+
+    /// Limits the bandwidth between a machine and all others, or ends the limit.
+    pub fn set_line(&self, machine: MachineId, limit: Option<SlowLine>) {
+        self.0.lock().set_line(machine, limit);
     }
 
     /// The payload sent in one direction, including what was dropped. A retransmission counts as one

@@ -1,5 +1,8 @@
 //! What the ends of a connection send to each other.
 
+/// The payload of a full packet on Ethernet.
+pub(super) const MSS: usize = 1448;
+
 #[derive(Debug)]
 pub(super) enum Packet {
     Syn,
@@ -42,6 +45,13 @@ impl Packet {
         true
     }
 
+    pub(super) const fn payload(&self) -> usize {
+        match self {
+            Self::Segment(segment) => segment.data.len(),
+            _ => 0,
+        }
+    }
+
     /// A number for the fingerprint. A bare acknowledgement has none, because window updates depend
     /// on sizes.
     pub(super) const fn kind(&self) -> Option<u64> {
@@ -61,7 +71,6 @@ impl Segment {
     /// The payload that counts as traffic. A retransmission has all unacknowledged data here, whereas
     /// TCP repeats one segment until that gets through.
     pub(super) fn traffic(&self) -> usize {
-        const MSS: usize = 1448;
         match self.is_retransmission {
             true => self.data.len().min(MSS),
             false => self.data.len(),

@@ -243,3 +243,27 @@ fn a_retransmission_counts_as_one_segment() {
     pass(&network, 300);
     assert_eq!(network.bytes_sent(0, 1), 10_000 + 1448);
 }
+
+#[test]
+fn a_slow_line_limits_the_rate_and_delays_other_connections_by_its_queue() {
+    for (machine, way) in [(0, Way::Out), (1, Way::In), (1, Way::Both)] {
+        let (network, near, far) = pair();
+        let listener = network.listen(1, 1, ([127, 0, 0, 1], 5001).into()).unwrap();
+        let line = SlowLine::new(way, 160).with_queue(Duration::from_secs(2));
+        network.set_line(machine, Some(line));
+        assert_eq!(write(&near, &vec![0; 120_000]), 120_000);
+        pass(&network, 1000);
+        let other = network.connect(0, 0, listener.local_addr());
+        let is_connected = || other.poll_connected(&mut cx()).is_ready();
+        assert_eq!(seconds_until(&network, is_connected), 1);
+        pass(&network, 5000 - network.now().as_millis() as u64);
+        assert!((90_000..100_000).contains(&far.unread()), "{way:?}");
+        assert_eq!(seconds_until(&network, || far.unread() == 120_000), 1);
+
+        network.set_line(machine, None);
+        read(&far, 120_000).unwrap();
+        write(&near, &vec![0; 120_000]);
+        pass(&network, 50);
+        assert_eq!(far.unread(), 120_000);
+    }
+}

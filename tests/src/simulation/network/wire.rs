@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::task::Waker;
 use std::time::Duration;
 
+use super::line::{Line, SlowLine, Way};
 use super::packet::Packet;
 
 const LATENCY: Duration = Duration::from_millis(1);
@@ -32,6 +33,8 @@ pub(super) struct Delivery {
 
 #[derive(Debug)]
 pub(super) enum Event {
+    /// A packet reaches the slow line of its receiver.
+    Queued(Box<Delivery>),
     Arrival(Box<Delivery>),
     Timer(SocketId),
     Wake(Waker),
@@ -55,6 +58,7 @@ pub(super) struct Wire {
     pub(super) fingerprint: u64,
     /// By sender and receiver.
     paths: Vec<Vec<Path>>,
+    lines: BTreeMap<(MachineId, Way), Line>,
     events: BTreeMap<EventKey, Event>,
     scheduled: u64,
 }
@@ -82,8 +86,50 @@ impl Wire {
         }
     }
 
-    pub(super) fn round_trip(&mut self, from: MachineId, to: MachineId) -> Duration {
-        self.path(from, to).latency + self.path(to, from).latency
+    pub(super) fn set_line(&mut self, machine: MachineId, limit: Option<SlowLine>) {
+        for way in [Way::In, Way::Out] {
+            self.lines.entry((machine, way)).or_default().limit =
+                limit.filter(|limit| [way, Way::Both].contains(&limit.way));
+        }
+    }
+
+    /// The slow lines from one machine to another.
+    fn lines(&self, from: MachineId, to: MachineId) -> impl Iterator<Item = &Line> {
+        let keys = [(from, Way::Out), (to, Way::In)].into_iter();
+        keys.filter(move |_| from != to)
+            .filter_map(|key| self.lines.get(&key))
+    }
+
+    /// What a sender would learn about its path: the round trip, and its congestion window if a
+    /// line is slow.
+    pub(super) fn measure(&mut self, from: Endpoint, to: MachineId) -> (Duration, Option<u64>) {
+        let idle = self.path(from.machine, to).latency + self.path(to, from.machine).latency;
+        if self.lines.is_empty() {
+            return (idle, None);
+        }
+        let both_ways = self
+            .lines(from.machine, to)
+            .chain(self.lines(to, from.machine));
+        let queues: Duration = both_ways.map(|line| line.delay(self.now)).sum();
+        let forward = self.lines(from.machine, to);
+        let window = forward
+            .filter_map(|line| line.window(from.socket, idle))
+            .min();
+        // A retransmission timer also allows for the variation of a queue.
+        (idle + 2 * queues, window)
+    }
+
+    fn line_in_use(&mut self, machine: MachineId, way: Way) -> Option<&mut Line> {
+        let line = self.lines.get_mut(&(machine, way));
+        line.filter(|line| line.is_in_use(self.now))
+    }
+
+    /// Handles [`Event::Queued`].
+    pub(super) fn enqueue(&mut self, delivery: Box<Delivery>) {
+        let (now, payload) = (self.now, delivery.packet.payload());
+        let line = self.line_in_use(delivery.to.machine, Way::In);
+        let due = line.map_or(now, |line| line.pass(delivery.from.socket, payload, now));
+        self.schedule(due, Event::Arrival(delivery));
     }
 
     pub(super) fn is_down(&self, machine: MachineId) -> bool {
@@ -110,8 +156,19 @@ impl Wire {
         if path.is_cut {
             return None;
         }
-        let due = path.last_arrival.max(now + path.latency);
+        let is_remote = from.machine != to.machine;
+        let sent = match self.line_in_use(from.machine, Way::Out) {
+            Some(line) if is_remote => line.pass(from.socket, packet.payload(), now),
+            _ => now,
+        };
+        let path = self.path(from.machine, to.machine);
+        let due = path.last_arrival.max(sent + path.latency);
         path.last_arrival = due;
+        if is_remote && self.line_in_use(to.machine, Way::In).is_some() {
+            return Some(
+                self.schedule(due, Event::Queued(Box::new(Delivery { from, to, packet }))),
+            );
+        }
         if let Some(key) = previous
             && key.0 == due
             && let Some(Event::Arrival(delivery)) = self.events.get_mut(&key)

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use self::buffers::{Input, Output};
 use self::timers::Timers;
-use super::packet::{Packet, Segment};
+use super::packet::{MSS, Packet, Segment};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -41,6 +41,8 @@ pub(super) struct Connection {
     resets_on_close: bool,
     /// A gap before this position has been retransmitted already.
     recovery_end: u64,
+    /// The limit for data in flight. There is none without a slow line.
+    congestion_window: Option<u64>,
 }
 
 impl Connection {
@@ -65,6 +67,7 @@ impl Connection {
             is_orphan: false,
             resets_on_close: false,
             recovery_end: 0,
+            congestion_window: None,
         };
         connection.retransmit(now);
         connection.start_retry_timer(now);
@@ -87,8 +90,12 @@ impl Connection {
         matches!(self.state, State::TimeWait | State::Closed)
     }
 
-    pub(super) fn receive(&mut self, packet: Packet, round_trip: Duration, now: Duration) {
+    pub(super) const fn set_path(&mut self, (round_trip, window): (Duration, Option<u64>)) {
         self.timers.round_trip = round_trip;
+        self.congestion_window = window;
+    }
+
+    pub(super) fn receive(&mut self, packet: Packet, now: Duration) {
         match (self.state, packet) {
             (State::TimeWait | State::Closed, Packet::Reset) => {}
             (State::SynSent, Packet::Reset) => self.fail(Errno::CONNREFUSED),
@@ -172,7 +179,13 @@ impl Connection {
 
     /// Sends the new output that fits into the window.
     fn transmit(&mut self, now: Duration) {
-        let range = self.output.sent..self.output.end().min(self.output.window_end);
+        let mut range = self.output.sent..self.output.end().min(self.output.window_end);
+        if let Some(window) = self.congestion_window {
+            let room = (self.output.acknowledged + window).saturating_sub(range.start);
+            if range.start + room < range.end {
+                range.end = range.start + room - room % MSS as u64;
+            }
+        }
         let has_in_flight = self.output.has_in_flight();
         // After a timeout, the congestion window has room only for the retransmission.
         let is_congested = has_in_flight && self.timers.is_backing_off();
@@ -203,6 +216,15 @@ impl Connection {
     }
 
     fn send(&mut self, range: &Range<u64>, now: Duration) {
+        if self.congestion_window.is_none() {
+            return self.send_segment(range, now);
+        }
+        for start in range.clone().step_by(MSS) {
+            self.send_segment(&(start..range.end.min(start + MSS as u64)), now);
+        }
+    }
+
+    fn send_segment(&mut self, range: &Range<u64>, now: Duration) {
         let segment = Segment {
             position: range.start,
             data: self.output.copy(range),
