@@ -39,7 +39,18 @@ impl ComponentHeader {
 
     /// The connector's own header, for a command that has not connected yet.
     pub(super) fn for_command(domain: &Domain) -> Self {
-        Self(ClientHandshake::new(domain.as_str(), " command='1'"))
+        Self(ClientHandshake::new(
+            domain.as_str(),
+            " command='1' heartbeats='1'",
+        ))
+    }
+
+    /// The header of a stream that repeats the leases of the connection with `key`.
+    pub(super) fn for_leases(domain: &Domain, key: &str) -> Self {
+        Self(ClientHandshake::new(
+            domain.as_str(),
+            &format!(" leases='{key}'"),
+        ))
     }
 
     /// The header of a check: for `domain`, or else for any name.
@@ -95,6 +106,8 @@ pub(super) struct NodeCapabilities {
     pub(super) has_cookies: bool,
     /// The node understands `<history/>`.
     pub(super) takes_history: bool,
+    /// The node understands the connector's heartbeats.
+    pub(super) takes_heartbeats: bool,
     /// The listener accepts a name that is connected to its node already.
     pub(super) takes_duplicates: bool,
     /// It is another XMPP server.
@@ -117,6 +130,7 @@ impl NodeCapabilities {
             has_checks: number("checks") == Some(1),
             has_cookies: number("cookies") == Some(1),
             takes_history: number("history") == Some(1),
+            takes_heartbeats: number("heartbeats") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),
             is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),

@@ -6,15 +6,17 @@ use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::stream::{BoxStream, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::dial::{ClosingGuard, ConfiguredNode, DialContext, NodeDialer, reset};
+use super::dial::{ClosingGuard, ConfiguredNode, DialContext, NodeDialer, leases, reset};
 use super::header::ComponentHeader;
 use super::login::Login;
 use super::secrets::PasswordFiles;
@@ -24,7 +26,7 @@ use super::suspend::SuspendMeter;
 use crate::component::HANDSHAKE;
 use crate::timers::WRITE_TIMEOUT;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
-use crate::xmpp::{CloseFrame, Domain};
+use crate::xmpp::{CloseFrame, Domain, Tree};
 
 const READ_SIZE: usize = 64 * 1024;
 
@@ -32,6 +34,14 @@ struct NodeConnection {
     transport: Transport,
     /// TLS may hold written bytes.
     needs_flush: bool,
+    /// A second connection, while the leases on this one come late.
+    leases: Option<BoxStream<'static, Tree>>,
+}
+
+impl NodeConnection {
+    fn tls_input(&self) -> Option<u64> {
+        Some(self.transport.tls_input()?.load(Ordering::Relaxed))
+    }
 }
 
 pub(super) struct SessionRelay {
@@ -92,6 +102,7 @@ impl SessionRelay {
             let mut has_progressed = self.read_component(cx, &mut buffer, now);
             self.close_detached();
             has_progressed |= self.read_node(cx, &mut buffer, now);
+            has_progressed |= self.read_leases(cx, now);
             self.report_suspend();
             self.session.advance(now);
             if !self.session.has_node() {
@@ -174,8 +185,10 @@ impl SessionRelay {
             return false;
         };
         let mut buffer = ReadBuf::uninit(buffer);
+        let tls_input = upstream.tls_input();
         match Pin::new(&mut upstream.transport.reading).poll_read(cx, &mut buffer) {
-            Poll::Pending => return false,
+            Poll::Pending if upstream.tls_input() == tls_input => return false,
+            Poll::Pending => self.session.node_input_pending(now),
             Poll::Ready(Err(error)) => self.session.node_lost(error.to_string(), now),
             Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
                 let cause = "the node closed the connection".to_owned();
@@ -186,6 +199,27 @@ impl SessionRelay {
                 self.session.node_input(buffer.filled(), now);
             }
         }
+        true
+    }
+
+    fn read_leases(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let Some(upstream) = &mut self.upstream else {
+            return false;
+        };
+        let Some(key) = self.session.late_leases(now) else {
+            upstream.leases = None;
+            return false;
+        };
+        if upstream.leases.is_none() {
+            let header = ComponentHeader::for_leases(&self.domain, key);
+            upstream.leases = self.dialer.last_node().map(|node| leases(node, header));
+        }
+        let polled = upstream.leases.as_mut().map(|it| it.poll_next_unpin(cx));
+        let Some(Poll::Ready(Some(element))) = polled else {
+            return false;
+        };
+        self.report_suspend();
+        self.session.lease_input(&element, now);
         true
     }
 
@@ -242,6 +276,7 @@ impl SessionRelay {
             let previous = self.upstream.replace(NodeConnection {
                 transport: joined.transport,
                 needs_flush: false,
+                leases: None,
             });
             if let Some(previous) = previous {
                 reset(previous.transport);

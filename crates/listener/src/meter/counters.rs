@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::line::LineProgress;
 use crate::system::process_time;
 use crate::xmpp::{Domain, Stanza, StanzaBatch, StanzaFault, StreamCondition};
 
@@ -28,10 +29,12 @@ pub struct Meter {
     bytes_in: AtomicU64,
     stanzas_out: AtomicU64,
     bytes_out: AtomicU64,
+    pub(crate) line: LineProgress,
     observer: OnceLock<Arc<dyn Observer>>,
     endpoint: Mutex<Option<Endpoint>>,
     ping_standing: Mutex<PingStanding>,
     is_logging_in: AtomicBool,
+    is_connector_silent: AtomicBool,
     /// Allocated on first use, because most connections never need it.
     faults: Mutex<Option<Box<FaultStats>>>,
 }
@@ -205,6 +208,10 @@ impl Meter {
         self.is_logging_in.store(is_logging_in, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_connector_silent(&self, is_silent: bool) {
+        self.is_connector_silent.store(is_silent, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_ping_standing(&self, standing: PingStanding) {
         *self.ping_standing.lock() = standing;
     }
@@ -271,10 +278,18 @@ impl Meter {
             .map_or_else(Vec::new, |it| it.refused.clone())
     }
 
-    /// Why the connector at the other end says that it could not take over.
+    /// Whether the connector at the other end has stopped sending heartbeats.
+    pub(crate) fn is_connector_silent(&self) -> bool {
+        self.is_connector_silent.load(Ordering::Relaxed)
+    }
+
+    /// Why the connector at the other end could not take over.
     #[doc(hidden)]
     #[must_use]
     pub fn unfitness(&self) -> Option<String> {
+        if self.is_connector_silent() && self.command_progress() == CommandProgress::Waiting {
+            return Some("its connector does not respond".to_owned());
+        }
         self.faults.lock().as_ref()?.unfitness.clone()
     }
 

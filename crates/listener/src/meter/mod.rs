@@ -7,6 +7,7 @@
 //! blocks or fails.
 
 mod counters;
+mod line;
 
 pub use counters::{Backlog, Timestamp};
 pub use counters::{BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer};

@@ -345,11 +345,12 @@ impl Outbox {
         &self.meter
     }
 
-    /// Whether the component's host has owed a TCP acknowledgement for more than about a second. A
-    /// component that only reads slowly, or that is not written to, is not silent.
+    /// Whether the component's host has owed a TCP acknowledgement for more than about a second, or
+    /// the connector that runs it has stopped sending heartbeats. A component that only reads slowly,
+    /// or that is not written to, is not silent.
     #[must_use]
     pub fn is_silent(&self) -> bool {
-        self.silent.load(Ordering::Relaxed)
+        self.silent.load(Ordering::Relaxed) || self.meter.is_connector_silent()
     }
 
     pub(crate) fn set_silent(&self, is_silent: bool) {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::ProtocolVersion;
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_util::io::InspectWriter;
+use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::system::{SocketRef, TcpStream};
 
@@ -23,31 +23,41 @@ pub(crate) struct TlsReadHalf(Arc<Mutex<TlsSession>>);
 /// The write half of a TLS session. Written bytes may stay buffered until it is flushed.
 pub(crate) struct TlsWriteHalf {
     session: Arc<Mutex<TlsSession>>,
-    taken: Arc<AtomicU64>,
+    counts: SocketCounts,
 }
 
-/// A TCP stream that counts the bytes that the kernel accepts. The count distinguishes a stalled
-/// peer from a slow one.
-pub(crate) type CountingSocket = InspectWriter<TcpStream, Box<dyn FnMut(&[u8]) + Send>>;
+/// A TCP stream that counts its bytes. The counts distinguish a stalled peer from a slow one.
+pub(crate) type CountingSocket = InspectReader<InspectWriter<TcpStream, Counter>, Counter>;
 
-/// Wraps `tcp` to count its written bytes in `taken`.
-pub(crate) fn counting_socket(tcp: TcpStream, taken: &Arc<AtomicU64>) -> CountingSocket {
-    let taken = Arc::clone(taken);
-    let count = move |bytes: &[u8]| {
-        taken.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+type Counter = Box<dyn FnMut(&[u8]) + Send>;
+
+/// The bytes below TLS.
+#[derive(Default)]
+pub(crate) struct SocketCounts {
+    taken: Arc<AtomicU64>,
+    received: Arc<AtomicU64>,
+}
+
+pub(crate) fn counting_socket(tcp: TcpStream, counts: &SocketCounts) -> CountingSocket {
+    let counter = |count: &Arc<AtomicU64>| -> Counter {
+        let count = Arc::clone(count);
+        Box::new(move |bytes| {
+            count.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        })
     };
-    InspectWriter::new(tcp, Box::new(count))
+    let writing = InspectWriter::new(tcp, counter(&counts.taken));
+    InspectReader::new(writing, counter(&counts.received))
 }
 
 /// Splits `session` into halves that share a lock. The lock is held for one poll at a time, never
 /// across an `await`.
 pub(crate) fn split_session(
     session: TlsSession,
-    taken: Arc<AtomicU64>,
+    counts: SocketCounts,
 ) -> (TlsReadHalf, TlsWriteHalf) {
     let session = Arc::new(Mutex::new(session));
     let reading = TlsReadHalf(Arc::clone(&session));
-    (reading, TlsWriteHalf { session, taken })
+    (reading, TlsWriteHalf { session, counts })
 }
 
 // === impl TlsReadHalf ===
@@ -55,7 +65,7 @@ pub(crate) fn split_session(
 impl TlsReadHalf {
     /// Calls `f` with the underlying TCP stream.
     pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(SocketRef<'_>) -> T) -> T {
-        f(self.0.lock().get_ref().0.get_ref().socket())
+        f(self.0.lock().get_ref().0.get_ref().get_ref().socket())
     }
 
     /// Passes the available plaintext to `take`, which returns how much it consumed. The slice is
@@ -106,7 +116,11 @@ fn ignore_unexpected_eof(arrived: io::Result<&[u8]>) -> io::Result<&[u8]> {
 impl TlsWriteHalf {
     /// The bytes that the kernel has accepted, including TLS overhead.
     pub(crate) fn taken(&self) -> u64 {
-        self.taken.load(Ordering::Relaxed)
+        self.counts.taken.load(Ordering::Relaxed)
+    }
+
+    pub(super) const fn received(&self) -> &Arc<AtomicU64> {
+        &self.counts.received
     }
 
     /// The peer's certificate chain, leaf first.
@@ -126,7 +140,7 @@ impl TlsWriteHalf {
 
     /// Calls `f` with the underlying TCP stream.
     pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(SocketRef<'_>) -> T) -> T {
-        f(self.session().get_ref().0.get_ref().socket())
+        f(self.session().get_ref().0.get_ref().get_ref().socket())
     }
 
     fn session(&self) -> MutexGuard<'_, TlsSession> {

@@ -14,7 +14,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use super::tls_halves::{
-    CountingSocket, TlsReadHalf, TlsWriteHalf, counting_socket, split_session,
+    CountingSocket, SocketCounts, TlsReadHalf, TlsWriteHalf, counting_socket, split_session,
 };
 use crate::meter::Meter;
 use crate::system::{OwnedReadHalf, OwnedWriteHalf, SocketOption, SocketRef, TcpStream};
@@ -53,9 +53,9 @@ impl Transport {
         config: &Arc<ServerConfig>,
         deadline: Instant,
     ) -> Result<Self, TlsFailure> {
-        let taken = Arc::default();
-        let accepting = tls::accept(config, source, counting_socket(socket, &taken));
-        Self::from_handshake(timeout_at(deadline, accepting).await, taken)
+        let counts = SocketCounts::default();
+        let accepting = tls::accept(config, source, counting_socket(socket, &counts));
+        Self::from_handshake(timeout_at(deadline, accepting).await, counts)
     }
 
     /// Performs the client side of a TLS handshake with the server `name`.
@@ -65,27 +65,29 @@ impl Transport {
         name: ServerName<'static>,
         deadline: Instant,
     ) -> Result<Self, TlsFailure> {
-        let taken = Arc::default();
-        let connecting = TlsConnector::from(config).connect(name, counting_socket(socket, &taken));
+        let counts = SocketCounts::default();
+        let connecting = TlsConnector::from(config).connect(name, counting_socket(socket, &counts));
         Self::from_handshake(
             timeout_at(deadline, connecting.into_fallible()).await,
-            taken,
+            counts,
         )
     }
 
     fn from_handshake<S: Into<TlsStream<CountingSocket>>>(
         outcome: Result<Result<S, (io::Error, CountingSocket)>, Elapsed>,
-        taken: Arc<AtomicU64>,
+        counts: SocketCounts,
     ) -> Result<Self, TlsFailure> {
         match outcome {
             Ok(Ok(session)) => {
-                let (reading, writing) = split_session(session.into(), taken);
+                let (reading, writing) = split_session(session.into(), counts);
                 Ok(Self {
                     reading: Either::Right(reading),
                     writing: Either::Right(writing),
                 })
             }
-            Ok(Err((error, socket))) => Err(TlsFailure::new(error, socket.into_inner())),
+            Ok(Err((error, socket))) => {
+                Err(TlsFailure::new(error, socket.into_inner().into_inner()))
+            }
             Err(_) => Err(TlsFailure::TimedOut),
         }
     }
@@ -103,6 +105,15 @@ impl Transport {
         match &self.writing {
             Either::Left(_) => None,
             Either::Right(half) => half.version(),
+        }
+    }
+
+    /// With TLS, the count of bytes that were read from the socket. On a slow line, it grows for
+    /// seconds before a record is complete.
+    pub(crate) const fn tls_input(&self) -> Option<&Arc<AtomicU64>> {
+        match &self.writing {
+            Either::Left(_) => None,
+            Either::Right(half) => Some(half.received()),
         }
     }
 

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::acks::{AckTracker, Outstanding, Probed, Unresponsive};
 use super::transport::{WriteHalf, is_hung_up, socket_bytes_written};
 use crate::guard::{FairShare, is_turn_over};
+use crate::meter::Meter;
 use crate::outbox::{CloseReason, Delivery, DeliverySink, Ledger, MAX_SLICES, Outbox, Revoked};
 use crate::port::ListenerMetrics;
 
@@ -279,9 +280,9 @@ impl Writer {
     /// Writes at most `limit` bytes of the queue.
     async fn write_some(&mut self, ledger: &mut Ledger, limit: usize) -> Result<(), WriterError> {
         let taken = socket_bytes_written(&self.socket);
-        let write_timeout = self.write_timeout;
+        let meter = Arc::clone(self.outbox.meter());
         // The timer starts lazily, because most writes complete at once.
-        let mut timer = pin!(sleep_while_running(write_timeout));
+        let mut timer = pin!(until_stalled(self.write_timeout, &meter));
         let writing = poll_fn(|cx| match self.poll_write_valid(cx, ledger, limit) {
             Poll::Pending => match self.poll_stalled(cx, ledger) {
                 Poll::Pending => timer.as_mut().poll(cx).map(|()| Err(WriterError::TimedOut)),
@@ -338,6 +339,7 @@ impl Writer {
         let Some(mut taken) = socket_bytes_written(&self.socket) else {
             return Ok(());
         };
+        let meter = Arc::clone(self.outbox.meter());
         loop {
             let write_timeout = self.write_timeout;
             let flushing = poll_fn(|cx| {
@@ -350,7 +352,7 @@ impl Writer {
             let flushed = tokio::select! {
                 biased;
                 flushed = flushing => Some(flushed),
-                () = sleep_while_running(write_timeout) => None,
+                () = until_stalled(write_timeout, &meter) => None,
             };
             if let Some(flushed) = flushed {
                 flushed?;
@@ -407,11 +409,18 @@ impl DeliverySink for SizeFilter<'_> {
     }
 }
 
-/// Sleeps in steps, so that a suspension of this process counts as one step at most.
-async fn sleep_while_running(time: Duration) {
+/// Ready when no output has reached the peer for `time`. It sleeps in steps, so that a suspension of
+/// this process counts as one step at most.
+async fn until_stalled(time: Duration, meter: &Meter) {
     const STEPS: u32 = 16;
-    for _ in 0..STEPS {
+    let mut idle_steps = 0;
+    while idle_steps < STEPS {
+        let before = meter.line.delivered();
         sleep(time / STEPS).await;
+        idle_steps = match meter.line.delivered() > before {
+            true => 0,
+            false => idle_steps + 1,
+        };
     }
 }
 

@@ -14,4 +14,5 @@ mod pings;
 mod proxy;
 mod resumed_senders;
 mod secrets;
+mod slow_lines;
 mod tls;

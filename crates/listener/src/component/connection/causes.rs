@@ -15,7 +15,7 @@ pub(super) enum CloseCause {
     Stopping(CloseReason),
     /// The component must register again.
     Reconfigured,
-    /// The component has stopped replying to pings.
+    /// The component has stopped replying to pings, or its connector is frozen.
     Hung,
     /// A resumable client has sent `<end/>`. It still acknowledges what is flushed.
     Left,

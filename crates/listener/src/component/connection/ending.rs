@@ -178,10 +178,11 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let releasing = self.release(&open.authenticated.component, None);
         let ((reader, _), ()) = tokio::join!(reading, releasing);
         let mut finished = self.flush_outbox(&open.outbox, reason, ending.writer).await;
-        let error = StreamError::new(
-            StreamCondition::ConnectionTimeout,
-            "The component did not reply to pings within ping_timeout",
-        );
+        let text = match open.outbox.meter().is_connector_silent() {
+            true => "The connector did not respond",
+            false => "The component did not reply to pings within ping_timeout",
+        };
+        let error = StreamError::new(StreamCondition::ConnectionTimeout, text);
         let close_frame = self.choose_close_frame(open, facts, ReadEnd::Refused(error), &finished);
         finished.is_stuck = true;
         self.close_and_bounce(open, finished, reader, &close_frame, LateInput::Discard)

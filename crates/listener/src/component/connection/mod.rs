@@ -5,6 +5,7 @@
 mod causes;
 mod ending;
 mod handler;
+mod heartbeats;
 mod negotiation;
 mod open_stream;
 mod pings;
@@ -38,6 +39,7 @@ use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
+use heartbeats::PermitSources;
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::{ComponentRun, FirstPing, PingIntolerance, Pings};
 
@@ -63,6 +65,7 @@ impl Listener {
             registrar,
             router,
             ping_intolerance: Arc::default(),
+            permits: PermitSources::default(),
         });
         acceptor
             .run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
@@ -105,6 +108,7 @@ struct ComponentContext<R, Q> {
     registrar: Arc<R>,
     router: Arc<Q>,
     ping_intolerance: Arc<Mutex<PingIntolerance>>,
+    permits: PermitSources,
 }
 
 struct ComponentConnection<R, Q> {
@@ -363,6 +367,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         ComponentNegotiation {
             live: &shared.port.config,
             registrar: &*shared.registrar,
+            permits: &shared.permits,
             connection: self.id,
             source: self.peer.ip(),
             stop: &shared.port.stop,

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::heartbeats::PermitSources;
 use super::pings::PingKey;
 use crate::component::check::ConnectorReport;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
@@ -19,6 +20,7 @@ use crate::component::uplink_check;
 use crate::outbox::Outbox;
 use crate::port::StopSignal;
 use crate::settings::{ConnectionSettings, ListenerConfig, LiveConfig, Secrets};
+use crate::timers::{COMMAND_LEASE, HEARTBEAT_INTERVAL};
 use crate::wire::{ReadBuffer, Shaper, Transport, note_stream_error};
 use crate::xmpp::xml::{Framer, Outcome};
 use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError, Tree};
@@ -34,6 +36,7 @@ pub(super) struct ComponentNegotiation<'a, R> {
     /// The current configuration, so that a secret revoked during the negotiation is refused.
     pub(super) live: &'a Arc<LiveConfig>,
     pub(super) registrar: &'a R,
+    pub(super) permits: &'a PermitSources,
     pub(super) connection: ConnectionId,
     pub(super) source: IpAddr,
     pub(super) stop: &'a StopSignal,
@@ -99,6 +102,9 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         self.resolve_settings(&mut component);
         let response = self.stream.respond(&header, component)?;
         self.write(&response).await?;
+        if let Some(key) = self.stream.lease_key().map(str::to_owned) {
+            return Err(self.repeat_permits(&key).await?.into());
+        }
         if self.current_config().secrets == Secrets::default() && !self.stream.is_nameless_check() {
             return Err(self.stream.undeclared().into());
         }
@@ -136,6 +142,20 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             Some(component) => self.live.snapshot().resolve(component).config,
             None => self.live.current(),
         }
+    }
+
+    /// Repeats the permits of the connection with `key`, until either ends. The client needs no
+    /// secret, because that connection gets the same permits anyway.
+    async fn repeat_permits(&mut self, key: &str) -> Result<CloseFrame, NegotiationError> {
+        while let Some(permits) = self.permits.get(key) {
+            self.deadline = Instant::now() + COMMAND_LEASE;
+            self.write(permits.next(false).as_bytes()).await?;
+            tokio::select! {
+                read = self.read() => return read.map(|()| self.stream.end()),
+                () = sleep(HEARTBEAT_INTERVAL) => {}
+            }
+        }
+        Ok(self.stream.end())
     }
 
     /// Verifies the secret of a connector's check, and ends the stream. `element` is the first.

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::causes::CloseCause;
 use super::ending::ClosingStream;
 use super::handler::ComponentHandler;
+use super::heartbeats::{PermitSource, until_passed_over};
 use super::pings::Pings;
 use super::resumable::{MOVE, RECEIVE_BUFFER, ResumableInput, stanza_acks};
 use super::{ComponentConnection, RegisteredStream, new_framer};
@@ -36,12 +37,18 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         self.log(PeerEventKind::Connected, Some(&component.domain), "");
         let supervised = self.stream.runs_command().then_some(&shared.registrar);
         let supervision = supervised.and_then(|it| it.supervise(component, self.id));
+        let sends_heartbeats = self.stream.sends_heartbeats();
+        let permits = (supervision.clone()).map(|it| PermitSource::new(it, sends_heartbeats));
+        let listed = permits.as_ref().and_then(|it| shared.permits.insert(it));
+        if let Some(count) = transport.tls_input() {
+            open.outbox.meter().line.count_tls_input(count);
+        }
         let acks = (open.admission == Admission::Resumable).then(|| {
             transport.limit_receive_buffer(RECEIVE_BUFFER);
             let registrar = Arc::clone(&shared.registrar);
             stanza_acks(
                 registrar,
-                supervision.clone(),
+                (permits.clone(), listed.as_ref().map(|it| it.announcement())),
                 Arc::clone(&open.outbox),
                 self.settings.fixed().write_timeout,
             )
@@ -78,8 +85,24 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                     .await;
                     Some(())
                 };
+                let frozen = async {
+                    let heartbeats = (
+                        acks.as_ref()?,
+                        permits.as_ref().filter(|_| sends_heartbeats)?,
+                    );
+                    let (registrar, instance) = (&*shared.registrar, (component, self.id));
+                    Box::pin(until_passed_over(
+                        registrar,
+                        instance,
+                        &open.outbox,
+                        heartbeats,
+                    ))
+                    .await;
+                    Some(())
+                };
                 tokio::select! {
                     Some(()) = hung => is_hung = true,
+                    Some(()) = frozen => is_hung = true,
                     _ = open.outbox.closed() => {}
                     () = self.until_stopping(open, acks.as_ref()) => {}
                     () = self.until_invalid(&open.authenticated) => {}
@@ -91,6 +114,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             }
         };
         stop.cancel();
+        drop(listed);
         let resumable = ended
             .as_ref()
             .and_then(|it| it.0.handler.resumable.as_ref());

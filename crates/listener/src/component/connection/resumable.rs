@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strum::VariantArray;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::heartbeats::PermitSource;
 use crate::component::check::problem_in;
 use crate::component::registrar::{Permit, Registrar, Supervision};
 use crate::component::resumption::RS;
@@ -28,10 +28,11 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_RETRY: Duration = Duration::from_millis(100);
 const MAX_FAULT_TEXT: usize = 200;
 
-/// The acknowledgements of a resumable stream, in both directions.
+/// The acknowledgements of a resumable stream, in both directions. An `announcement` precedes all
+/// stanzas.
 pub(super) fn stanza_acks(
     registrar: Arc<impl Registrar>,
-    supervision: Option<Arc<dyn Supervision>>,
+    (permits, mut announcement): (Option<PermitSource>, Option<String>),
     outbox: Arc<Outbox>,
     write_timeout: Duration,
 ) -> StanzaAcks {
@@ -42,12 +43,19 @@ pub(super) fn stanza_acks(
         retry: Some(REQUEST_RETRY),
         timeout: Some(write_timeout),
     };
-    let opened = Instant::now();
-    StanzaAcks::mutual(policy, move |is_moving| {
-        let at = opened.elapsed();
-        let permit = supervision.as_ref().map(|it| it.permit(is_moving));
-        status(permit, at, registrar.is_isolated()) + &outbox.take_server_news()
-    })
+    let is_due = announcement.is_some();
+    let acks = StanzaAcks::mutual(policy, move |is_moving| {
+        let mut out = announcement.take().unwrap_or_default();
+        out.extend(permits.as_ref().map(|it| it.next(is_moving)));
+        if registrar.is_isolated() {
+            out.push_str(ISOLATED);
+        }
+        out + &outbox.take_server_news()
+    });
+    if is_due {
+        acks.send_heartbeat();
+    }
+    acks
 }
 
 /// What follows a heartbeat, `at` this time after the stream has opened.
@@ -154,6 +162,9 @@ impl ResumableInput {
         };
         match (element.namespace(), element.name()) {
             (SM, "a") => {
+                if let Some(bytes) = element.attribute("bytes").and_then(|it| it.parse().ok()) {
+                    outbox.meter().line.set_reported(bytes);
+                }
                 if !self.acks.acknowledge_checked(number(&element, "h")?) {
                     return Err(StreamError::new(
                         StreamCondition::PolicyViolation,

@@ -59,6 +59,10 @@ pub struct ComponentStream {
     supports_resumption: bool,
     /// Whether it also has `command='1'`.
     runs_command: bool,
+    /// Whether it also has `heartbeats='1'`.
+    sends_heartbeats: bool,
+    /// Its `leases` attribute.
+    lease_key: Option<String>,
     /// Whether it asks only for a check, so that the stream registers nothing.
     is_check: bool,
     /// The `rooms` attribute of its `<enable/>` or `<resume/>`.
@@ -89,6 +93,8 @@ impl ComponentStream {
             in_tls,
             supports_resumption: false,
             runs_command: false,
+            sends_heartbeats: false,
+            lease_key: None,
             is_check: false,
             rooms: None,
         }
@@ -418,7 +424,7 @@ impl ComponentStream {
             let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
             let terms = format!(
                 "' resumption='1' revision='1' causes='1' checks='1' cookies='1' history='1' \
-                 max_stanza_size='{size}' write_timeout='{}",
+                 heartbeats='1' max_stanza_size='{size}' write_timeout='{}",
                 timeout.as_millis()
             );
             out.put_slice(terms.as_bytes());
@@ -458,10 +464,13 @@ impl ComponentStream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede
     /// [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
-        let has = |name| std::str::from_utf8(header).is_ok_and(|it| has_flag(it, name));
+        let value = |name| attribute(std::str::from_utf8(header).ok()?, name);
+        let has = |name| value(name).is_some_and(|it| it == "1");
         self.supports_resumption =
             memmem::find(header, b"resumption").is_some() && has("resumption");
         self.runs_command = self.supports_resumption && has("command");
+        self.sends_heartbeats = self.runs_command && has("heartbeats");
+        self.lease_key = self.supports_resumption.then(|| value("leases")).flatten();
         self.is_check = memmem::find(header, CHECK_FLAG.as_bytes()).is_some() && has(CHECK_FLAG);
     }
 
@@ -492,6 +501,17 @@ impl ComponentStream {
     /// See [`Arrival::runs_command`].
     pub(crate) const fn runs_command(&self) -> bool {
         self.runs_command
+    }
+
+    /// Whether the client runs a command, and has promised heartbeats.
+    pub(crate) const fn sends_heartbeats(&self) -> bool {
+        self.sends_heartbeats
+    }
+
+    /// The key of the connection whose leases the client asks for, unless it must start TLS first.
+    pub(crate) fn lease_key(&self) -> Option<&str> {
+        let needs_tls = self.offered_tls() == Some(TlsMode::StartTlsRequired);
+        self.lease_key.as_deref().filter(|_| !needs_tls)
     }
 
     /// What the client's previous node has left with it, if the client takes part in that.
@@ -618,16 +638,15 @@ fn out_of_order() -> StreamError {
     )
 }
 
-fn has_flag(header: &str, name: &str) -> bool {
+fn attribute(header: &str, name: &str) -> Option<String> {
     let mut reader = quick_xml::Reader::from_str(header);
     loop {
         match reader.read_event() {
             Ok(Event::Decl(_) | Event::Text(_)) => {}
             Ok(Event::Start(tag)) => {
-                let attribute = tag.try_get_attribute(name);
-                return matches!(attribute, Ok(Some(it)) if it.value == "1");
+                return Some(tag.try_get_attribute(name).ok()??.value.into_owned());
             }
-            _ => return false,
+            _ => return None,
         }
     }
 }

@@ -44,6 +44,12 @@ pub(in crate::connector) struct OpenedStream {
 }
 
 impl OpenedStream {
+    /// The next element that arrives before `deadline`.
+    pub(super) async fn element(&mut self, deadline: Instant) -> Result<Tree, AttemptError> {
+        self.conversation.set_timeouts(until(deadline));
+        next_element(&mut self.conversation).await
+    }
+
     /// Ends the stream without a handshake.
     pub(in crate::connector) async fn close(mut self) {
         let end_tag = self.handshake.end_tag();
@@ -131,7 +137,15 @@ pub(in crate::connector) async fn open(
     address: SocketAddr,
     header: Arc<ComponentHeader>,
 ) -> Result<OpenedStream, AttemptError> {
-    let deadline = Instant::now() + OPEN_TIMEOUT;
+    open_by(node, address, header, Instant::now() + OPEN_TIMEOUT).await
+}
+
+pub(super) async fn open_by(
+    node: Arc<ConfiguredNode>,
+    address: SocketAddr,
+    header: Arc<ComponentHeader>,
+    deadline: Instant,
+) -> Result<OpenedStream, AttemptError> {
     let transport = match &node.address.tls {
         None => Transport::tcp(connect(address, deadline).await?),
         Some((config, name)) => {

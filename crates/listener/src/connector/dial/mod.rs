@@ -2,6 +2,7 @@
 //! nodes, and one handshake at a time. `refusals` decides when to give up.
 
 mod attempt;
+mod leases;
 mod node;
 mod refusals;
 mod search;
@@ -26,6 +27,7 @@ use crate::timers::{COMMIT_TIMEOUT, MAX_HANDSHAKE_TIMEOUT};
 use crate::xmpp::Domain;
 
 pub(super) use attempt::{AttemptError, TIMED_OUT, check, keep_lease, open, release, reset};
+pub(super) use leases::leases;
 pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
 pub(super) use search::{Avoid, NodeSearch};

@@ -75,6 +75,11 @@ impl NodeClock {
         let predicted = match *self {
             Self::Unknown => return None,
             Self::Unset { .. } => None,
+            // A copy on the second connection has overtaken it.
+            Self::Set { at: latest, sent } if at < latest => {
+                let age = latest - at;
+                return Some(earlier(sent, age.saturating_add(age / DRIFT)));
+            }
             Self::Set { at: previous, sent } => {
                 let elapsed = at.saturating_sub(previous);
                 sent.checked_add(elapsed.saturating_add(elapsed / DRIFT))

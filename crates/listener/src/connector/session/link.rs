@@ -16,7 +16,10 @@ use super::lease::{CommandLease, NodeClock};
 use crate::component::unfit_element;
 use crate::connector::failure::StreamFailure;
 use crate::guard::Printable;
-use crate::timers::{ISOLATION_EXPIRY, MIN_ISOLATION, MIN_STAY, NODE_SUSPECTED, SUSPICION_TIMEOUT};
+use crate::timers::{
+    COMMAND_LEASE, HEARTBEAT_INTERVAL, ISOLATION_EXPIRY, MIN_ISOLATION, MIN_STAY, NODE_SUSPECTED,
+    SUSPICION_TIMEOUT,
+};
 use crate::xmpp::Tree;
 use crate::xmpp::xml::escape;
 
@@ -29,6 +32,18 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// An acknowledgement is sent after this delay, or once the component has taken `ACK_BYTES`.
 const ACK_DELAY: Duration = Duration::from_millis(15);
 const ACK_BYTES: u64 = 32 * 1024;
+/// If the newest timestamp is older than this while input arrives, the next waits behind stanzas.
+const LATE_HEARTBEAT: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_millis(150));
+
+/// When the connector sends an `<a/>` that acknowledges nothing new.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Heartbeats {
+    Never,
+    /// While an element is arriving, so that the node does not blame the component for the delay.
+    DuringInput,
+    /// All the time, so that the node notices a frozen connector.
+    Always,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkStage {
@@ -62,6 +77,16 @@ pub(super) struct NodeLink {
     /// The latest `<run/>`.
     pub(super) lease: Option<CommandLease>,
     pub(super) clock: NodeClock,
+    /// When the newest timestamp on this connection was sent.
+    stamped_at: Option<Instant>,
+    /// The key with which a second connection gets the same leases.
+    lease_key: Option<String>,
+    /// When the node's heartbeats were last seen to be late.
+    late_at: Option<Instant>,
+    heartbeats: Heartbeats,
+    heartbeat_at: Option<Instant>,
+    /// The bytes that have arrived since the negotiation.
+    received: u64,
     /// The text of a new `<cookie/>`.
     pub(super) cookie: Option<String>,
     /// The text of a new `<rooms/>`.
@@ -110,6 +135,12 @@ impl NodeLink {
             unwritten,
             begun: 0,
             lease: None,
+            stamped_at: None,
+            lease_key: None,
+            late_at: None,
+            heartbeats: Heartbeats::Never,
+            heartbeat_at: None,
+            received: 0,
             cookie: None,
             rooms: None,
             must_reconnect: false,
@@ -129,6 +160,57 @@ impl NodeLink {
             unsent: OutboundBuffer::default(),
             unsent_left: 0,
         }
+    }
+
+    pub(super) fn start_heartbeats(&mut self, heartbeats: Heartbeats, now: Instant) {
+        self.heartbeats = heartbeats;
+        self.heartbeat_at = (heartbeats == Heartbeats::Always).then_some(now + HEARTBEAT_INTERVAL);
+    }
+
+    /// Follows the handling of `bytes` of input. An incomplete TLS record has none.
+    pub(super) fn note_input(&mut self, bytes: usize, is_incomplete: bool, now: Instant) {
+        self.received += bytes as u64;
+        if is_incomplete && self.heartbeats != Heartbeats::Never {
+            self.heartbeat_at.get_or_insert(now + HEARTBEAT_INTERVAL);
+        }
+        if self.stamped_at.is_some_and(|at| now > at + LATE_HEARTBEAT) {
+            self.late_at = Some(now);
+        }
+    }
+
+    /// The key for a second connection, while the leases on this one come late.
+    pub(super) fn late_leases(&self, now: Instant) -> Option<&str> {
+        let is_late = self.late_at.is_some_and(|at| now < at + COMMAND_LEASE)
+            && self.lease != Some(CommandLease::Unlimited)
+            && self.stage == LinkStage::Open;
+        self.lease_key.as_deref().filter(|_| is_late)
+    }
+
+    /// Handles an element of that second connection.
+    pub(super) fn receive_copy(&mut self, element: &Tree, now: Instant) {
+        self.note_activity(now);
+        if let Some((_, Some(end))) = self.read_timestamp(element, now)
+            && !matches!(self.lease, Some(CommandLease::Until(known)) if end < known)
+        {
+            self.lease = Some(CommandLease::Until(end));
+        }
+    }
+
+    /// When a `<run/>` or `<clock/>` was sent, and when its lease ends.
+    fn read_timestamp(
+        &mut self,
+        element: &Tree,
+        now: Instant,
+    ) -> Option<(Instant, Option<Instant>)> {
+        let at = Duration::from_millis(element.attribute("at")?.parse().ok()?);
+        let sent = self.clock.sent(at, now)?;
+        let lease = element
+            .attribute("lease")
+            .and_then(|it| it.parse::<u32>().ok());
+        Some((
+            sent,
+            lease.map(|it| sent + Duration::from_millis(it.into())),
+        ))
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -218,14 +300,14 @@ impl NodeLink {
             (RS, "run") if element.attribute("lease").is_none() => {
                 self.lease = Some(CommandLease::Unlimited);
             }
-            (RS, "run") => {
-                let at = element.attribute("at").and_then(|it| it.parse().ok());
-                if let (Some(at), Some(lease)) = (at, number("lease"))
-                    && let Some(sent) = self.clock.sent(Duration::from_millis(at), now)
-                {
-                    self.lease = Some(CommandLease::Until(
-                        sent + Duration::from_millis(lease.into()),
-                    ));
+            (RS, "run" | "clock") => {
+                let is_key = |key: &&str| key.bytes().all(|it| it.is_ascii_alphanumeric());
+                if let Some(key) = element.attribute("key").filter(is_key) {
+                    self.lease_key = Some(key.to_owned());
+                }
+                if let Some((sent, end)) = self.read_timestamp(element, now) {
+                    self.stamped_at = Some(sent);
+                    self.lease = end.map(CommandLease::Until).or(self.lease);
                 }
             }
             _ => {}
@@ -329,8 +411,8 @@ impl NodeLink {
                 *due = now;
             }
         }
-        if self.ack_due.is_some_and(|due| now >= due) {
-            self.acknowledge(inbound);
+        if self.next_ack().is_some_and(|due| now >= due) {
+            self.acknowledge(inbound, now);
         }
     }
 
@@ -355,7 +437,7 @@ impl NodeLink {
         }
         if self.can_send_controls() {
             inbound.take_all();
-            self.acknowledge(inbound);
+            self.acknowledge(inbound, now);
             if self.is_request_needed {
                 self.request(now);
             }
@@ -371,7 +453,7 @@ impl NodeLink {
     /// When [`Self::expire`] or [`Self::send_controls`] has something to do.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let request = self.is_request_needed.then_some(self.next_request);
-        let controls = [request, self.ack_due].into_iter().flatten().min();
+        let controls = [request, self.next_ack()].into_iter().flatten().min();
         let controls = controls.filter(|_| self.can_send_controls());
         let isolation = self.isolated.map(|(_, at)| at + ISOLATION_EXPIRY);
         let deadlines = [controls, isolation, self.liveness_deadline()];
@@ -388,12 +470,20 @@ impl NodeLink {
         self.unwritten.push(format!("<r xmlns='{SM}'/>").as_bytes());
     }
 
-    fn acknowledge(&mut self, inbound: &InboundBuffer) {
+    fn next_ack(&self) -> Option<Instant> {
+        self.ack_due.into_iter().chain(self.heartbeat_at).min()
+    }
+
+    fn acknowledge(&mut self, inbound: &InboundBuffer, now: Instant) {
         let count = inbound.taken();
         self.last_ack = (count, inbound.written());
         self.ack_due = None;
-        self.unwritten
-            .push(format!("<a xmlns='{SM}' h='{count}'/>").as_bytes());
+        self.start_heartbeats(self.heartbeats, now);
+        let ack = match self.heartbeats {
+            Heartbeats::Never => format!("<a xmlns='{SM}' h='{count}'/>"),
+            _ => format!("<a xmlns='{SM}' h='{count}' bytes='{}'/>", self.received),
+        };
+        self.unwritten.push(ack.as_bytes());
     }
 }
 

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::component_events::{MAX_ERRORS, ROUND_TRIP};
 use super::elements::{ElementReader, RS};
 use super::lease::NodeClock;
-use super::link::NodeLink;
+use super::link::{Heartbeats, NodeLink};
 use super::{
     AcceptedStream, ComponentReadState, ConnectorSession, DialReason, FirstReply, InputMode,
     MAX_INBOUND, Phase,
@@ -13,6 +13,7 @@ use super::{
 use crate::component::{HANDSHAKE, PingKey, ResumeToken};
 use crate::connector::failure::StreamFailure;
 use crate::wire::cookie_element;
+use crate::xmpp::Tree;
 use crate::xmpp::xml::Outcome;
 
 /// Without acknowledgements, only TCP can slow the node down.
@@ -83,6 +84,13 @@ impl ConnectorSession {
         }
         let cookie = self.cookie_for_node();
         let mut link = NodeLink::new(self.token.is_some(), &cookie, &self.outbound, now);
+        if self.capabilities.takes_heartbeats {
+            let heartbeats = match self.has_command() {
+                true => Heartbeats::Always,
+                false => Heartbeats::DuringInput,
+            };
+            link.start_heartbeats(heartbeats, now);
+        }
         if link.is_resumable
             && let Some(backlog) = self.backlog.backlog(now)
         {
@@ -179,6 +187,7 @@ impl ConnectorSession {
                 }
             }
         });
+        link.note_input(bytes.len(), !elements.incomplete().is_empty(), now);
         if let (Some(command), Some(lease)) = (&mut self.command, link.lease) {
             command.lease = Some(lease.following(command.lease, now));
         }
@@ -212,6 +221,28 @@ impl ConnectorSession {
             (None, Outcome::End) => self.node_lost("the node ended the stream".to_owned(), now),
             (None, Outcome::Error(error)) => self.node_lost(format!("invalid XML: {error}"), now),
             (None, Outcome::More | Outcome::Limit) => {}
+        }
+    }
+
+    /// More of an incomplete TLS record has arrived.
+    pub(in crate::connector) fn node_input_pending(&mut self, now: Instant) {
+        if let Some((link, _)) = &mut self.link {
+            link.note_activity(now);
+            link.note_input(0, false, now);
+        }
+    }
+
+    /// The key with which to ask the node for leases on a second connection, while that is needed.
+    pub(in crate::connector) fn late_leases(&self, now: Instant) -> Option<&str> {
+        self.link.as_ref()?.0.late_leases(now)
+    }
+
+    /// Takes an element of the connection for the current [`Self::late_leases`].
+    pub(in crate::connector) fn lease_input(&mut self, element: &Tree, now: Instant) {
+        if let (Some(command), Some((link, _))) = (&mut self.command, &mut self.link) {
+            link.receive_copy(element, now);
+            let lease = link.lease.map(|it| it.following(command.lease, now));
+            command.lease = lease.or(command.lease);
         }
     }
 

@@ -36,6 +36,9 @@ pub(super) struct AckRequests {
     last: Option<SentRequest>,
     /// When the first request since the latest progress was sent.
     waiting_since: Option<Instant>,
+    /// The output that precedes that request, and the output that has reached the peer.
+    awaited_bytes: u64,
+    delivered_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -92,7 +95,9 @@ impl AckRequests {
     }
 
     pub(super) fn sent(&mut self, (written, bytes): (u64, u64), now: Instant) {
-        self.waiting_since.get_or_insert(now);
+        if self.waiting_since.is_none() {
+            (self.waiting_since, self.awaited_bytes) = (Some(now), bytes);
+        }
         self.last = Some(SentRequest {
             at: now,
             bytes,
@@ -105,6 +110,15 @@ impl AckRequests {
     /// When the peer times out, unless it makes progress.
     pub(super) fn deadline(&self, policy: &AckPolicy) -> Option<Instant> {
         self.waiting_since?.checked_add(policy.timeout?)
+    }
+
+    /// The peer has the first `bytes` of the output. It cannot respond while the request is on its
+    /// way.
+    pub(super) fn note_delivered(&mut self, bytes: u64, now: Instant) {
+        let before = std::mem::replace(&mut self.delivered_bytes, bytes);
+        if before < bytes && bytes < self.awaited_bytes {
+            self.restart_timeout(now);
+        }
     }
 
     /// Restarts the timeout, because this node may have missed a response.

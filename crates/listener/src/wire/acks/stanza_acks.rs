@@ -44,6 +44,8 @@ struct State {
     is_refused: bool,
     is_overdue: bool,
     is_stuck: bool,
+    /// The writer takes no stanzas.
+    is_withholding: bool,
     /// Since when the reader has had input to work on.
     busy_since: Option<Instant>,
     /// When the writer last checked the timeout.
@@ -58,7 +60,7 @@ struct MutualAcks {
     last_heartbeat: Instant,
     is_heartbeat_due: bool,
     /// What follows each heartbeat, given `has_notified`.
-    status: Box<dyn Fn(bool) -> String + Send + Sync>,
+    status: Box<dyn FnMut(bool) -> String + Send + Sync>,
     /// Output that does not wait for the window.
     notice: &'static str,
     has_notified: bool,
@@ -103,6 +105,7 @@ impl StanzaAcks {
             is_refused: false,
             is_overdue: false,
             is_stuck: false,
+            is_withholding: false,
             busy_since: None,
             checked_at: Instant::now(),
             client: None,
@@ -114,7 +117,7 @@ impl StanzaAcks {
     /// `status`.
     pub(crate) fn mutual(
         policy: AckPolicy,
-        status: impl Fn(bool) -> String + Send + Sync + 'static,
+        status: impl FnMut(bool) -> String + Send + Sync + 'static,
     ) -> Self {
         let acks = Self::new(policy);
         acks.0.lock().client = Some(MutualAcks {
@@ -178,6 +181,11 @@ impl StanzaAcks {
     /// Writes a heartbeat now, because the status has changed.
     pub(crate) fn send_heartbeat(&self) {
         self.update_client(|client| client.is_heartbeat_due = true);
+    }
+
+    /// Keeps stanzas in the outbox, from which they can still go to another instance.
+    pub(crate) fn withhold_stanzas(&self, is_withholding: bool) {
+        self.update(|state| state.is_withholding = is_withholding);
     }
 
     pub(crate) fn cookie_sender(&self) -> CookieSender {
@@ -283,6 +291,7 @@ impl StanzaAcks {
         if now - std::mem::replace(&mut state.checked_at, now) > OWN_STALL {
             state.requests.restart_timeout(now);
         }
+        (state.requests).note_delivered(outbox.meter().line.delivered(), now);
         // A reader that waits for its turn cannot report that itself.
         if outbox.is_reader_busy() {
             state.busy_since.get_or_insert(now);
@@ -323,7 +332,7 @@ impl StanzaAcks {
         } else if retained >= state.policy.window && state.client.is_some() {
             actions.wake_at(Some(state.busy_since.unwrap_or(now) + BEHIND_THRESHOLD));
         }
-        actions.is_window_full = retained >= window;
+        actions.is_window_full = retained >= window || state.is_withholding;
         let deadline = state.requests.deadline(&state.policy);
         state.is_overdue |= deadline.is_some_and(|deadline| deadline <= now);
         actions.is_overdue = state.is_overdue;

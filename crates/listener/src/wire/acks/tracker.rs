@@ -329,6 +329,7 @@ impl AckTracker {
             let Some(active) = &mut self.active else {
                 break;
             };
+            outbox.meter().line.set_acknowledged(active.acknowledged);
             if self.is_replaceable.is_some() {
                 outbox
                     .meter()

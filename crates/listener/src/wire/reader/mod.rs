@@ -337,6 +337,8 @@ impl<H: StreamHandler> Reader<H> {
             };
         }
         let is_between_stanzas = self.buffer.as_slice().is_empty();
+        let line = &self.outbox.meter().line;
+        line.set_within_element(!is_between_stanzas);
         let reading = self
             .buffer
             .read_counted(&mut self.socket, max_read, &mut self.share);
@@ -372,6 +374,7 @@ impl<H: StreamHandler> Reader<H> {
             Ok(read) => {
                 ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
                 self.bytes_read += read as u64;
+                self.outbox.meter().line.count_read(read);
                 self.burst.note_read(read);
                 self.shaper.charge(read);
                 ControlFlow::Continue(())

@@ -8,6 +8,7 @@ mod endings;
 mod events;
 mod fencing;
 mod fitness;
+mod heartbeats;
 mod lifecycle;
 mod outages;
 mod pings;

@@ -61,6 +61,8 @@ struct State {
     run: ComponentRun,
     /// What the writer has taken.
     position: Position,
+    /// The output besides those stanzas, such as pings and acknowledgements.
+    other_bytes: u64,
     /// The part of [`Pings::written`] that the policy knows of.
     written: u64,
     /// `ping_timeout` is off, the component may not survive a ping, or the stream is closing.
@@ -128,6 +130,7 @@ impl Pings {
                 run,
                 written: 0,
                 position: Position::default(),
+                other_bytes: 0,
                 is_off: false,
                 withholds: false,
                 blocked_for: Duration::ZERO,
@@ -391,6 +394,8 @@ impl PingSource for Pings {
         if ledger.is_written() {
             state.position.stanzas = ledger.written_stanzas();
         }
+        let queued_bytes = ledger.written_bytes() + ledger.unwritten_bytes() as u64;
+        state.other_bytes = queued_bytes.saturating_sub(state.position.bytes);
         let mut end = state.position;
         end.stanzas += u64::from(delivery.count);
         end.bytes += delivery.bytes.len() as u64;

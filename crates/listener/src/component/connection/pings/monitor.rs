@@ -35,6 +35,7 @@ impl Pings {
     ) {
         let mut survey_at = Instant::now();
         let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
+        let (line, mut arrived, mut delivered) = (&outbox.meter().line, 0, 0);
         loop {
             if self.state.lock().is_idle {
                 self.sleep_while_idle(registrar, component, &mut reloads)
@@ -46,6 +47,10 @@ impl Pings {
             let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
             let is_blocked = outbox.is_reader_busy()
                 || acks.is_some_and(|it| input.note(it.input_counts(), bytes_in) >= CLIENT_WINDOW);
+            // Input that completes no element may be the start of a TLS record.
+            let is_sending = std::mem::replace(&mut arrived, line.input()) < arrived
+                && (line.is_within_element() || bytes_in == before);
+            let is_receiving = std::mem::replace(&mut delivered, line.delivered()) < delivered;
             if survey_at <= Instant::now() {
                 survey_at = Instant::now() + SURVEY_INTERVAL;
                 self.survey(registrar, (component, connection), outbox);
@@ -54,7 +59,7 @@ impl Pings {
             let (standing, stall, wanted) = self.change(|state| {
                 let (policy, now) = (&mut state.policy, Instant::now());
                 policy.surroundings.needs_replacement = options.needs_replacement;
-                if bytes_in == before && !is_blocked {
+                if bytes_in == before && !is_blocked && !is_sending {
                     policy.note_pause(now);
                 }
                 // A reload does not cancel the first ping, so that a hang is detected once pings
@@ -74,6 +79,12 @@ impl Pings {
                 policy.timeout = timeout;
                 if !is_blocked {
                     policy.add_silence(tick, state.position, now);
+                    if is_sending {
+                        policy.note_partial_input();
+                    }
+                    if is_receiving {
+                        policy.note_delivered(delivered.saturating_sub(state.other_bytes));
+                    }
                     state.is_idle = !policy.needs_samples(state.position, now);
                 }
                 (policy.standing(), policy.stall(), policy.wanted_sibling())

@@ -301,6 +301,21 @@ impl PingPolicy {
         }
     }
 
+    /// More of an incomplete element has arrived. A reply may have been waiting behind it.
+    pub(super) fn note_partial_input(&mut self) {
+        let quiet = std::mem::take(&mut self.quiet);
+        self.scheduler.silence = self.scheduler.silence.saturating_sub(quiet);
+    }
+
+    /// More stanzas have reached the instance, `bytes` in all. It owes no reply while they are still
+    /// ahead of its oldest ping.
+    pub(super) fn note_delivered(&mut self, bytes: u64) {
+        let oldest = self.scheduler.pending.front();
+        if oldest.is_some_and(|ping| bytes < ping.position.bytes) {
+            (self.scheduler.silence, self.quiet) = (Duration::ZERO, Duration::ZERO);
+        }
+    }
+
     /// The node has listened for `time` without a reply, and has sent up to `position`. Counting
     /// these calls leaves out the time for which it did not read, or was suspended.
     pub(in crate::component) fn add_silence(
