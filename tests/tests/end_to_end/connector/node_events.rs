@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use switchyard_tests::os::thread;
 use switchyard_tests::{Cluster, Component, Cut, SECRET, Traffic};
 
@@ -175,12 +175,12 @@ fn stanzas_and_new_components_wait_while_all_nodes_are_down() -> Result<()> {
         ensure!(cluster[0].terminate()?.success());
         let bodies = || (0..50).map(|it| it.to_string());
         bodies().try_for_each(|body| a.send_message("b.test", &body))?;
-        let new = Component::open(connector.address(), "new.test", "")?;
-        let mut new = new.send_digest(SECRET)?;
+        let address = connector.address();
+        let new = thread::spawn(move || Component::connect(address, "new.test"));
         connector.wait_for_log("Connection refused")?;
         cluster.start_all()?;
         bodies().try_for_each(|body| b.receive_message(&body).map(drop))?;
-        ensure!(new.receive()?.name == "handshake");
+        let mut new = new.join().ok().context("the login has panicked")??;
         cluster[0].kill();
         cluster.start_all()?;
         // Stanzas that the killed node had not acknowledged may bounce first.
@@ -200,13 +200,13 @@ fn a_component_that_restarts_during_an_outage_does_not_conflict_with_itself() ->
         let old = old.collect::<Result<Vec<_>>>()?;
         ensure!(cluster[0].terminate()?.success());
         drop(old);
-        let new = domains()
-            .map(|domain| Component::open(connector.address(), &domain, "")?.send_digest(SECRET));
-        let new = new.collect::<Result<Vec<_>>>()?;
+        let address = connector.address();
+        let new: Vec<_> = domains()
+            .map(|domain| thread::spawn(move || Component::connect(address, &domain)))
+            .collect();
         cluster.start_all()?;
-        for mut component in new {
-            let response = component.receive()?;
-            ensure!(response.name == "handshake", "{response:?}");
+        for login in new {
+            login.join().ok().context("a login has panicked")??;
         }
         Ok(())
     })

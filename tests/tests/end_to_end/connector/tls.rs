@@ -1,9 +1,12 @@
 //! `--ca`: TLS to the nodes in every mode of a listener, and never plain text.
 
 use std::fs;
+use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Component, Listener, SECRET, TestCa, cli};
+use switchyard_tests::client::HEADER;
+use switchyard_tests::os::TcpStream;
+use switchyard_tests::{Listener, TestCa, cli};
 
 use super::fixture::{Connector, start, talk};
 
@@ -39,8 +42,8 @@ fn every_tls_mode_works_and_a_node_must_prove_its_name() -> Result<()> {
             (&by_name, &[], "needs --ca"),
         ] {
             let connector = Connector::start([node], options)?;
-            let component = Component::open(connector.address(), "c.test", "")?;
-            let _waiting = component.send_digest(SECRET)?;
+            let mut waiting = TcpStream::connect(connector.address())?;
+            waiting.write_all(format!("{HEADER} to='c.test'>").as_bytes())?;
             connector.wait_for_log(cause)?;
             ensure!(!connector.log().contains("Component connected"));
         }

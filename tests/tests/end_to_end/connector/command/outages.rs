@@ -65,9 +65,9 @@ fn contract_u8_a_connector_waits_beyond_the_hold_for_a_server_that_starts_late()
     host.fail(HostFailure::Down);
     start_with_uplink(1, &host, 100)?.run(|cluster| {
         let connector = Connector::to(cluster, &[0])?;
-        let handshaking = Component::open(connector.address(), BOT, "")?;
+        let address = connector.address();
         thread::scope(|scope| {
-            let bot = scope.spawn(|| handshaking.authenticate(SECRET));
+            let bot = scope.spawn(|| Component::connect(address, BOT));
             connector.wait_for_log("The uplink to the XMPP server is down")?;
             host.fail(HostFailure::None);
             let bot = bot.join().map_err(|_| anyhow::anyhow!("it panicked"));
@@ -77,19 +77,15 @@ fn contract_u8_a_connector_waits_beyond_the_hold_for_a_server_that_starts_late()
 }
 
 #[test]
-fn contract_u8_a_handshake_waits_beyond_state_timeout_for_the_uplink() -> Result<()> {
+fn contract_u8_a_login_waits_beyond_state_timeout_for_the_uplink() -> Result<()> {
     simulate!();
     let host = Host::start("")?;
     host.fail(HostFailure::Down);
     let keys = format!("state_timeout = 2000\n{}required = true", host.uplink(BOT));
     start(1, &keys)?.run(|cluster| {
-        let open = || Component::open(cluster[0].config().spare, BOT, "");
-        // It gives up, and must not take the name later.
-        let mut impatient = open()?.send_digest(SECRET)?;
-        let handshaking = open()?;
+        let address = cluster[0].config().spare;
         thread::scope(|scope| {
-            let bot = scope.spawn(|| handshaking.authenticate(SECRET));
-            impatient.send("</stream:stream>")?;
+            let bot = scope.spawn(|| Component::connect(address, BOT));
             // A younger connection shows that `state_timeout` has passed.
             let mut silent = TcpStream::connect(cluster[0].config().spare)?;
             ensure!(io::read_to_string(&mut silent)?.contains("connection-timeout"));
