@@ -76,6 +76,26 @@ pub struct Arrival {
     pub runs_command: bool,
 }
 
+/// What a node lacks to accept a login at once. Its header tells a resumable client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+pub(crate) enum LoginObstacle {
+    Quorum,
+    Uplink,
+}
+
+impl LoginObstacle {
+    /// The text of the refusal.
+    pub(crate) const fn text(self) -> &'static str {
+        match self {
+            Self::Quorum => "no cluster quorum",
+            Self::Uplink => {
+                "The uplink to the XMPP server is down, and this domain requires it; please try again later"
+            }
+        }
+    }
+}
+
 /// The outcome of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -7,7 +7,7 @@ use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
 use crate::client::ClientHandshake;
-use crate::component::{ANY_NAME, CHECK_FLAG};
+use crate::component::{ANY_NAME, CHECK_FLAG, LoginObstacle};
 use crate::xmpp::Domain;
 use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
 
@@ -110,6 +110,8 @@ pub(super) struct NodeCapabilities {
     pub(super) takes_heartbeats: bool,
     /// The listener accepts a name that is connected to its node already.
     pub(super) takes_duplicates: bool,
+    /// Why the node would not accept a login at once.
+    pub(super) lacks: Option<LoginObstacle>,
     /// It is another XMPP server.
     pub(super) is_foreign: bool,
     pub(super) max_stanza_size: Option<u32>,
@@ -119,10 +121,8 @@ pub(super) struct NodeCapabilities {
 impl NodeCapabilities {
     pub(super) fn read(header: &[u8]) -> Self {
         let tag = start_tag(header);
-        let number = |name| -> Option<u32> {
-            let attribute = tag.as_ref()?.try_get_attribute(name).ok()??;
-            attribute.value.parse().ok()
-        };
+        let value = |name| Some(tag.as_ref()?.try_get_attribute(name).ok()??.value);
+        let number = |name| -> Option<u32> { value(name)?.parse().ok() };
         Self {
             has_resumption: number("resumption") == Some(1),
             is_revised: number("revision") >= Some(1),
@@ -132,6 +132,7 @@ impl NodeCapabilities {
             takes_history: number("history") == Some(1),
             takes_heartbeats: number("heartbeats") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),
+            lacks: value("lacks").and_then(|it| it.parse().ok()),
             is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),
             write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),

@@ -2,6 +2,7 @@
 //! node.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -9,6 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::dial::{DialContext, FirstNode};
 use super::header::ComponentHeader;
 use super::secrets::PasswordFiles;
 use crate::component::ComponentStream;
@@ -31,6 +33,8 @@ pub(super) struct Login {
     pub(super) secret: Secret,
     /// What the component sent after its handshake.
     pub(super) input: Bytes,
+    /// `None` for the connector's command, whose instance is registered already.
+    pub(super) first_node: Option<Box<FirstNode>>,
 }
 
 pub(super) struct Authenticator {
@@ -43,6 +47,7 @@ struct LoginNegotiation<'a> {
     stream: ComponentStream,
     buffer: ReadBuffer,
     received: usize,
+    deadline: Instant,
 }
 
 impl Authenticator {
@@ -54,23 +59,24 @@ impl Authenticator {
     }
 
     /// Exchanges headers and verifies the handshake. The error holds the bytes that end the stream.
+    /// The header waits for a node, unless it is for the domain of the `command`.
     pub(super) async fn log_in(
         &self,
         transport: &mut Transport,
         id: XmppStreamId,
+        (dial_context, command): (&DialContext, Option<&Domain>),
         stop: &CancellationToken,
     ) -> Result<Login, CloseFrame> {
-        let deadline = Instant::now() + self.config.state_timeout;
         let mut negotiation = LoginNegotiation {
             transport,
             stream: ComponentStream::new(Arc::clone(&self.config), id),
             buffer: ReadBuffer::default(),
             received: 0,
+            deadline: Instant::now() + self.config.state_timeout,
         };
-        let negotiating = timeout_at(deadline, negotiation.run(self));
+        let negotiating = negotiation.run(self, dial_context, command);
         match stop.run_until_cancelled(negotiating).await {
-            Some(Ok(outcome)) => outcome,
-            Some(Err(_)) => Err(negotiation.stream.timeout()),
+            Some(outcome) => outcome,
             None => Err(negotiation.stream.fail(StreamError::new(
                 StreamCondition::SystemShutdown,
                 "The connector is shutting down",
@@ -80,7 +86,12 @@ impl Authenticator {
 }
 
 impl LoginNegotiation<'_> {
-    async fn run(&mut self, authenticator: &Authenticator) -> Result<Login, CloseFrame> {
+    async fn run(
+        &mut self,
+        authenticator: &Authenticator,
+        dial_context: &DialContext,
+        command: Option<&Domain>,
+    ) -> Result<Login, CloseFrame> {
         let mut framer = Framer::new(Limits::routed()).lenient();
         let parsed = loop {
             let read = framer.read_header(self.buffer.as_slice());
@@ -89,15 +100,21 @@ impl LoginNegotiation<'_> {
                 None => self.read().await?,
             }
         };
-        let response = self.stream.header(&parsed)?;
-        if self.transport.writing.write_all(&response).await.is_err() {
-            return Err(self.stream.end());
-        }
+        let component = self.stream.component_in(&parsed)?;
         let header = ComponentHeader::read(&self.buffer.split_to(parsed.len)).ok_or_else(|| {
             let text = "The stream header cannot be parsed";
             let error = StreamError::new(StreamCondition::NotWellFormed, text);
             self.stream.fail(error)
         })?;
+        let first_node = match parsed.is_empty || command == Some(&component.domain) {
+            true => None,
+            false => Some(self.find_node(dial_context, header.clone()).await?),
+        };
+        let response = self.stream.respond(&parsed, component)?;
+        // An empty socket buffer has room for it.
+        if self.transport.writing.write_all(&response).await.is_err() {
+            return Err(self.stream.end());
+        }
         let element = self.element(&mut framer).await?;
         let secrets = authenticator.files.secrets();
         let authenticated = self.stream.handshake_with_any(&element, &secrets)?;
@@ -107,7 +124,25 @@ impl LoginNegotiation<'_> {
             header,
             secret: authenticated.secret,
             input: Bytes::copy_from_slice(self.buffer.as_slice()),
+            first_node,
         })
+    }
+
+    /// Searches while the component stays connected. That time does not count towards the deadline.
+    async fn find_node(
+        &mut self,
+        dial_context: &DialContext,
+        header: ComponentHeader,
+    ) -> Result<Box<FirstNode>, CloseFrame> {
+        let (began, mut finding) = (Instant::now(), pin!(FirstNode::find(dial_context, header)));
+        let first_node = loop {
+            tokio::select! {
+                found = &mut finding => break found,
+                read = self.read_untimed() => read?,
+            }
+        };
+        self.deadline += began.elapsed();
+        Ok(Box::new(first_node))
     }
 
     async fn element(&mut self, framer: &mut Framer) -> Result<BytesMut, CloseFrame> {
@@ -128,6 +163,11 @@ impl LoginNegotiation<'_> {
     }
 
     async fn read(&mut self) -> Result<(), CloseFrame> {
+        let read = timeout_at(self.deadline, self.read_untimed()).await;
+        read.unwrap_or_else(|_| Err(self.stream.timeout()))
+    }
+
+    async fn read_untimed(&mut self) -> Result<(), CloseFrame> {
         let left = MAX_BYTES - self.received;
         if left == 0 {
             return Err(self.stream.flooded());

@@ -63,17 +63,17 @@ impl SessionRelay {
         let now = Instant::now();
         let mut session = ConnectorSession::new(login.header.clone(), dial_context.timeout, now);
         session.component_input(&login.input, now);
+        let (domain, context) = (login.domain.clone(), Arc::clone(&dial_context));
+        let mut dialer = NodeDialer::new(domain, login.header, (login.secret, None), context);
+        if let Some(first) = login.first_node {
+            dialer.continue_from(*first, &mut session);
+        }
         Self {
             session,
-            domain: login.domain.clone(),
+            domain: login.domain,
             component: Some(component),
             upstream: None,
-            dialer: NodeDialer::new(
-                login.domain,
-                login.header,
-                (login.secret, None),
-                Arc::clone(&dial_context),
-            ),
+            dialer,
             gauge: SessionGauge::new(&dial_context.status),
             dial_context,
             closing: None,

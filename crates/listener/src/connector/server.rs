@@ -20,7 +20,7 @@ use super::relay::SessionRelay;
 use super::secrets::{PasswordFiles, SecretSource};
 use super::status::ConnectorStatus;
 use super::supervisor::{CommandConnection, RoleClient, SupervisorDriver};
-use crate::guard::{ConnectionLimiter, LogLimit, Printable};
+use crate::guard::{ConnectionLimiter, LogLimit, Printable, Secret};
 use crate::port::{AcceptedSocket, ConnectionSlot, Listener, ListenerState};
 use crate::settings::{ListenerConfig, Secrets};
 use crate::system::Program;
@@ -230,7 +230,7 @@ impl ConnectorContext {
 
     /// The command joins an instance that is already registered, so no node sees its handshake.
     /// Another component's secret must not be enough for that.
-    async fn has_command_secret(&self, Login { domain, secret, .. }: &Login) -> bool {
+    async fn has_command_secret(&self, domain: &Domain, secret: &Secret) -> bool {
         if self.authenticator.files.is_for_command(secret) {
             return true;
         }
@@ -246,16 +246,26 @@ impl ConnectorContext {
         peer: SocketAddr,
     ) -> Option<(Transport, Login, ConnectionSlot)> {
         let (id, stop) = (XmppStreamId::random().ok()?, &port.stop.token);
-        let is_command = |login: &Login| self.command.get().is_some_and(|it| it.0 == login.domain);
-        let close_frame = match self.authenticator.log_in(&mut transport, id, stop).await {
+        let command = self.command.get().map(|it| &it.0);
+        let is_command = |login: &Login| command == Some(&login.domain);
+        let nodes = (&*self.dial_context, command);
+        let close_frame = match self
+            .authenticator
+            .log_in(&mut transport, id, nodes, stop)
+            .await
+        {
             Ok(login) if login.is_subdomain && is_command(&login) => refusal(
                 StreamCondition::HostUnknown,
                 "A connector with a command does not support is_subdomain",
             ),
-            Ok(login) if is_command(&login) && !self.has_command_secret(&login).await => refusal(
-                StreamCondition::NotAuthorized,
-                "No node has accepted this secret for the command's domain: check the secret",
-            ),
+            Ok(Login { domain, secret, .. })
+                if command == Some(&domain) && !self.has_command_secret(&domain, &secret).await =>
+            {
+                refusal(
+                    StreamCondition::NotAuthorized,
+                    "No node has accepted this secret for the command's domain: check the secret",
+                )
+            }
             Ok(login) => {
                 let limit = port.config.load().state_timeout;
                 match timeout(limit, port.slots.take()).await {

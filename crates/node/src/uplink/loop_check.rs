@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 
 use switchyard_listener::internal::system::TcpStream;
 use switchyard_listener::internal::{OWN_CLUSTER_TEXT, uplink_check_name};
-use switchyard_listener::{DialError, HostDial, HostError, HostFault, HostStream};
-use tokio::time::{Instant, timeout_at};
+use switchyard_listener::{DialError, Domain, HostDial, HostError, HostFault, HostStream};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::context::UplinkContext;
 
@@ -31,13 +31,16 @@ pub(super) async fn log_in(
         let checked = timeout_at(dial.deadline, is_loop(cx, address, dial.clone())).await;
         let verdict = checked.map_err(|_| DialError::TimedOut)??;
         if verdict == Some(true) {
-            let error = lost(format!("{LOOP}: {REMEDY}"));
-            return Err(HostError::new(HostFault::Credentials, error));
+            return Err(loop_error());
         }
         may_loop = verdict.is_none();
         Ok(())
     };
-    let mut outcome = HostStream::connect_checked(socket, dial.clone(), header_by, check).await;
+    let mut outcome = tokio::select! {
+        biased;
+        outcome = HostStream::connect_checked(socket, dial.clone(), header_by, check) => outcome,
+        true = waits_for_itself(cx, address, dial.clone()) => Err(loop_error()),
+    };
     if let Err(refusal) = &mut outcome
         && let DialError::Refused(text) = &mut refusal.error
         && may_loop
@@ -46,6 +49,19 @@ pub(super) async fn log_in(
         *text = format!("{text}; {MAYBE_LOOP}: in that case, {REMEDY}");
     }
     outcome
+}
+
+/// This cluster withholds its header for a domain while the required uplink is down (contract U8),
+/// so a late header is checked too.
+async fn waits_for_itself(cx: &UplinkContext, address: SocketAddr, dial: HostDial) -> bool {
+    sleep(crate::timers::QUICK_DIAL_TIMEOUT / 2).await;
+    let domain = Domain::prepare(&dial.joining.domain).ok();
+    let hold = domain.and_then(|it| cx.table.group_of(&it)?.required_hold());
+    hold.is_some() && matches!(is_loop(cx, address, dial).await, Ok(Some(true)))
+}
+
+fn loop_error() -> HostError {
+    HostError::new(HostFault::Credentials, lost(format!("{LOOP}: {REMEDY}")))
 }
 
 /// `None` if the secret was refused, as by a connector that has another. Fails if the other side

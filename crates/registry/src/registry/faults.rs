@@ -6,8 +6,8 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Registry;
-use crate::NodeId;
 use crate::cluster::{Fitness, MemberReport, NodeFault};
+use crate::{NodeId, OnNoQuorum};
 
 impl Registry {
     /// This node's fault, and whether it has withdrawn.
@@ -30,6 +30,14 @@ impl Registry {
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.view(|view| view.is_isolated(Instant::now())) && !self.core.quorum.is_cluster_stalled()
+    }
+
+    /// Whether a registration would wait for a quorum, or fail without one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_quorum_to_register(&self) -> bool {
+        self.core.config.on_no_quorum != OnNoQuorum::AcceptLocal
+            && (self.core.quorum.is_lost() || !self.has_valid_lease())
     }
 
     /// Whether this node was frozen or cut off within the last `time`, for at least an election timeout.

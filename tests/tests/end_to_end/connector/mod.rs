@@ -5,6 +5,7 @@ mod busy;
 mod checks;
 mod command;
 mod corpus;
+mod early_logins;
 mod endings;
 mod fixture;
 mod instances;

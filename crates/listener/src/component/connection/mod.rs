@@ -120,6 +120,8 @@ struct ComponentConnection<R, Q> {
     peer: SocketAddr,
     /// The deadline for the whole negotiation (contract S7).
     deadline: Instant,
+    /// Present if the header has waited for the node (contract S1), with the result.
+    header_wait: Option<Result<(), RegisterError>>,
     stream: ComponentStream,
     /// Present during negotiation only. The reader takes it over.
     framer: Option<Box<Framer>>,
@@ -164,6 +166,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             id: ConnectionId(NEXT.fetch_add(1, Ordering::Relaxed)),
             peer,
             deadline: Instant::now() + config.state_timeout,
+            header_wait: None,
             stream: ComponentStream::new(Arc::clone(config), XmppStreamId::random()?),
             framer: None,
             buffer: ReadBuffer::default(),
@@ -379,7 +382,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             settings: &mut self.settings,
             buffer: &mut self.buffer,
             shaper: &mut self.shaper,
-            deadline: self.deadline,
+            deadline: &mut self.deadline,
+            header_wait: &mut self.header_wait,
             received: 0,
             holds_name: false,
         }

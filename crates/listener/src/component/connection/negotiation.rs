@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -14,7 +15,7 @@ use super::heartbeats::PermitSources;
 use super::pings::PingKey;
 use crate::component::check::ConnectorReport;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
-use crate::component::resumption::{Admission, Arrival, RS, Resumption};
+use crate::component::resumption::{Admission, Arrival, LoginObstacle, RS, Resumption};
 use crate::component::stream::{Authenticated, ComponentStream, ResumptionRequest};
 use crate::component::uplink_check;
 use crate::outbox::Outbox;
@@ -48,7 +49,8 @@ pub(super) struct ComponentNegotiation<'a, R> {
     /// limits above apply.
     pub(super) shaper: &'a mut Shaper,
     /// The deadline for the whole negotiation (contract S7).
-    pub(super) deadline: Instant,
+    pub(super) deadline: &'a mut Instant,
+    pub(super) header_wait: &'a mut Option<Result<(), RegisterError>>,
     pub(super) received: usize,
     /// The name may be registered, so the caller must unregister it after a failure.
     pub(super) holds_name: bool,
@@ -99,6 +101,11 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             return Err(CloseFrame { bytes, error: None }.into());
         }
         let mut component = self.stream.component_in(&header)?;
+        let obstacle = self.obstacle(&component);
+        self.stream.set_obstacle(obstacle);
+        if obstacle.is_some() && self.stream.precedes_plain_login(&header) {
+            *self.header_wait = Some(self.wait_before_header(&component).await?);
+        }
         self.resolve_settings(&mut component);
         let response = self.stream.respond(&header, component)?;
         self.write(&response).await?;
@@ -127,6 +134,48 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         Ok(NegotiationStep::Authenticated(authenticated, request))
     }
 
+    const fn plain_arrival(&self) -> Arrival {
+        Arrival {
+            source: self.source,
+            resumption: None,
+            runs_command: false,
+        }
+    }
+
+    fn obstacle(&self, component: &Component) -> Option<LoginObstacle> {
+        if self.registrar.lacks_quorum() {
+            return Some(LoginObstacle::Quorum);
+        }
+        let arrival = self.plain_arrival();
+        let uplink = self.registrar.until_admissible(component, &arrival);
+        uplink
+            .now_or_never()
+            .is_none()
+            .then_some(LoginObstacle::Uplink)
+    }
+
+    /// Waits for what would otherwise delay `<handshake/>`. xmpp.js takes a late header, but never
+    /// goes online after a late `<handshake/>`. The inner error is the refusal for the handshake.
+    async fn wait_before_header(
+        &mut self,
+        component: &Component,
+    ) -> Result<Result<(), RegisterError>, NegotiationError> {
+        let (registrar, arrival, began) = (self.registrar, self.plain_arrival(), Instant::now());
+        let mut waiting = pin!(async {
+            registrar.update_declarations().await?;
+            registrar.until_admissible(component, &arrival).await;
+            Ok(())
+        });
+        let outcome = loop {
+            tokio::select! {
+                outcome = &mut waiting => break outcome,
+                read = self.read_untimed() => read?,
+            }
+        };
+        *self.deadline += began.elapsed();
+        Ok(outcome)
+    }
+
     /// Gives the connection, its stream and its framer the current settings for `component`.
     fn resolve_settings(&mut self, component: &mut Component) {
         *self.settings = ConnectionSettings::resolve(self.live, component);
@@ -148,7 +197,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
     /// secret, because that connection gets the same permits anyway.
     async fn repeat_permits(&mut self, key: &str) -> Result<CloseFrame, NegotiationError> {
         while let Some(permits) = self.permits.get(key) {
-            self.deadline = Instant::now() + COMMAND_LEASE;
+            *self.deadline = Instant::now() + COMMAND_LEASE;
             self.write(permits.next(false).as_bytes()).await?;
             tokio::select! {
                 read = self.read() => return read.map(|()| self.stream.end()),
@@ -187,8 +236,14 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         authenticated: &mut Authenticated,
         request: Option<&ResumptionRequest>,
     ) -> Result<(), NegotiationError> {
-        let updating = self.registrar.update_declarations();
-        if let Err(error) = self.await_registrar(updating, true).await? {
+        let updated = match self.header_wait.clone() {
+            Some(Err(refusal)) => Err(refusal),
+            _ => {
+                let updating = self.registrar.update_declarations();
+                self.await_registrar(updating, true).await?
+            }
+        };
+        if let Err(error) = updated {
             self.stream.registered(Err(error))?;
         }
         // A reload, or the other nodes, may have changed the declaration since the header.
@@ -242,9 +297,11 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             runs_command: self.stream.runs_command(),
         };
         let (registrar, began) = (self.registrar, Instant::now());
-        let admissible = registrar.until_admissible(component, &arrival);
-        self.await_registrar(admissible, false).await?;
-        self.deadline += began.elapsed();
+        if self.header_wait.is_none() {
+            let admissible = registrar.until_admissible(component, &arrival);
+            self.await_registrar(admissible, false).await?;
+            *self.deadline += began.elapsed();
+        }
         let config = self.settings.fixed();
         let registration = RegisterRequest {
             component: component.clone(),
@@ -254,7 +311,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             share: config.share,
             balance: config.balance,
             hold: config.hold,
-            deadline: self.deadline,
+            deadline: *self.deadline,
             outbox: Arc::clone(outbox),
         };
         self.holds_name = true;
@@ -314,7 +371,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
                 () = self.stop.token.cancelled() => {
                     return Err(self.stream.close(self.stop.reason()).into());
                 }
-                () = sleep_until(self.deadline), if is_timed => {
+                () = sleep_until(*self.deadline), if is_timed => {
                     return Err(self.stream.timeout().into());
                 }
                 // A component that has given up must not displace its next connection.
@@ -334,6 +391,11 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
 
     /// Reads more input, within the negotiation's deadline and byte limit.
     async fn read(&mut self) -> Result<(), NegotiationError> {
+        let read = timeout_at(*self.deadline, self.read_untimed()).await;
+        read.unwrap_or_else(|_| Err(self.stream.timeout().into()))
+    }
+
+    async fn read_untimed(&mut self) -> Result<(), NegotiationError> {
         let left = MAX_BYTES - self.received;
         if left == 0 {
             return Err(self.stream.flooded().into());
@@ -343,25 +405,20 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             () = self.stop.token.cancelled() => {
                 Err(self.stream.close(self.stop.reason()).into())
             }
-            read = timeout_at(
-                self.deadline,
-                self.buffer.read_from(&mut self.transport.reading, left),
-            ) => match read {
-                Ok(Ok(0)) => Err(self.stream.end().into()),
-                Ok(Ok(read)) => {
+            read = self.buffer.read_from(&mut self.transport.reading, left) => match read? {
+                0 => Err(self.stream.end().into()),
+                read => {
                     self.received += read;
                     self.shaper.charge(read);
                     Ok(())
                 }
-                Ok(Err(error)) => Err(error.into()),
-                Err(_) => Err(self.stream.timeout().into()),
             },
         }
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), NegotiationError> {
         let writing = &mut self.transport.writing;
-        let written = timeout_at(self.deadline, async {
+        let written = timeout_at(*self.deadline, async {
             writing.write_all(bytes).await?;
             writing.flush().await
         });

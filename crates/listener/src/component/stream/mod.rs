@@ -14,7 +14,7 @@ use quick_xml::events::Event;
 
 use super::check::{ANY_NAME, CHECK_FLAG};
 use super::registrar::RegisterError;
-use super::resumption::{Admission, Arrival, RS, ResumeToken, Resumption};
+use super::resumption::{Admission, Arrival, LoginObstacle, RS, ResumeToken, Resumption};
 use crate::guard::Secret;
 use crate::outbox::CloseReason;
 use crate::port::ProxyFault;
@@ -63,6 +63,8 @@ pub struct ComponentStream {
     sends_heartbeats: bool,
     /// Its `leases` attribute.
     lease_key: Option<String>,
+    /// What the response header tells a resumable client.
+    obstacle: Option<LoginObstacle>,
     /// Whether it asks only for a check, so that the stream registers nothing.
     is_check: bool,
     /// The `rooms` attribute of its `<enable/>` or `<resume/>`.
@@ -95,6 +97,7 @@ impl ComponentStream {
             runs_command: false,
             sends_heartbeats: false,
             lease_key: None,
+            obstacle: None,
             is_check: false,
             rooms: None,
         }
@@ -138,8 +141,7 @@ impl ComponentStream {
         self.fail(StreamError::new(StreamCondition::HostUnknown, text))
     }
 
-    /// Handles the client's header and returns the response header, to be sent at once (contract
-    /// S1).
+    /// Handles the client's header and returns the response header (contract S1).
     pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, CloseFrame> {
         let component = self.component_in(header)?;
         self.respond(header, component)
@@ -175,11 +177,7 @@ impl ComponentStream {
     ) -> Result<Bytes, CloseFrame> {
         let mut out = BytesMut::new();
         let required = self.offered_tls() == Some(TlsMode::StartTlsRequired);
-        // An XEP-0114 client without a version expects nothing before the handshake response, so it
-        // gets features only if TLS is required.
-        let features = required
-            || (self.offered_tls().is_some()
-                && header::expects_features(header.version.as_deref()));
+        let features = self.offers_features(header);
         self.write_header(Some(&component.domain), features, &mut out);
         if features && !header.is_empty {
             write_features(required, &mut out);
@@ -194,6 +192,27 @@ impl ComponentStream {
         }
         self.state = State::AwaitHandshake(component);
         Ok(out.freeze())
+    }
+
+    /// An XEP-0114 client without a version expects nothing before the handshake response, so it gets
+    /// features only if TLS is required.
+    fn offers_features(&self, header: &StreamHeader) -> bool {
+        self.offered_tls().is_some_and(|mode| {
+            mode == TlsMode::StartTlsRequired || header::expects_features(header.version.as_deref())
+        })
+    }
+
+    /// Whether a plain login follows the response to `header`.
+    pub(crate) fn precedes_plain_login(&self, header: &StreamHeader) -> bool {
+        !(self.supports_resumption
+            || self.is_check
+            || header.is_empty
+            || self.offers_features(header))
+    }
+
+    /// Must precede [`Self::respond`].
+    pub(crate) const fn set_obstacle(&mut self, obstacle: Option<LoginObstacle>) {
+        self.obstacle = obstacle;
     }
 
     /// Verifies the first element as a handshake against `secrets` (contract S5). `element` must be
@@ -431,6 +450,10 @@ impl ComponentStream {
             if self.config.share || self.config.conflict == ConflictBehaviour::KickOld {
                 out.put_slice(b"' duplicates='1");
             }
+            if let Some(obstacle) = self.obstacle {
+                out.put_slice(b"' lacks='");
+                out.put_slice(<&str>::from(obstacle).as_bytes());
+            }
         }
         out.put_slice(b"' id='");
         out.put_slice(self.id.as_str().as_bytes());
@@ -578,7 +601,7 @@ impl ComponentStream {
         arrival: &Arrival,
     ) -> Result<(Admission, Cow<'static, [u8]>), CloseFrame> {
         if outcome == Ok(Admission::UplinkDown) {
-            let text = "The uplink to the XMPP server is down, and this domain requires it; please try again later";
+            let text = LoginObstacle::Uplink.text();
             let condition = match arrival.resumption {
                 Some(_) => StreamCondition::ResourceConstraint,
                 None => StreamCondition::PolicyViolation,

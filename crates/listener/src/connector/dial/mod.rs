@@ -2,6 +2,7 @@
 //! nodes, and one handshake at a time. `refusals` decides when to give up.
 
 mod attempt;
+mod first_node;
 mod leases;
 mod node;
 mod refusals;
@@ -27,6 +28,7 @@ use crate::timers::{COMMIT_TIMEOUT, MAX_HANDSHAKE_TIMEOUT};
 use crate::xmpp::Domain;
 
 pub(super) use attempt::{AttemptError, TIMED_OUT, check, keep_lease, open, release, reset};
+pub(super) use first_node::FirstNode;
 pub(super) use leases::leases;
 pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
@@ -101,6 +103,17 @@ impl NodeDialer {
             last_node: None,
             handshake_timeout: COMMIT_TIMEOUT,
         }
+    }
+
+    /// Continues the search that has preceded `session`.
+    pub(super) fn continue_from(&mut self, first: FirstNode, session: &mut ConnectorSession) {
+        self.state = match first.outcome {
+            Ok(opened) => State::Searching(Box::pin(async { (first.search, Ok(opened)) })),
+            Err(error) => {
+                session.set_offline_since(first.began);
+                failed(first.search, error, session, Instant::now())
+            }
+        };
     }
 
     pub(super) fn last_node(&self) -> Option<(Arc<ConfiguredNode>, SocketAddr)> {

@@ -54,6 +54,11 @@ impl ConnectorSession {
         &self.rooms
     }
 
+    /// The search for a node has begun before the session, and that time counts.
+    pub(in crate::connector) const fn set_offline_since(&mut self, since: Instant) {
+        self.offline_since = Some(since);
+    }
+
     /// An attempt has failed, and the search continues.
     pub(in crate::connector) fn attempt_failed(&mut self, cause: String) {
         self.cause = cause;
