@@ -9,7 +9,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::resumable::status;
 use crate::component::registrar::{ConnectionId, Permit, Registrar, Supervision};
 use crate::component::resumption::RS;
 use crate::meter::CommandProgress;
@@ -48,7 +47,19 @@ impl PermitSource {
             Permit::Denied if self.has_clock => {
                 format!("<clock xmlns='{RS}' at='{}'/>", at.as_millis())
             }
-            permit => status(Some(permit), at, false),
+            permit => run_element(permit, at),
+        }
+    }
+}
+
+/// The `<run/>` for `permit`, if any, `at` this time after the stream has opened.
+pub(super) fn run_element(permit: Permit, at: Duration) -> String {
+    match permit {
+        Permit::Denied => String::new(),
+        Permit::Unlimited => format!("<run xmlns='{RS}'/>"),
+        Permit::Lease(lease) => {
+            let (at, lease) = (at.as_millis(), lease.as_millis());
+            format!("<run xmlns='{RS}' at='{at}' lease='{lease}'/>")
         }
     }
 }

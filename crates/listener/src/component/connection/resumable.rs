@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::heartbeats::PermitSource;
 use crate::component::check::problem_in;
-use crate::component::registrar::{Permit, Registrar, Supervision};
+use crate::component::registrar::{Registrar, Supervision};
 use crate::component::resumption::RS;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -17,7 +17,7 @@ use crate::wire::{AckPolicy, SM, StanzaAcks, ack_element, request_element};
 use crate::xmpp::{Stanza, StanzaBatch, StanzaKind, StreamCondition, StreamError, Tree};
 
 pub(super) const MOVE: &str = "<move xmlns='urn:switchyard:resumption:0'/>";
-const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
+pub(super) const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
 
 const WINDOW: usize = 1024 * 1024;
 /// The client's acknowledgements queue behind its stanzas, so the backlog in the socket must stay
@@ -56,22 +56,6 @@ pub(super) fn stanza_acks(
         acks.send_heartbeat();
     }
     acks
-}
-
-/// What follows a heartbeat, `at` this time after the stream has opened.
-pub(super) fn status(permit: Option<Permit>, at: Duration, is_isolated: bool) -> String {
-    let mut status = match permit {
-        None | Some(Permit::Denied) => String::new(),
-        Some(Permit::Unlimited) => format!("<run xmlns='{RS}'/>"),
-        Some(Permit::Lease(lease)) => {
-            let (at, lease) = (at.as_millis(), lease.as_millis());
-            format!("<run xmlns='{RS}' at='{at}' lease='{lease}'/>")
-        }
-    };
-    if is_isolated {
-        status.push_str(ISOLATED);
-    }
-    status
 }
 
 pub(super) struct ResumableInput {

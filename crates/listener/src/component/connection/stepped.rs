@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::time::Instant;
 
+use super::heartbeats::run_element;
 use super::pings::{PingKey, PingPolicy};
-use super::resumable::{MOVE, status};
+use super::resumable::{ISOLATED, MOVE};
 use crate::component::registrar::Permit;
 use crate::component::resumption::ResumeToken;
 use crate::outbox::{CloseReason, Outbox};
@@ -41,7 +42,8 @@ impl SteppedStream {
         is_isolated: bool,
         now: Instant,
     ) -> String {
-        ack_element(received) + &status(permit, now - self.opened, is_isolated)
+        let run = run_element(permit.unwrap_or(Permit::Denied), now - self.opened);
+        ack_element(received) + &run + if is_isolated { ISOLATED } else { "" }
     }
 
     /// The node has listened for `time`. Returns a ping, if one is due.
