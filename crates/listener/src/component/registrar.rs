@@ -91,6 +91,12 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
+    /// Whether a login would wait for a quorum, or be refused without one.
+    #[doc(hidden)]
+    fn lacks_quorum(&self) -> bool {
+        false
+    }
+
     /// Ready when the listeners know what the other nodes declare (contract L6).
     #[doc(hidden)]
     fn update_declarations(&self) -> impl Future<Output = Result<(), RegisterError>> + Send {

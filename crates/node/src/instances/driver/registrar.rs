@@ -169,6 +169,10 @@ impl Registrar for Instances {
         self.0.registry.is_isolated()
     }
 
+    fn lacks_quorum(&self) -> bool {
+        self.0.registry.lacks_quorum_to_register()
+    }
+
     async fn update_declarations(&self) -> Result<(), RegisterError> {
         let registry = &self.0.registry;
         let declared = registry.claims().declared();
