@@ -10,6 +10,9 @@ use crate::config::InitialMember;
 use crate::pb::peer as pb;
 use crate::raft::RaftMember;
 
+const MISSING_MEMBER_REMEDY: &str = "a new cluster needs all initial members: start them, or if one is gone for good \
+     and no node has data, list the current nodes in cluster.members on every node and restart them";
+
 /// What a node without a cluster does next.
 #[derive(Debug, PartialEq)]
 pub(super) enum JoinStep {
@@ -88,7 +91,7 @@ pub(super) fn step_as_initial_member(
         })
         .collect();
     if !missing.is_empty() {
-        return JoinStep::Wait(missing.join("; "));
+        return JoinStep::Wait(format!("{}; {MISSING_MEMBER_REMEDY}", missing.join("; ")));
     }
     if !is_first {
         return JoinStep::Wait(
@@ -246,7 +249,7 @@ mod tests {
         let missing = [hello_from(2, 0, None), silent(3)];
         assert_eq!(
             step_as_initial_member(me(), true, &missing),
-            JoinStep::Wait("n3 at host3:1: refused".to_owned())
+            JoinStep::Wait(format!("n3 at host3:1: refused; {MISSING_MEMBER_REMEDY}"))
         );
         let alone = BTreeMap::from([me()]);
         assert_eq!(

@@ -57,6 +57,52 @@ fn the_manual_sets_up_and_operates_a_cluster() -> Result<()> {
     succeed(&mut nodes[0], "switchyard health").map(drop)
 }
 
+#[test]
+#[ignore = "slow: .ci/slow-tests"]
+fn the_manual_restores_a_cluster_whose_initial_member_was_replaced() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut workstation = match Machine::workstation(dir.path()) {
+        Ok(machine) => machine,
+        Err(why) => return skipped("the restore", &why),
+    };
+    fs::write(
+        workstation.file("switchyard.toml"),
+        block(GUIDE, "**1.", "text")?,
+    )?;
+    workstation.run(block(GUIDE, "**2.", "sh")?)?;
+    let nodes = (1..=3).map(|number| install(&mut workstation, number));
+    let mut nodes = nodes.collect::<Result<Vec<_>>>()?;
+    succeed(&mut nodes[0], "switchyard cluster status")?;
+    nodes[2].run("systemctl stop switchyard")?;
+    succeed(&mut nodes[0], "switchyard cluster remove node3")?;
+    nodes[2] = install(&mut workstation, 4)?;
+    succeed(&mut nodes[2], "switchyard cluster status")?;
+
+    // A restored machine has its configuration, and no data.
+    let lose_data = "systemctl stop switchyard; rm -r /var/lib/switchyard /var/lib/log";
+    nodes
+        .iter_mut()
+        .try_for_each(|node| node.run(lose_data).map(drop))?;
+    nodes[0].run("systemctl start switchyard")?;
+    succeed(
+        &mut nodes[0],
+        "grep 'node3.*list the current nodes in cluster.members' /var/lib/log",
+    )?;
+    nodes[0].run("systemctl stop switchyard")?;
+
+    for node in &mut nodes {
+        node.run(block(RECOVERY, "## Restore from", "sh")?)?;
+    }
+    for node in &mut nodes {
+        let status = succeed(node, "switchyard health\nswitchyard cluster status")?;
+        ensure!(
+            status.contains("node4") && !status.contains("node3"),
+            "{status}"
+        );
+    }
+    Ok(())
+}
+
 /// The first code block in `language` after the text `after`.
 fn block<'a>(page: &'a str, after: &str, language: &str) -> Result<&'a str> {
     let (_, rest) = page.split_once(after).context("no such section")?;
