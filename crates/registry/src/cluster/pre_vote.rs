@@ -19,7 +19,7 @@ pub(crate) async fn run_pre_vote(core: Core) {
         let is_blocked = core.quorum.is_blocked(&core.raft.metrics().borrow());
         let needs_election =
             !is_blocked && !core.hears_leader().await && core.majority_lacks_leader().await;
-        let may_stand = core.may_campaign.load(Ordering::Relaxed);
+        let may_stand = core.may_campaign.load(Ordering::Relaxed) && core.is_electable().await;
         core.raft
             .runtime_config()
             .elect(needs_election && may_stand);
@@ -40,6 +40,15 @@ pub(crate) async fn watch_leader(core: Core) {
 }
 
 impl Core {
+    /// False until this node has the entries again that it has lost to an interrupted install.
+    pub(crate) async fn is_electable(&self) -> bool {
+        if !self.store.lacks_lost_entries(None) {
+            return true;
+        }
+        let last = self.store.read(|db| Ok(db.last())).await;
+        last.is_ok_and(|last| !self.store.lacks_lost_entries(last))
+    }
+
     /// Whether this node has a live leader, and would therefore refuse to vote.
     pub(crate) async fn hears_leader(&self) -> bool {
         self.time_since_leader_contact().await < self.config.timings.election_max

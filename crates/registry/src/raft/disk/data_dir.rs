@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::environment::RegistryEnvironment;
+use super::interrupted_install::{self, RepairError};
 use super::log_db::{LogDb, LogDbError};
 use super::private_file;
 use super::snapshot::{SnapshotError, SnapshotFile};
@@ -129,14 +130,21 @@ impl DataDir {
             Err(error) => return Err(io_error(&identity, error)),
         };
         let opened = environment.open_log(&log, id.0);
-        let opened = opened.map_err(|error| log_error(&log, error))?;
+        let mut opened = opened.map_err(|error| log_error(&log, error))?;
+        let snapshot = SnapshotFile::new(path.join(SNAPSHOT));
         if let Some(cluster) = opened.cluster().map_err(|error| log_error(&log, error))? {
             activate_first_snapshot(path, cluster)?;
+            let repaired = interrupted_install::repair(&mut opened, &snapshot, cluster, id);
+            repaired.map_err(|error| match error {
+                RepairError::Log(error) => log_error(&log, error),
+                RepairError::Snapshot(error) => snapshot_error(path, error),
+            })?;
         }
+        opened.snapshot = Some(snapshot.clone());
         Ok(Self {
             node: id,
             log: opened,
-            snapshot: SnapshotFile::new(path.join(SNAPSHOT)),
+            snapshot,
             lock,
         })
     }

@@ -11,6 +11,7 @@ use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::private_file;
+use super::snapshot::SnapshotFile;
 use crate::pb::peer as pb;
 use crate::raft::codec::InvalidMessage;
 use crate::raft::type_config::{LogEntry, LogId, Vote};
@@ -28,6 +29,10 @@ pub(crate) struct LogDb {
     committed_is_dirty: bool,
     last: Option<LogId>,
     purged: Option<LogId>,
+    /// See [`Self::rewind`].
+    lost: Option<LogId>,
+    /// The snapshot that must cover an entry before it is purged. `None` for a log on its own.
+    pub(super) snapshot: Option<SnapshotFile>,
     /// The number of the last transaction.
     transaction: u64,
     /// A second copy of that number. `None` if the log is not backed by a file.
@@ -78,6 +83,7 @@ const KEY_BOOT: &str = "boot";
 const KEY_VOTE: &str = "vote";
 const KEY_COMMITTED: &str = "committed";
 const KEY_PURGED: &str = "purged";
+const KEY_LOST: &str = "lost";
 const KEY_TRANSACTION: &str = "transaction";
 
 // === opening ===
@@ -144,6 +150,8 @@ impl LogDb {
             committed_is_dirty: false,
             last: None,
             purged: None,
+            lost: None,
+            snapshot: None,
             transaction: 0,
             mark: None,
             failure: OnceLock::new(),
@@ -165,6 +173,7 @@ impl LogDb {
         }
         self.committed = self.record::<pb::LogId>(KEY_COMMITTED)?.map(Into::into);
         self.purged = self.record::<pb::LogId>(KEY_PURGED)?.map(Into::into);
+        self.lost = self.record::<pb::LogId>(KEY_LOST)?.map(Into::into);
         self.transaction = self.number(KEY_TRANSACTION)?.unwrap_or(0);
         self.read_vote()?;
         self.last = self.check_entries()?.or(self.purged);
@@ -209,11 +218,12 @@ fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
         fs::remove_file(&temporary)?;
     }
     // redb would create it world-readable.
-    private_file::create(&temporary)?;
+    let file = private_file::create(&temporary)?;
+    private_file::before_write()?;
     let db = builder().create(&temporary).map_err(redb::Error::from)?;
     prepare(&db, node)?;
     drop(db);
-    fs::rename(&temporary, path)?;
+    private_file::commit(&file, &temporary, path)?;
     private_file::sync_directory(path)?;
     Ok(())
 }
@@ -265,8 +275,28 @@ impl LogDb {
     pub(crate) fn purge(&mut self, log_id: LogId) -> Result<(), LogDbError> {
         self.write(|write| purge(write, log_id))?;
         self.purged = Some(log_id);
-        self.last = self.last.max(self.purged);
+        self.last = self.last_entry()?.or(self.purged);
         Ok(())
+    }
+
+    /// Makes a log without entries continue after `snapshot`, although more has been purged.
+    ///
+    /// The entries in between were committed, and this node may have acknowledged them. The log
+    /// therefore keeps the id of the last one as [`Self::lost`].
+    pub(super) fn rewind(&mut self, snapshot: Option<LogId>) -> Result<(), LogDbError> {
+        let encode = |id: Option<LogId>| id.map(|id| pb::LogId::from(id).encode_to_vec());
+        let lost = self.lost.max(self.purged);
+        self.save_committed(snapshot);
+        self.write(|write| {
+            put(write, KEY_LOST, &encode(lost).unwrap_or_default())?;
+            put(write, KEY_PURGED, &encode(snapshot).unwrap_or_default())
+        })?;
+        (self.lost, self.purged, self.last) = (lost, snapshot, snapshot);
+        Ok(())
+    }
+
+    pub(super) fn lost(&self) -> Option<LogId> {
+        self.lost
     }
 
     pub(crate) fn entries(
@@ -532,8 +562,7 @@ impl HighWaterMark {
         let file = private_file::create(&temporary)?;
         let mark = Self { file };
         mark.raise(number)?;
-        mark.file.sync_all()?;
-        fs::rename(&temporary, path)?;
+        private_file::commit(&mark.file, &temporary, path)?;
         private_file::sync_directory(path)?;
         Ok(mark)
     }
@@ -544,6 +573,7 @@ impl HighWaterMark {
         let mut bytes = [0; MARK_LENGTH];
         bytes[..8].copy_from_slice(&number);
         bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_be_bytes());
+        private_file::before_write()?;
         self.file.write_all_at(&bytes, 0)
     }
 }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::environment::RegistryEnvironment;
 use super::log_db::{LogDb, LogDbError};
+use super::snapshot::SnapshotFile;
 use super::stall::DiskStall;
 use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
 
@@ -35,6 +36,8 @@ pub(crate) struct LogStore {
     /// Duration of each append in seconds, including its fsync.
     pub(crate) fsync_time: Histogram,
     pub(crate) stall: DiskStall,
+    snapshot: Option<SnapshotFile>,
+    lost: Option<LogId>,
 }
 
 /// Where jobs run.
@@ -68,7 +71,7 @@ impl LogStore {
     /// handle is dropped.
     pub(crate) fn start(db: LogDb, lock: File) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
-        let store = Self::new(JobRunner::Thread(jobs));
+        let store = Self::new(JobRunner::Thread(jobs), &db);
         let stall = store.stall.clone();
         thread::Builder::new()
             .name("registry-log".to_owned())
@@ -89,7 +92,7 @@ impl LogStore {
         environment: Arc<dyn RegistryEnvironment>,
     ) -> Self {
         let (jobs, queue) = unbounded_channel();
-        let store = Self::new(JobRunner::Task(jobs));
+        let store = Self::new(JobRunner::Task(jobs), &db);
         let stall = store.stall.clone();
         tokio::spawn(async move {
             let closer = run_task(db, queue, &stall, &*environment).await;
@@ -101,13 +104,27 @@ impl LogStore {
         store
     }
 
-    fn new(jobs: JobRunner) -> Self {
+    fn new(jobs: JobRunner, db: &LogDb) -> Self {
         Self {
             jobs,
             committed: Arc::default(),
             fsync_time: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)),
             stall: DiskStall::default(),
+            snapshot: db.snapshot.clone(),
+            lost: db.lost(),
         }
+    }
+
+    /// Whether a log that ends at `last` lacks committed entries that this node has
+    /// [lost](LogDb::rewind). A node with such a log must not be elected with this node's vote.
+    pub(crate) fn lacks_lost_entries(&self, last: Option<LogId>) -> bool {
+        last < self.lost
+    }
+
+    /// Whether this node may lack the entries that it has `acknowledged`, because it has
+    /// [lost](LogDb::rewind) them to a snapshot that their leader will send again.
+    pub(crate) fn is_excused(&self, acknowledged: u64) -> bool {
+        self.lost.is_some_and(|lost| acknowledged < lost.index)
     }
 
     /// The latest commit index since the start, or 0.
@@ -327,6 +344,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        // openraft purges the log while another task still stores the snapshot that it has received.
+        if let Some(snapshot) = &self.snapshot {
+            let stored = self.stall.wait_for(snapshot.until_covers(log_id)).await;
+            stored.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)))?;
+        }
         let purged = self.call(move |db| db.purge(log_id)).await;
         purged.map_err(|error| StorageIOError::write_logs(error).into())
     }

@@ -3,7 +3,12 @@
 mod data_dir;
 mod environment;
 #[cfg(test)]
+mod failing_disk;
+#[cfg(test)]
 mod golden_test;
+#[cfg(test)]
+mod install_test;
+mod interrupted_install;
 mod log_db;
 mod log_store;
 mod private_file;

@@ -16,7 +16,26 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 
 /// Opens or creates a file for writing, and truncates it.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
+    before_write()?;
     options().truncate(true).open(path)
+}
+
+/// Precedes each change of a file, so that a test can make it fail.
+#[cfg(not(test))]
+#[expect(clippy::unnecessary_wraps, reason = "it can fail in tests")]
+pub(super) const fn before_write() -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(test)]
+pub(super) use super::failing_disk::before_write;
+
+/// Syncs `file`, and moves it from `temporary` to `path`. The caller syncs the directory.
+pub(super) fn commit(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
+    before_write()?;
+    file.sync_all()?;
+    before_write()?;
+    fs::rename(temporary, path)
 }
 
 /// Writes a file atomically and durably.
@@ -39,9 +58,9 @@ pub fn replace_with(
 ) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let written = create(&temporary).and_then(|mut file| {
+        before_write()?;
         write(&mut file)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
+        commit(&file, &temporary, path)
     });
     written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     sync_directory(path)
@@ -96,6 +115,7 @@ fn restrict_permissions(path: &Path, mask: u32) -> io::Result<()> {
 
 /// Makes a rename durable by syncing the directory that contains `path`.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    before_write()?;
     match path.parent() {
         Some(directory) => File::open(directory)?.sync_all(),
         None => Ok(()),

@@ -1,6 +1,5 @@
 //! The snapshot format, and the file that stores the latest snapshot.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -8,6 +7,7 @@ use std::{fs, io};
 use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::watch;
 
 use super::private_file;
 use crate::pb::peer as pb;
@@ -317,6 +317,8 @@ pub(crate) struct SnapshotFile {
     path: Arc<Path>,
     /// Last log id of the stored snapshot. Locked during a write.
     stored: Arc<Mutex<Option<LogId>>>,
+    /// The same for readers that must not block, or why a received snapshot was not stored.
+    durable: watch::Sender<Result<Option<LogId>, String>>,
 }
 
 // === impl SnapshotFile ===
@@ -326,6 +328,7 @@ impl SnapshotFile {
         Self {
             path: path.into(),
             stored: Arc::default(),
+            durable: watch::Sender::new(Ok(None)),
         }
     }
 
@@ -338,6 +341,7 @@ impl SnapshotFile {
         };
         let content = SnapshotContent::decode(&bytes)?;
         *self.stored.lock() = content.last_log_id;
+        self.announce(content.last_log_id);
         Ok(Some((content, bytes)))
     }
 
@@ -350,13 +354,46 @@ impl SnapshotFile {
         if *stored > last_log_id {
             return Ok(());
         }
-        let temporary = self.path.with_extension("new");
-        let mut file = private_file::create(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, &self.path)?;
-        private_file::sync_directory(&self.path)?;
+        private_file::replace(&self.path, bytes)?;
         *stored = last_log_id;
+        self.announce(last_log_id);
         Ok(())
+    }
+
+    /// The file that a crash during [`Self::store`] leaves behind.
+    pub(super) fn temporary(&self) -> Self {
+        Self::new(self.path.with_extension("new"))
+    }
+
+    /// Replaces the stored snapshot with the [temporary](Self::temporary) one.
+    pub(super) fn commit_temporary(&self) -> io::Result<()> {
+        let temporary = self.temporary().path;
+        private_file::commit(&fs::File::open(&temporary)?, &temporary, &self.path)?;
+        private_file::sync_directory(&self.path)
+    }
+
+    fn announce(&self, last_log_id: Option<LogId>) {
+        self.durable.send_modify(|durable| {
+            if let Ok(stored) = durable {
+                *stored = last_log_id;
+            }
+        });
+    }
+
+    /// Ends all waits for a snapshot, because a received one cannot be stored.
+    pub(super) fn fail(&self, reason: String) {
+        self.durable.send_modify(|durable| *durable = Err(reason));
+    }
+
+    /// Waits until the stored snapshot covers `log_id`.
+    pub(super) async fn until_covers(&self, log_id: LogId) -> Result<(), String> {
+        let mut durable = self.durable.subscribe();
+        let is_behind = |stored: &Option<LogId>| *stored < Some(log_id);
+        let ended = durable.wait_for(|durable| !durable.as_ref().is_ok_and(is_behind));
+        ended
+            .await
+            .map_err(|error| error.to_string())?
+            .clone()
+            .map(drop)
     }
 }

@@ -1,7 +1,7 @@
 //! Measures for how long the running storage job has waited for the disk.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,6 +15,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct DiskStall {
     /// Counts the starts and the ends of jobs, so it is odd while one runs.
     steps: Arc<AtomicU64>,
+    /// Set while Raft waits for a write that is not a job.
+    is_waiting: Arc<AtomicBool>,
     age: watch::Sender<Duration>,
 }
 
@@ -24,6 +26,14 @@ impl DiskStall {
         self.step();
         job();
         self.step();
+    }
+
+    /// Counts `write`, which another thread performs, as a job.
+    pub(super) async fn wait_for<T>(&self, write: impl Future<Output = T>) -> T {
+        self.is_waiting.store(true, Ordering::Relaxed);
+        let outcome = write.await;
+        self.is_waiting.store(false, Ordering::Relaxed);
+        outcome
     }
 
     /// Records the start or the end of a job.
@@ -48,7 +58,8 @@ impl DiskStall {
         let mut seen = 0;
         loop {
             let before = std::mem::replace(&mut seen, self.steps.load(Ordering::Relaxed));
-            let next = match seen == before && seen % 2 == 1 {
+            let is_waiting = self.is_waiting.load(Ordering::Relaxed);
+            let next = match is_waiting || seen == before && seen % 2 == 1 {
                 true => self.age() + SAMPLE_INTERVAL,
                 false => Duration::ZERO,
             };

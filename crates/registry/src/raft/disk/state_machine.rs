@@ -179,8 +179,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: Box<Bytes>,
     ) -> Result<(), StorageError> {
-        let failed =
-            |error: AnyError| StorageIOError::write_snapshot(Some(meta.signature()), error);
+        let failed = |error: AnyError| {
+            self.file.fail(error.to_string());
+            StorageIOError::write_snapshot(Some(meta.signature()), error)
+        };
         let (file, bytes) = (self.file.clone(), *snapshot);
         self.environment.disk_ready().await;
         let environment = Arc::clone(&self.environment);
