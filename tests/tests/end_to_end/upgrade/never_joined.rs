@@ -1,6 +1,7 @@
-//! A member that has never joined keeps no feature of cluster version 3 or later off.
+//! A member that has never joined keeps no feature off.
 
 use anyhow::{Result, ensure};
+use switchyard_registry::ClusterVersion;
 use switchyard_tests::{Cluster, Cut, Host, SecondConnection};
 
 use super::release::wait_for_cluster_version;
@@ -21,7 +22,7 @@ fn contract_b4_a_member_that_never_joined_does_not_prevent_a_handover() -> Resul
         cluster[0].wait_ready()?;
         cluster[1].wait_ready()?;
         cluster[2].kill();
-        wait_for_cluster_version(&cluster[0], 1)?;
+        wait_for_cluster_version(&cluster[0], ClusterVersion::CURRENT.0)?;
         host.wait_for(GATEWAY, 1)?;
 
         let holder = &cluster[holder(cluster)?];
