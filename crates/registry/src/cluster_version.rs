@@ -5,7 +5,7 @@ use std::fmt;
 /// A level of the formats that nodes share: log entries, snapshots and link frames.
 ///
 /// Each node supports one version and all lower ones. The version of a cluster is the lowest among
-/// its members, including members that are down. See
+/// the members that have ever joined, including those that are down. See
 /// [`Registry::cluster_version`](crate::Registry::cluster_version).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(pub u32);

@@ -64,7 +64,7 @@ fn joined(boot: u64, secret: &str, cluster_version: u32) -> TableCommand {
 async fn the_oldest_member_sets_the_version_even_when_it_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let registry = leader(&dir).await;
-    assert_eq!(registry.cluster_version(), ClusterVersion::V1);
+    assert_eq!(registry.cluster_version(), ClusterVersion::CURRENT);
     let current = ClusterVersion::CURRENT.0;
     for (boot, secret, stated, expected) in [
         (1, "", 0, 1),
@@ -88,7 +88,6 @@ async fn the_oldest_member_sets_the_version_even_when_it_is_down() {
     join(&registry, 3, "s", current).await;
     let refusal = registry
         .require_version(ClusterVersion::V3, "a feature")
-        .await
         .unwrap_err();
     assert_eq!(
         refusal.to_string(),

@@ -22,15 +22,12 @@ pub(crate) struct Downgrade {
 
 /// The members that keep the features of `needed` off.
 ///
-/// From version 3 on, a member that has never joined is not among them: [`check_join`] keeps it out
-/// if it is too old.
+/// A member that has never joined is not among them: [`check_join`] keeps it out if it is too old.
 pub(super) fn older_members(
     state: &ReplicaState,
     needed: ClusterVersion,
 ) -> impl Iterator<Item = &str> {
-    let is_older = move |version: Option<_>| {
-        version.map_or(needed == ClusterVersion::V2, |version| version < needed)
-    };
+    let is_older = move |version: Option<_>| version.is_some_and(|version| version < needed);
     let members = state.member_versions();
     members.filter_map(move |(name, version)| is_older(version).then_some(name))
 }
