@@ -18,7 +18,10 @@ const PRINTED: [&str; 4] = [
     "cluster.v1.StatusResponse",
     "registry.v1.Component",
 ];
-const PEER: [&str; 1] = ["switchyard/peer/v1/raft.proto"];
+const PEER: [&str; 2] = [
+    "switchyard/peer/v1/raft.proto",
+    "switchyard/peer/v1/declarations.proto",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={PROTO_ROOT}");

@@ -14,6 +14,7 @@ use crate::federation::Federation;
 use crate::peer::PeersConfig;
 use crate::router::{Chain, Switch, SwitchConfig};
 use crate::telemetry::meters::Meters;
+use crate::tls::ClusterCa;
 
 /// How long a sender waits for a slow destination (contract D3).
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,7 +93,8 @@ pub(super) fn declare(
 ) {
     let declared = switch.registry().claims().declared();
     let (config, switch, listeners) = (config.clone(), switch.clone(), Vec::from_iter(listeners));
-    declared.declare(config.votes(), move |rulings| {
+    let key = config.cluster_ca().map(ClusterCa::fingerprint_key);
+    declared.declare(config.votes(), key, move |rulings| {
         switch.expect(config.expected_under(rulings));
         let declarations = Arc::new(config.declarations(rulings));
         for listener in &listeners {

@@ -9,6 +9,7 @@ const LEASE: &str = "lease/";
 const SERVER: &str = "server/";
 const RELEASED: &str = "released/";
 const DECLARED: &str = "declared/";
+const SEAL: &str = "seal/";
 const STOPPING: &str = "stopping/node";
 const PROBES: &str = "probes/uplink";
 
@@ -34,6 +35,8 @@ pub enum RecordKey<'a> {
         /// The name of the `[[component]]`.
         name: &'a str,
     },
+    /// A mark that authenticates all [`Self::Declared`] marks of the node with this name.
+    Seal(&'a str),
 }
 
 /// Identifies an uplink on all nodes.
@@ -87,6 +90,7 @@ impl<'a> RecordKey<'a> {
             LEASE => Some(Self::Lease(rest)),
             SERVER => Some(Self::Server(rest)),
             RELEASED => Some(Self::Released(rest)),
+            SEAL => Some(Self::Seal(rest)),
             DECLARED => {
                 let (node, name) = rest.rsplit_once('/')?;
                 Some(Self::Declared { node, name })
@@ -111,6 +115,7 @@ impl<'a> RecordKey<'a> {
             Self::Server(domain) => [SERVER, domain].concat(),
             Self::Released(domain) => [RELEASED, domain].concat(),
             Self::Declared { node, name } => [DECLARED, node, "/", name].concat(),
+            Self::Seal(node) => [SEAL, node].concat(),
         }
     }
 
@@ -128,6 +133,11 @@ impl<'a> RecordKey<'a> {
     /// The start of every [`Self::Server`] key, for a range scan.
     pub(crate) const fn all_servers() -> &'static str {
         SERVER
+    }
+
+    /// The start of every [`Self::Declared`] key, for a range scan.
+    pub(crate) const fn all_declared() -> &'static str {
+        DECLARED
     }
 
     /// The start of every [`Self::Declared`] key of `node`, for a range scan.

@@ -99,6 +99,7 @@ fn other_keys_keep_their_stored_form() {
         (RecordKey::Server(name), "server/a.test"),
         (RecordKey::Released(name), "released/a.test"),
         (RecordKey::Declared { node, name }, "declared/n1/a.test"),
+        (RecordKey::Seal(node), "seal/n1"),
     ] {
         assert_eq!(key.encode(), text);
     }

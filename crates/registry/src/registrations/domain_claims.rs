@@ -155,8 +155,7 @@ impl DomainClaims {
 
     /// Publishes the claims, and repeats that before the table drops them. Never returns.
     pub(crate) async fn publish(self) {
-        let declared = &self.declared;
-        tokio::join!(biased; self.publish_claims(), declared.follow(), declared.publish());
+        tokio::join!(biased; self.publish_claims(), self.declared.run());
     }
 
     async fn publish_claims(&self) {

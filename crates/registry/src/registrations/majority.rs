@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sha2::{Digest, Sha256};
-
+use super::fingerprints::{Fingerprint, FingerprintKey, Mark, POLICIES, SecretDigest};
 use crate::table::{Absence, AwayDomains, AwayEntry};
 use crate::{DomainKey, Policy};
 
@@ -13,28 +12,17 @@ use crate::{DomainKey, Policy};
 pub(super) const MAX_ELECTORS: usize = 5;
 const MAX_NAMES: usize = 16 * 1024;
 
-const FINGERPRINT_BITS: u32 = 15;
-const FINGERPRINT_MASK: u32 = (1 << FINGERPRINT_BITS) - 1;
-/// A policy is stored as its index here.
-const POLICIES: [Policy; 4] = [
-    Policy::Local,
-    Policy::Sender,
-    Policy::Recipient,
-    Policy::Standby,
-];
-
-/// Tells the secrets of one name apart. It is never zero, and too short to confirm a guess. A
-/// collision only leaves a secret valid that this node's configuration accepts anyway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Fingerprint(u32);
-
-/// What one node declares for a name, as its mark stores it: a policy and two fingerprints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NameVote(u32);
+/// What this node declares for a name.
+#[derive(Debug, Clone)]
+pub struct NameVote {
+    policy: Policy,
+    secrets: Vec<SecretDigest>,
+}
 
 /// What applies to a name instead of this node's declaration, or of the lack of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ruling {
+    key: FingerprintKey,
     valid: Vec<Fingerprint>,
     /// The policy of most nodes, if they agree.
     pub policy: Option<Policy>,
@@ -50,6 +38,10 @@ pub(super) struct Elector {
     pub(super) node: String,
     pub(super) standing: Standing,
     pub(super) marks: BTreeMap<DomainKey, Absence>,
+    /// Whether this node's key made the fingerprints in `marks`. Otherwise the node counts neither
+    /// for nor against a secret.
+    pub(super) is_readable: bool,
+    pub(super) seal: Option<Absence>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,46 +55,76 @@ pub(super) enum Standing {
 /// This node's declarations.
 #[derive(Debug, Default)]
 pub(super) struct Majority {
+    key: FingerprintKey,
     /// `None` until the configuration is known.
-    own: Option<BTreeMap<DomainKey, NameVote>>,
+    own: Option<BTreeMap<DomainKey, (NameVote, Mark)>>,
     /// The secrets that a reload has added here before most nodes. They are not stale.
-    ahead: BTreeSet<(DomainKey, Fingerprint)>,
+    ahead: BTreeSet<(DomainKey, SecretDigest)>,
 }
 
-impl Fingerprint {
-    fn new(name: &str, secret: &str) -> Self {
-        let digest = Sha256::digest(format!("{name}/{secret}"));
-        let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-        Self(number % FINGERPRINT_MASK + 1)
-    }
+/// What one elector declares for a name.
+#[derive(Clone, Copy)]
+struct Vote {
+    mark: Mark,
+    is_readable: bool,
 }
 
 impl NameVote {
-    /// The node has declared the name, and no longer does.
-    const WITHDRAWN: Self = Self(0);
-
     /// The declaration of `name` with one or two `secrets`.
     pub fn new<'a>(name: &str, policy: Policy, secrets: impl IntoIterator<Item = &'a str>) -> Self {
-        let index = (0..).zip(POLICIES).find(|(_, known)| *known == policy);
-        let mut value: u32 = index.map_or(0, |(index, _)| index << (2 * FINGERPRINT_BITS));
-        for (shift, secret) in [0, FINGERPRINT_BITS].into_iter().zip(secrets) {
-            value |= Fingerprint::new(name, secret).0 << shift;
+        let secrets = secrets
+            .into_iter()
+            .map(|secret| SecretDigest::new(name, secret));
+        Self {
+            policy,
+            secrets: secrets.collect(),
         }
-        Self(value)
     }
 
-    fn policy(self) -> Option<Policy> {
-        (self != Self::WITHDRAWN).then(|| POLICIES[(self.0 >> (2 * FINGERPRINT_BITS)) as usize])
+    fn mark(&self, key: &FingerprintKey) -> Mark {
+        Mark::new(
+            self.policy,
+            self.secrets.iter().map(|it| key.fingerprint(it)),
+        )
     }
+}
 
-    fn secrets(self) -> impl Iterator<Item = Fingerprint> {
-        let slots = [0, FINGERPRINT_BITS].map(|shift| (self.0 >> shift) & FINGERPRINT_MASK);
-        slots.into_iter().filter(|slot| *slot != 0).map(Fingerprint)
-    }
-
+impl Vote {
     fn has(self, secret: Fingerprint) -> bool {
-        self.secrets().any(|own| own == secret)
+        self.is_readable && self.mark.secrets().any(|own| own == secret)
     }
+
+    fn lacks(self, secret: Fingerprint) -> bool {
+        self.mark == Mark::WITHDRAWN || self.is_readable && !self.has(secret)
+    }
+}
+
+impl Elector {
+    pub(super) fn read(
+        away: &AwayDomains,
+        node: &str,
+        standing: Standing,
+        key: &FingerprintKey,
+    ) -> Self {
+        let (marks, seal) = (
+            BTreeMap::from_iter(away.declarations(node)),
+            away.seal(node),
+        );
+        let expected = key.seal(marks.iter().map(|(name, mark)| (name, mark.hold_ms)));
+        Self {
+            node: node.to_owned(),
+            standing,
+            is_readable: expected.is_none() || expected == seal.map(|seal| seal.hold_ms),
+            marks,
+            seal,
+        }
+    }
+}
+
+/// Whether `away` has a fingerprint without a key, as releases up to 0.4.0 write them.
+pub(super) fn has_unkeyed_marks(away: &AwayDomains) -> bool {
+    let mut unsealed = away.unsealed_declarations();
+    unsealed.any(|(node, stored)| Mark::load(node, stored).blank().store(node) != stored)
 }
 
 impl Ruling {
@@ -113,24 +135,40 @@ impl Ruling {
     /// Whether `secret` remains valid for `name`, which this ruling is about.
     #[must_use]
     pub fn accepts(&self, name: &str, secret: &str) -> bool {
-        self.valid.contains(&Fingerprint::new(name, secret))
+        self.valid
+            .contains(&self.key.fingerprint(&SecretDigest::new(name, secret)))
     }
 }
 
 impl Majority {
     pub(super) fn declare(&mut self, own: BTreeMap<DomainKey, NameVote>) {
-        let has = |votes: &BTreeMap<DomainKey, NameVote>, name: &DomainKey, secret| {
-            votes.get(name).is_some_and(|vote| vote.has(secret))
-        };
-        self.ahead.retain(|(name, secret)| has(&own, name, *secret));
+        self.ahead
+            .retain(|(name, secret)| own.get(name).is_some_and(|it| it.secrets.contains(secret)));
         if let Some(before) = &self.own {
             for (name, vote) in &own {
-                let added = vote.secrets().filter(|secret| !has(before, name, *secret));
+                let had = |secret| {
+                    before
+                        .get(name)
+                        .is_some_and(|(it, _)| it.secrets.contains(secret))
+                };
+                let added = vote.secrets.iter().filter(|secret| !had(*secret));
                 self.ahead
-                    .extend(added.map(|secret| (name.clone(), secret)));
+                    .extend(added.map(|secret| (name.clone(), *secret)));
             }
         }
-        self.own = Some(own);
+        let marked = own.into_iter().map(|(name, vote)| {
+            let mark = vote.mark(&self.key);
+            (name, (vote, mark))
+        });
+        self.own = Some(marked.collect());
+    }
+
+    pub(super) fn set_key(&mut self, key: FingerprintKey) {
+        if std::mem::replace(&mut self.key, key) != key {
+            for (vote, mark) in self.own.iter_mut().flat_map(BTreeMap::values_mut) {
+                *mark = vote.mark(&key);
+            }
+        }
     }
 
     pub(super) fn is_own(&self, name: &DomainKey) -> bool {
@@ -147,45 +185,53 @@ impl Majority {
     }
 
     fn ruling(&mut self, name: &DomainKey, electors: &[Elector]) -> Option<Ruling> {
-        let own = self.own.as_ref()?.get(name).copied();
-        let votes = electors
-            .iter()
-            .filter_map(|elector| match elector.standing {
-                Standing::Own => own,
-                _ => Some(NameVote(elector.marks.get(name)?.hold_ms)),
-            });
+        let (key, own) = (self.key, self.own.as_ref()?.get(name));
+        let votes = electors.iter().filter_map(|elector| {
+            let (mark, is_readable) = match elector.standing {
+                Standing::Own => (own?.1, true),
+                _ => (
+                    Mark::load(&elector.node, elector.marks.get(name)?.hold_ms),
+                    elector.is_readable,
+                ),
+            };
+            Some(Vote { mark, is_readable })
+        });
         let votes: Vec<_> = votes.collect();
-        let most = |agrees: &dyn Fn(NameVote) -> bool| {
+        let most = |agrees: &dyn Fn(Vote) -> bool| {
             votes.iter().filter(|vote| agrees(**vote)).count() * 2 > electors.len()
         };
-        let secrets = votes.iter().flat_map(|vote| vote.secrets());
+        let secrets = votes.iter().flat_map(|vote| vote.mark.secrets());
         let agreed: BTreeSet<_> = secrets
             .filter(|secret| most(&|vote| vote.has(*secret)))
             .collect();
         let mut policies = POLICIES.into_iter();
-        let policy = policies.find(|policy| most(&|vote| vote.policy() == Some(*policy)));
-        let Some(own) = own else {
+        let policy = policies.find(|policy| most(&|vote| vote.mark.policy() == Some(*policy)));
+        let Some((own, mark)) = own else {
             let valid = agreed.into_iter().collect();
             let ruling = Ruling {
+                key,
                 valid,
                 policy,
                 is_withdrawn: false,
             };
-            return most(&|vote| vote != NameVote::WITHDRAWN).then_some(ruling);
+            return most(&|vote| vote.mark != Mark::WITHDRAWN).then_some(ruling);
         };
-        for secret in &agreed {
-            self.ahead.remove(&(name.clone(), *secret));
+        let is_withdrawn = most(&|vote| vote.mark == Mark::WITHDRAWN);
+        let (mut valid, mut differs) = (Vec::new(), policy.is_some_and(|it| it != own.policy));
+        for (digest, secret) in own.secrets.iter().zip(mark.secrets()) {
+            let entry = (name.clone(), *digest);
+            if agreed.contains(&secret) {
+                self.ahead.remove(&entry);
+            }
+            // Nodes that agree on nothing would otherwise revoke all of each other's secrets.
+            let is_revoked = (is_withdrawn || !agreed.is_empty())
+                && most(&|vote| vote.lacks(secret))
+                && !self.ahead.contains(&entry);
+            differs |= is_revoked;
+            valid.extend((!is_revoked).then_some(secret));
         }
-        let is_withdrawn = most(&|vote| vote == NameVote::WITHDRAWN);
-        // Nodes that agree on nothing would otherwise revoke all of each other's secrets.
-        let is_revoked = |secret: &Fingerprint| {
-            (is_withdrawn || !agreed.is_empty())
-                && most(&|vote| !vote.has(*secret))
-                && !self.ahead.contains(&(name.clone(), *secret))
-        };
-        let (revoked, valid): (Vec<_>, Vec<_>) = own.secrets().partition(is_revoked);
-        let differs = !revoked.is_empty() || policy.is_some() && policy != own.policy();
         differs.then_some(Ruling {
+            key,
             is_withdrawn: is_withdrawn && valid.is_empty(),
             valid,
             policy,
@@ -202,29 +248,42 @@ impl Majority {
             let mut marks = electors
                 .iter()
                 .filter_map(|elector| elector.marks.get(name));
-            marks.any(|mark| NameVote(mark.hold_ms) != NameVote::WITHDRAWN)
+            marks.any(|mark| mark.hold_ms != 0)
         };
         let mut entries = Vec::new();
-        for Elector {
-            node,
-            standing,
-            marks,
-        } in electors
-        {
+        for elector in electors.iter().filter(|it| it.standing != Standing::Other) {
+            let Elector {
+                node, marks, seal, ..
+            } = elector;
+            let renewed = marks.iter().filter(|(name, _)| is_declared(name));
             let mut wanted = BTreeMap::new();
-            for (name, mark) in marks.iter().filter(|(name, _)| is_declared(name)) {
-                match standing {
-                    Standing::Own => wanted.insert(name, own.get(name).map_or(0, |vote| vote.0)),
-                    Standing::Represented => wanted.insert(name, mark.hold_ms),
-                    Standing::Other => break,
+            let wanted_seal = if elector.standing == Standing::Own {
+                let stored =
+                    |name: &DomainKey| own.get(name).map_or(0, |(_, mark)| mark.store(node));
+                wanted.extend(renewed.map(|(name, _)| (name, stored(name))));
+                let fits = |name: &DomainKey| {
+                    marks.contains_key(name)
+                        || AwayDomains::declaration_entry(node, name, 0).is_some()
                 };
-            }
-            if *standing == Standing::Own {
-                wanted.extend(
-                    own.iter()
-                        .take(MAX_NAMES)
-                        .map(|(name, vote)| (name, vote.0)),
-                );
+                let declared = own.keys().take(MAX_NAMES).filter(|name| fits(name));
+                wanted.extend(declared.map(|name| (name, stored(name))));
+                self.key
+                    .seal(wanted.iter().map(|(name, stored)| (*name, *stored)))
+            } else {
+                // A fingerprint without a key is not carried into another hour.
+                let kept = |mark: &Absence| match seal.is_some() || mark.hour == hour {
+                    true => mark.hold_ms,
+                    false => Mark::load(node, mark.hold_ms).blank().store(node),
+                };
+                wanted.extend(renewed.map(|(name, mark)| (name, kept(mark))));
+                let declares = wanted.values().any(|stored| *stored != 0);
+                seal.filter(|_| declares).map(|seal| seal.hold_ms)
+            };
+            // The seal comes first, because marks without one count as having no key.
+            if let Some(hold_ms) = wanted_seal
+                && *seal != Some(Absence { hold_ms, hour })
+            {
+                entries.extend(AwayDomains::seal_entry(node, hold_ms));
             }
             for (name, hold_ms) in wanted {
                 if marks.get(name) != Some(&Absence { hold_ms, hour }) {
@@ -240,12 +299,18 @@ impl Majority {
 mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
+    use sha2::{Digest, Sha256};
 
     use super::*;
     use crate::table::{Delta, RegistryTable, TableCommand};
 
     const NAME: &str = "a.test";
     const FILES: [&[&str]; 4] = [&[], &["old"], &["new", "old"], &["new"]];
+
+    fn unkeyed(secret: &str) -> u32 {
+        let digest = Sha256::digest(format!("{NAME}/{secret}"));
+        3 << 30 | (u32::from_be_bytes(*digest.first_chunk().unwrap()) % 0x7fff + 1)
+    }
 
     #[derive(Default)]
     struct Cluster {
@@ -257,15 +322,28 @@ mod tests {
 
     impl Cluster {
         fn electors(&self, own: usize) -> [Elector; 3] {
-            [0, 1, 2].map(|node: usize| Elector {
-                node: node.to_string(),
-                standing: match node {
+            [0, 1, 2].map(|node: usize| {
+                let standing = match node {
                     _ if node == own => Standing::Own,
                     _ if Some(node) == self.down => Standing::Represented,
                     _ => Standing::Other,
-                },
-                marks: BTreeMap::from_iter(self.table.away.declarations(&node.to_string())),
+                };
+                Elector::read(
+                    &self.table.away,
+                    &node.to_string(),
+                    standing,
+                    &self.nodes[own].key,
+                )
             })
+        }
+
+        /// Stores the mark that `node` writes with release 0.4.0.
+        fn load_unkeyed(&mut self, node: usize, secret: &str) {
+            let name = DomainKey::prepared(NAME);
+            let entry = AwayDomains::declaration_entry(&node.to_string(), &name, unkeyed(secret));
+            let command = TableCommand::Expected(Vec::from_iter(entry));
+            self.table.apply(0, &command, &mut Delta::new(0));
+            self.nodes[node] = Majority::default();
         }
 
         fn load(&mut self, node: usize, secrets: &'static [&'static str]) {
@@ -336,6 +414,43 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn contract_l6_an_upgrade_a_downgrade_or_a_new_key_revokes_no_secret() {
+        let mut cluster = Cluster::default();
+        (0..3).for_each(|node| cluster.load_unkeyed(node, "own"));
+        for upgraded in 0..3 {
+            assert!(has_unkeyed_marks(&cluster.table.away));
+            cluster.load(upgraded, &["own"]);
+            assert!((0..=upgraded).all(|node| cluster.admits(node, "own")));
+            // A node of 0.4.0 revokes its secret if most nodes have stored the same other one.
+            let mut stored = Vec::from(cluster.electors(0).map(|it| it.marks[NAME].hold_ms));
+            stored.retain(|value| *value != unkeyed("own"));
+            assert_eq!(BTreeSet::from_iter(stored).len(), upgraded + 1);
+        }
+        assert!(!has_unkeyed_marks(&cluster.table.away));
+        for rekeyed in 0..3 {
+            cluster.nodes[rekeyed].set_key(FingerprintKey([1; 32]));
+            cluster.settle();
+            assert!((0..3).all(|node| cluster.admits(node, "own")));
+        }
+        (0..2).for_each(|node| cluster.load_unkeyed(node, "own"));
+        assert!(cluster.admits(2, "own"));
+    }
+
+    #[test]
+    fn contract_l4_a_node_that_stays_down_keeps_its_names_but_no_unkeyed_fingerprint() {
+        let mut cluster = Cluster::default();
+        cluster.load_unkeyed(0, "own");
+        cluster.down = Some(0);
+        cluster.load(1, &["own"]);
+        cluster.load(2, &[]);
+        for _ in 0..3 {
+            cluster.pass_hour();
+            assert!(!has_unkeyed_marks(&cluster.table.away));
+            assert!(cluster.admits(1, "own") && !cluster.admits(2, "shared"));
         }
     }
 

@@ -12,8 +12,13 @@ mod desired_rows;
 #[cfg(test)]
 mod desired_rows_test;
 mod domain_claims;
+mod fingerprints;
 mod majority;
 mod reconciler;
+mod scrub;
+#[cfg(test)]
+mod scrub_test;
+mod shared_key;
 
 pub(crate) use self::claims::Unreleasable;
 pub use self::declared_names::DeclaredNames;

@@ -15,11 +15,16 @@ const RELEASED_HOLD_MS: u32 = 1;
 pub(crate) type AwayEntry = (DomainKey, u32);
 
 impl TableCommand {
-    /// Whether it changes or ages [`AwayDomains::declarations`].
+    /// Whether it changes or ages [`AwayDomains::declarations`], or whose declarations count.
     pub(crate) fn affects_declarations(&self) -> bool {
         match self {
-            Self::Expected(entries) => entries.iter().any(|(key, _)| declared_name(key).is_some()),
-            other => matches!(other, Self::HourPassed),
+            Self::Expected(entries) => entries.iter().any(|(key, _)| {
+                matches!(
+                    RecordKey::decode(key),
+                    Some(RecordKey::Declared { .. } | RecordKey::Seal(_))
+                )
+            }),
+            other => matches!(other, Self::HourPassed | Self::NodeJoined { .. }),
         }
     }
 }
@@ -71,6 +76,32 @@ impl AwayDomains {
     pub(crate) fn declaration_entry(node: &str, name: &DomainKey, value: u32) -> Option<AwayEntry> {
         let name = name.as_str();
         Some((RecordKey::Declared { node, name }.mark()?, value))
+    }
+
+    /// The mark that authenticates the declarations of `node`.
+    pub(crate) fn seal(&self, node: &str) -> Option<Absence> {
+        self.get(&RecordKey::Seal(node).encode())
+    }
+
+    /// The entry that sets [`Self::seal`].
+    pub(crate) fn seal_entry(node: &str, value: u32) -> Option<AwayEntry> {
+        Some((RecordKey::Seal(node).mark()?, value))
+    }
+
+    /// The node and the value of each declaration without a seal, also of former members.
+    pub(crate) fn unsealed_declarations(&self) -> impl Iterator<Item = (&str, u32)> {
+        let mut sealed = None;
+        self.starting_with(RecordKey::all_declared())
+            .filter_map(move |(key, mark)| {
+                let RecordKey::Declared { node, .. } = RecordKey::decode(key)? else {
+                    return None;
+                };
+                if sealed != Some(node) && self.seal(node).is_none() {
+                    return Some((node, mark.hold_ms));
+                }
+                sealed = Some(node);
+                None
+            })
     }
 
     /// The entries that release `domain`. Empty if it is not away.

@@ -1,7 +1,9 @@
 //! `[[component]]` (contract L5), and the status of domains.
 
 mod growth;
+mod never_joined;
 mod own_keys;
+mod secrecy;
 mod stale;
 mod status;
 

@@ -7,7 +7,7 @@ use switchyard_tests::{
 
 use super::{IRC, SMS, log_in, reload, start, table};
 
-const KEYS: &str = "ping_timeout = 'infinity'\nhold = 60000";
+pub(super) const KEYS: &str = "ping_timeout = 'infinity'\nhold = 60000";
 
 fn reload_most(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
     cluster[..2]
@@ -15,7 +15,7 @@ fn reload_most(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
         .try_for_each(|node| reload(node, old, new))
 }
 
-fn refuses(node: &Node, name: &str, attributes: &str, secret: &str) -> Result<()> {
+pub(super) fn refuses(node: &Node, name: &str, attributes: &str, secret: &str) -> Result<()> {
     let opened = Component::open(node.listener(Listener::KickOld), name, attributes)?;
     opened
         .send_digest(secret)?
@@ -24,7 +24,7 @@ fn refuses(node: &Node, name: &str, attributes: &str, secret: &str) -> Result<()
 }
 
 /// Logs in as soon as the table has lost an instance with another policy.
-fn succeed(node: &Node, domain: &str, secret: &str) -> Result<Component> {
+pub(super) fn succeed(node: &Node, domain: &str, secret: &str) -> Result<Component> {
     eventually("a login", TIMEOUT, || {
         log_in(node.listener(Listener::Disconnect), domain, secret)
     })

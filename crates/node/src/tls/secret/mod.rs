@@ -32,6 +32,7 @@ use crate::process::is_simulated;
 const MIN_CHARS: usize = 32;
 /// The HKDF context. Nodes of all versions must derive the same key, so it cannot change.
 const CONTEXT: &[u8] = b"switchyard cluster CA v1";
+const FINGERPRINT_CONTEXT: &[u8] = b"switchyard fingerprints v1";
 /// The PKCS#8 encoding of an Ed25519 private key, up to its 32 bytes (RFC 8410 §7).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
@@ -73,13 +74,17 @@ impl ClusterSecret {
     /// The CA's key. Ed25519 takes any 32 bytes as a key and signs deterministically, so all nodes
     /// also arrive at the same CA certificate.
     fn ca_key(&self) -> anyhow::Result<KeyPair> {
-        let mut seed = [0; 32];
+        Ok(ed25519_key(self.derive(CONTEXT)?)?)
+    }
+
+    fn derive(&self, context: &[u8]) -> anyhow::Result<[u8; 32]> {
+        let mut bytes = [0; 32];
         Salt::new(HKDF_SHA256, &[])
             .extract(self.0.expose().as_bytes())
-            .expand(&[CONTEXT], HKDF_SHA256)
-            .and_then(|key| key.fill(&mut seed))
+            .expand(&[context], HKDF_SHA256)
+            .and_then(|key| key.fill(&mut bytes))
             .map_err(|_| anyhow!("cannot derive a key from the secret"))?;
-        Ok(ed25519_key(seed)?)
+        Ok(bytes)
     }
 }
 
@@ -101,6 +106,7 @@ pub(crate) struct ClusterCa {
     anchors: TrustAnchors,
     subjects: Vec<DistinguishedName>,
     ids: Vec<String>,
+    fingerprint_key: [u8; 32],
 }
 
 impl ClusterCa {
@@ -125,6 +131,7 @@ impl ClusterCa {
             subjects: anchors.roots().subjects(),
             anchors,
             ids,
+            fingerprint_key: first.derive(FINGERPRINT_CONTEXT)?,
         })
     }
 
@@ -140,6 +147,11 @@ impl ClusterCa {
     /// A short public fingerprint for each secret.
     pub(crate) fn ids(&self) -> &[String] {
         &self.ids
+    }
+
+    /// The first secret's key for the fingerprints of components' secrets (contract L6).
+    pub(crate) const fn fingerprint_key(&self) -> [u8; 32] {
+        self.fingerprint_key
     }
 
     /// The names of the CAs, as TLS sends them.

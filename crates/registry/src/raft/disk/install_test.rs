@@ -49,6 +49,13 @@ impl RegistryEnvironment for Disk {
     }
 }
 
+/// A directory in memory where possible, because hundreds of runs would wait for their syncs.
+fn new_dir() -> TempDir {
+    TempDir::new_in("/dev/shm")
+        .or_else(|_| TempDir::new())
+        .unwrap()
+}
+
 fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(1, LEADER), index)
 }
@@ -71,7 +78,8 @@ fn snapshot_at(index: u64) -> RaftSnapshot {
     RaftSnapshot { meta, snapshot }
 }
 
-/// Sends a first snapshot, an entry, a second snapshot and an entry, until one of them fails.
+/// Sends a first snapshot, an entry, a second snapshot and an entry, until one of them fails. The
+/// log is scrubbed after each entry.
 async fn replicate(core: &Core, acknowledged: &mut Option<LogId>) -> Option<()> {
     core.identity.adopt(ClusterId(CLUSTER)).await.ok()?;
     for index in [10, 20] {
@@ -89,6 +97,10 @@ async fn replicate(core: &Core, acknowledged: &mut Option<LogId>) -> Option<()> 
         });
         assert!(appended.await.ok()?.is_success());
         *acknowledged = Some(log_id(index + 1));
+        core.store
+            .scrub(&core.config.data_dir, Arc::new(Disk))
+            .await
+            .ok()?;
     }
     Some(())
 }
@@ -110,15 +122,12 @@ fn open(dir: &TempDir) -> DataDir {
 #[tokio::test(start_paused = true)]
 async fn a_follower_starts_again_after_a_failure_or_kill_at_every_write_sync_and_rename() {
     failing_disk::fail(0..0);
-    assert_eq!(
-        follow(&TempDir::new().unwrap()).await.unwrap(),
-        Some(log_id(21))
-    );
+    assert_eq!(follow(&new_dir()).await.unwrap(), Some(log_id(21)));
     let steps = failing_disk::fail(0..0);
     let mut outcomes = BTreeSet::new();
     // After a kill, no later step reaches the disk either.
     for failing in (0..steps).flat_map(|step| [step..step + 1, step..usize::MAX]) {
-        let dir = TempDir::new().unwrap();
+        let dir = new_dir();
         failing_disk::fail(failing.clone());
         let acknowledged = follow(&dir).await.ok().flatten();
         outcomes.insert(acknowledged);
@@ -138,7 +147,7 @@ async fn a_follower_starts_again_after_a_failure_or_kill_at_every_write_sync_and
 
 /// A follower of 0.4.0 that has purged its log for a snapshot at 30, and has not stored that.
 async fn purged_too_early() -> TempDir {
-    let dir = TempDir::new().unwrap();
+    let dir = new_dir();
     follow(&dir).await.unwrap();
     open(&dir).log.purge(log_id(30)).unwrap();
     dir
@@ -239,7 +248,7 @@ async fn a_node_that_has_lost_entries_votes_only_for_a_candidate_that_has_them()
 async fn a_node_that_has_lost_entries_catches_up_with_the_same_leader() {
     for has_older in [true, false] {
         let (dirs, ports) = (
-            [(); 2].map(|()| TempDir::new().unwrap()),
+            [(); 2].map(|()| new_dir()),
             [listen().await, listen().await],
         );
         let [mut first, mut second] = [0, 1].map(|at| Config {
@@ -303,7 +312,7 @@ async fn a_node_that_has_lost_entries_catches_up_with_the_same_leader() {
 
 #[tokio::test]
 async fn a_snapshot_that_is_missing_for_another_reason_is_still_refused() {
-    let dir = TempDir::new().unwrap();
+    let dir = new_dir();
     follow(&dir).await.unwrap();
     fs::remove_file(dir.path().join("snapshot")).unwrap();
     assert!(matches!(

@@ -84,6 +84,7 @@ const KEY_VOTE: &str = "vote";
 const KEY_COMMITTED: &str = "committed";
 const KEY_PURGED: &str = "purged";
 const KEY_LOST: &str = "lost";
+const KEY_SCRUBBED: &str = "scrubbed";
 const KEY_TRANSACTION: &str = "transaction";
 
 // === opening ===
@@ -106,7 +107,9 @@ impl LogDb {
             if mark.try_exists()? {
                 return Err(LogDbError::FileMissing(mark.display().to_string()));
             }
-            create(path, node)?;
+            let (file, temporary) = create_temporary(path, |db| prepare(db, node))?;
+            private_file::commit(&file, &temporary, path)?;
+            private_file::sync_directory(path)?;
         }
         let db = open(builder()).map_err(redb::Error::from)?;
         let mut log = Self::read(db, node)?;
@@ -211,8 +214,11 @@ fn builder() -> redb::Builder {
     builder
 }
 
-/// Creates the log under a temporary name, so a crash leaves either a complete file or none.
-fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
+/// Creates a log under a temporary name, so a crash leaves either a complete file at `path` or none.
+fn create_temporary(
+    path: &Path,
+    fill: impl FnOnce(&Database) -> Result<(), LogDbError>,
+) -> Result<(File, PathBuf), LogDbError> {
     let temporary = path.with_extension("new");
     if temporary.try_exists()? {
         fs::remove_file(&temporary)?;
@@ -220,12 +226,8 @@ fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
     // redb would create it world-readable.
     let file = private_file::create(&temporary)?;
     private_file::before_write()?;
-    let db = builder().create(&temporary).map_err(redb::Error::from)?;
-    prepare(&db, node)?;
-    drop(db);
-    private_file::commit(&file, &temporary, path)?;
-    private_file::sync_directory(path)?;
-    Ok(())
+    fill(&builder().create(&temporary).map_err(redb::Error::from)?)?;
+    Ok((file, temporary))
 }
 
 /// Writes the initial tables and metadata to an empty database.
@@ -234,6 +236,7 @@ fn prepare(db: &Database, node: u64) -> Result<(), LogDbError> {
     write.open_table(LOG).map_err(redb::Error::from)?;
     put(&write, KEY_FORMAT, &FORMAT.to_le_bytes())?;
     put(&write, KEY_NODE, &node.to_le_bytes())?;
+    put(&write, KEY_SCRUBBED, &[])?;
     write.commit().map_err(redb::Error::from)?;
     Ok(())
 }
@@ -333,6 +336,58 @@ impl LogDb {
             Some((_, bytes)) => Ok(Some(decode_entry(bytes.value())?.log_id)),
             None => Ok(None),
         }
+    }
+}
+
+// === scrubbing ===
+
+impl LogDb {
+    /// Whether the directory is known to hold no fingerprint without a key.
+    pub(crate) fn is_scrubbed(&self) -> Result<bool, LogDbError> {
+        Ok(self.meta(KEY_SCRUBBED)?.is_some())
+    }
+
+    pub(crate) fn mark_unscrubbed(&mut self) -> Result<(), LogDbError> {
+        self.write(|write| {
+            let mut table = write.open_table(META).map_err(redb::Error::from)?;
+            table.remove(KEY_SCRUBBED).map_err(redb::Error::from)?;
+            Ok(())
+        })
+    }
+
+    /// Replaces the file at `path` by a copy, because redb leaves purged entries in its free pages.
+    pub(super) fn scrub(
+        &mut self,
+        path: &Path,
+        open: impl FnOnce(&Path, u64) -> Result<Self, LogDbError>,
+    ) -> Result<(), LogDbError> {
+        self.flush_committed()?;
+        let node = self
+            .number(KEY_NODE)?
+            .ok_or(LogDbError::Missing(KEY_NODE))?;
+        let (file, temporary) = create_temporary(path, |db| Ok(self.copy_to(db)?))?;
+        let mut copy = open(&temporary, node)?;
+        private_file::commit(&file, &temporary, path)?;
+        copy.snapshot = self.snapshot.take();
+        *self = copy;
+        Ok(private_file::sync_directory(path)?)
+    }
+
+    fn copy_to(&self, db: &Database) -> Result<(), redb::Error> {
+        let (read, write) = (self.db.begin_read()?, db.begin_write()?);
+        {
+            let (mut log, mut meta) = (write.open_table(LOG)?, write.open_table(META)?);
+            for record in read.open_table(LOG)?.iter()? {
+                let (index, entry) = record?;
+                log.insert(index.value(), entry.value())?;
+            }
+            for record in read.open_table(META)?.iter()? {
+                let (key, value) = record?;
+                meta.insert(key.value(), value.value())?;
+            }
+            meta.insert(KEY_SCRUBBED, &[][..])?;
+        }
+        Ok(write.commit()?)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::fs::File;
 use std::ops::{Bound, RangeBounds};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
@@ -16,6 +17,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use super::data_dir::LOG;
 use super::environment::RegistryEnvironment;
 use super::log_db::{LogDb, LogDbError};
 use super::snapshot::SnapshotFile;
@@ -164,6 +166,17 @@ impl LogStore {
             Ok(result) => result.map_err(AnyError::error),
             Err(_) => Err(AnyError::new(&Ended)),
         }
+    }
+
+    /// Runs [`LogDb::scrub`] on the log in the data directory `dir`.
+    pub(crate) async fn scrub(
+        &self,
+        dir: &Path,
+        environment: Arc<dyn RegistryEnvironment>,
+    ) -> Result<(), AnyError> {
+        let path = dir.join(LOG);
+        self.call(move |db| db.scrub(&path, |path, node| environment.open_log(path, node)))
+            .await
     }
 
     /// Stops the storage thread, and waits until the files are closed.

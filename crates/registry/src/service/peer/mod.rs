@@ -1,5 +1,6 @@
 //! The services on `cluster.listen`, and the gate that authorises their callers.
 
+mod declarations;
 mod gate;
 mod membership;
 #[cfg(test)]
@@ -8,13 +9,15 @@ mod raft;
 
 use tonic::service::RoutesBuilder;
 
+use self::declarations::DeclarationsService;
 use self::membership::MembershipService;
 use self::raft::RaftService;
 use crate::cluster::Core;
 use crate::leader::{AdminOperations, MembershipManager};
+use crate::pb::peer::declarations_server::DeclarationsServer;
 use crate::pb::peer::membership_server::MembershipServer;
 use crate::pb::peer::raft_server::RaftServer;
-use crate::registrations::Reconciler;
+use crate::registrations::{DeclaredNames, Reconciler};
 
 pub use self::gate::PeerGate;
 
@@ -23,6 +26,7 @@ pub use self::gate::PeerGate;
 pub struct PeerServices {
     raft: RaftService,
     membership: MembershipService,
+    declarations: DeclarationsService,
 }
 
 // === impl PeerServices ===
@@ -34,6 +38,7 @@ impl PeerServices {
         membership: &MembershipManager,
         operations: &AdminOperations,
         names: &Reconciler,
+        declared: &DeclaredNames,
     ) -> Self {
         Self {
             raft: RaftService {
@@ -41,6 +46,10 @@ impl PeerServices {
                 gate: gate.clone(),
             },
             membership: MembershipService::new(core, gate, membership, operations, names),
+            declarations: DeclarationsService {
+                gate: gate.clone(),
+                declared: declared.clone(),
+            },
         }
     }
 
@@ -54,5 +63,6 @@ impl PeerServices {
         // batch of registrations, is below 1 MiB.
         let membership = MembershipServer::new(self.membership);
         routes.add_service(raft).add_service(membership);
+        routes.add_service(DeclarationsServer::new(self.declarations));
     }
 }
