@@ -95,9 +95,8 @@ impl Replica {
     }
 
     fn update_cluster_version(&self, state: &ReplicaState) {
-        // `None` sorts first: a member that never joined may have any version.
-        let lowest = state.member_versions().map(|(_, version)| version).min();
-        let version = lowest.flatten().unwrap_or(ClusterVersion::V1);
+        let joined = state.member_versions().filter_map(|(_, version)| version);
+        let version = joined.min().unwrap_or(ClusterVersion::V1);
         self.cluster_version.store(version.0, Ordering::Release);
     }
 

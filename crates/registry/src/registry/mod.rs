@@ -133,7 +133,14 @@ impl Registry {
         tasks.spawn(maintain_membership(membership.clone()));
         tasks.spawn(rebalance_leadership(membership.clone()));
         let operations = AdminOperations::new(membership.clone());
-        let services = PeerServices::new(&core, &gate, &membership, &operations, &reconciler);
+        let services = PeerServices::new(
+            &core,
+            &gate,
+            &membership,
+            &operations,
+            &reconciler,
+            claims.declared(),
+        );
         let registry = Self {
             lifecycle,
             observer: StatusCollector::new(core.clone(), liveness, lease.clone()),
@@ -198,7 +205,10 @@ impl Registry {
             let metrics = metrics.borrow();
             metrics.current_leader.is_none() && cluster::is_sole_voter(&metrics)
         };
-        if alone && let Err(error) = self.core.raft.trigger().elect().await {
+        if alone
+            && self.core.is_electable().await
+            && let Err(error) = self.core.raft.trigger().elect().await
+        {
             tracing::debug!(%error, "Cannot stand for election");
         }
     }
@@ -344,7 +354,7 @@ impl Registry {
             return Err(RegistrationError::Refused(reason));
         }
         // Version 1 drops the flag, which would expose the component to remote servers.
-        if new.internal && self.core.has_joined_member_below(ClusterVersion::V2) {
+        if new.internal {
             let feature = "an uplink or a listener with s2s = false";
             let supported = self.core.check_version(ClusterVersion::V2, feature);
             supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
@@ -489,12 +499,19 @@ impl Registry {
     }
 
     /// The names of the other members that are not in the table: they have stopped, died or are cut
-    /// off.
+    /// off. Members that have never joined are left out.
     #[must_use]
     pub fn absent_members(&self) -> Vec<String> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
         let is_absent = |id| {
-            id != self.node_id() && self.routes().node(id).is_none() && !self.core.is_removed(id)
+            let has_joined = self
+                .core
+                .replica
+                .read(|state| state.table.node(id).is_some());
+            id != self.node_id()
+                && has_joined
+                && self.routes().node(id).is_none()
+                && !self.core.is_removed(id)
         };
         let absent = members.nodes().filter(|(id, _)| is_absent(NodeId(**id)));
         absent.map(|(_, member)| member.name.clone()).collect()
@@ -509,26 +526,25 @@ impl Registry {
     /// The highest version that all members are known to support, including members that are down.
     /// Costs one atomic load.
     ///
-    /// It falls when a member is downgraded, and is [`ClusterVersion::V1`] until a new member has
-    /// joined for the first time. Check it before writing a new format, not before using state that
+    /// It falls when a member is downgraded. A member that has never joined does not
+    /// count. Check it before writing a new format, not before using state that
     /// is already in the table.
     #[must_use]
     pub fn cluster_version(&self) -> ClusterVersion {
         self.core.replica.cluster_version()
     }
 
-    /// Checks that all members support `needed`. Waits up to two seconds for a member that is just
-    /// joining.
+    /// Checks that all members support `needed`.
     ///
     /// # Errors
     ///
-    /// When a member is older or has never joined. The message names `feature` and those members.
-    pub async fn require_version(
+    /// When a member is older. The message names `feature` and those members.
+    pub fn require_version(
         &self,
         needed: ClusterVersion,
         feature: &str,
     ) -> Result<(), UpgradeRequired> {
-        self.core.require_version(needed, feature).await
+        self.core.check_version(needed, feature)
     }
 
     /// The cluster's id, once this node belongs to one.

@@ -172,7 +172,7 @@ impl Registrar for Instances {
     async fn update_declarations(&self) -> Result<(), RegisterError> {
         let registry = &self.0.registry;
         let declared = registry.claims().declared();
-        if !registry.has_valid_lease() {
+        if !registry.has_valid_lease() || !declared.has_key() {
             let current = declared.until_current(registry.incarnation()).await;
             current.map_err(|error| RegisterError::Unavailable(error.to_string()))?;
         }

@@ -141,8 +141,12 @@ impl raft_server::Raft for RaftService {
         check_request(&rpc, applied).map_err(|found| self.refuse(found))?;
         let previous = rpc.prev_log_id;
         let response = self.core.raft.append_entries(rpc).await.map_err(stopped)?;
-        check_response(&response, previous, request.acknowledged)
-            .map_err(|found| self.refuse(found))?;
+        check_response(&response, previous, request.acknowledged).map_err(|found| {
+            match self.core.store.is_excused(request.acknowledged) {
+                true => Status::unavailable("it waits for a snapshot"),
+                false => self.refuse(found),
+            }
+        })?;
         let outcome = match response {
             AppendEntriesResponse::Success => Outcome::Success(Success {}),
             AppendEntriesResponse::PartialSuccess(matching) => Outcome::Partial(PartialSuccess {
@@ -168,6 +172,9 @@ impl raft_server::Raft for RaftService {
             vote: vote(request.vote)?,
             last_log_id: request.last_log_id.map(Into::into),
         };
+        if self.core.store.lacks_lost_entries(rpc.last_log_id) {
+            return Err(Status::unavailable("the candidate lacks committed entries"));
+        }
         let response = self.core.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(pb::VoteResponse {
             vote: Some(response.vote.into()),
