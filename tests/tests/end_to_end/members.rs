@@ -1,6 +1,8 @@
 //! Membership changes (contract A3): `switchyard cluster add`, `drain`, `remove`, `promote`, and
 //! nodes that join through seeds.
 
+mod voters;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{

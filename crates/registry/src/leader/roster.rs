@@ -91,7 +91,8 @@ impl Roster {
         names.into_iter().collect::<Vec<_>>().join(", ")
     }
 
-    /// The next action needed to have `target` voters and no removed members.
+    /// The next action needed to have no removed members, and an odd number of at least `target`
+    /// voters.
     pub(crate) fn next_action(&self, target: usize) -> Option<MaintenanceAction> {
         if self.is_joint {
             return Some(MaintenanceAction::FinishChange);
@@ -112,10 +113,10 @@ impl Roster {
         !entry.is_alive && others.any(|other| other.is_alive && other.name == entry.name)
     }
 
-    /// The eligible learner with the lowest id, if there are fewer than `target` voters. Skips
-    /// drained nodes, which are probably about to stop.
+    /// The eligible learner with the lowest id, if there are fewer than `target` voters or an even
+    /// number. Skips drained nodes, which are probably about to stop.
     fn next_voter(&self, voters: usize, target: usize) -> Option<u64> {
-        if voters >= target {
+        if voters >= target && !voters.is_multiple_of(2) {
             return None;
         }
         let mut learners = self.members.iter().filter(|(_, entry)| !entry.is_voter);
@@ -256,6 +257,10 @@ mod tests {
         assert_eq!(roster("VVVLL").next_action(3), None);
         assert_eq!(roster("VVVVVL").next_action(3), None, "nobody is demoted");
         assert_eq!(roster("VVl").next_action(3), None);
+        assert_eq!(
+            roster("VVVVL").next_action(3),
+            Some(MaintenanceAction::Promote(5))
+        );
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Diagnosis<'_> {
         warnings.extend(differences.warnings);
         warnings.extend(self.mixed_versions());
         warnings.extend(self.low_cluster_version());
-        warnings.extend(self.too_few_voters());
+        warnings.extend(self.voter_count());
         Findings { problems, warnings }
     }
 
@@ -167,10 +167,16 @@ impl Diagnosis<'_> {
 self.status.cluster_version, older.join(", ")))
     }
 
-    fn too_few_voters(&self) -> Option<String> {
+    fn voter_count(&self) -> Option<String> {
         let voters = match self.voters().count() {
             1 if !self.is_single_voter => "one voter",
             2 => "two voters",
+            even @ 4.. if even.is_multiple_of(2) => {
+                return Some(format!(
+                    "{even} voters tolerate no more failures than {}: add a node, or remove a voter",
+                    even - 1
+                ));
+            }
             _ => return None,
         };
         Some(format!(
