@@ -120,8 +120,7 @@ impl Membership for Impostor {
             leader: Some(own_member),
             address,
             membership: Some(membership),
-            hears_leader: false,
-            supersedes: false,
+            ..api::HelloResponse::default()
         }))
     }
 

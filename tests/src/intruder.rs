@@ -500,8 +500,8 @@ impl ForgedIdentity {
                     cluster: "test".to_owned(),
                     id: self.id,
                     name: self.name.clone(),
-                    founders: Vec::new(),
                     cluster_id: self.cluster,
+                    ..api::HelloRequest::default()
                 };
                 let response = members.hello(request).await?.into_inner();
                 match response.membership {

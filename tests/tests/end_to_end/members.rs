@@ -1,6 +1,8 @@
 //! Membership changes (contract A3): `switchyard cluster add`, `drain`, `remove`, `promote`, and
 //! nodes that join through seeds.
 
+mod copies;
+mod renumbering;
 mod voters;
 
 use anyhow::{Context, Result, ensure};
@@ -18,6 +20,27 @@ fn start_with(count: usize, cluster_keys: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     for node in cluster.iter_mut() {
         node.configure(|config| cluster_keys.clone_into(&mut config.cluster_keys))?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// The lines for `[cluster]` that turn TLS on or off. Writes the secret that they name.
+fn tls_keys(cluster: &Cluster, has_tls: bool) -> Result<String> {
+    let file = cluster.dir().join("secret");
+    std::fs::write(&file, cli::run(["cluster", "secret"])?.stdout)?;
+    Ok(match has_tls {
+        true => format!("secret_file = {file:?}"),
+        false => String::new(),
+    })
+}
+
+/// Starts three initial members, with or without TLS between them.
+fn start_three(has_tls: bool) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(3)?;
+    let keys = tls_keys(&cluster, has_tls)?;
+    for node in cluster.iter_mut() {
+        node.configure(|config| config.cluster_keys.clone_from(&keys))?;
     }
     cluster.start_all()?;
     Ok(cluster)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use futures::FutureExt;
 use switchyard_listener::{Domain, Listener, OutboxAccount};
-use switchyard_registry::{DomainKey, MAX_REQUEST_BYTES, PeerServices, Registry};
+use switchyard_registry::{DomainKey, JoinError, MAX_REQUEST_BYTES, PeerServices, Registry};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -66,7 +66,8 @@ pub(super) struct RunningNode {
     must_withdraw: watch::Sender<bool>,
 }
 
-/// The node stopped because it was removed from its cluster. A restart would fail the same way.
+/// The node stopped because it was removed from its cluster, or runs on a copy of another's data. It
+/// must not be restarted.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) struct NodeRemoved(anyhow::Error);
@@ -415,9 +416,12 @@ impl RunningNode {
                 ended.context("a server panicked")?.and(Err(anyhow!("a server task exited unexpectedly")))
             }
         };
-        outcome.map_err(|error| match registry.was_removed() {
-            true => NodeRemoved(error).into(),
-            false => error,
+        outcome.map_err(|error| {
+            let is_copy = matches!(error.downcast_ref(), Some(JoinError::Copied { .. }));
+            match is_copy || registry.was_removed() {
+                true => NodeRemoved(error).into(),
+                false => error,
+            }
         })
     }
 

@@ -24,7 +24,9 @@ use crate::raft::disk::{
     DataDir, LogStore, OpenError, RegistryEnvironment, StateMachine, corrupted, snapshot_error,
 };
 use crate::raft::runtime::with_seed;
-use crate::raft::wire::{ChannelKind, Channels, Network, NodeIdentity, Reachability};
+use crate::raft::wire::{
+    Addresses, ChannelKind, Channels, Clearance, Network, NodeIdentity, Permission, Reachability,
+};
 use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
 use crate::table::CommandBatch;
 use crate::tasks::BackgroundTasks;
@@ -40,6 +42,10 @@ pub(crate) struct Core {
     pub(crate) former_clusters: Arc<[u64]>,
     /// The number of this node's last incarnation before this process, or 0.
     pub(crate) last_boot: u64,
+    /// A random number that tells this process from one that runs on a copy of its data.
+    pub(crate) process: u64,
+    pub(crate) clearance: Clearance,
+    pub(crate) addresses: Arc<Addresses>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
     /// Held shared by each write to the log, and exclusively during a leadership transfer or the
@@ -136,11 +142,24 @@ impl Core {
         Some(Leader::Other { id, address })
     }
 
-    /// A node's address: the one that it last announced, or else the one in the membership.
+    /// Where a node is dialled. The membership has the address of one that has never joined.
     pub(crate) fn address(&self, id: u64, member: Option<&RaftMember>) -> Option<Arc<str>> {
-        self.replica
-            .read(|state| Some(Arc::clone(&state.table.node(NodeId(id))?.address)))
-            .or_else(|| Some(member?.address.as_str().into()))
+        let address = self.addresses.get(id);
+        address.or_else(|| Some(member?.address.as_str().into()))
+    }
+
+    /// The members of the latest membership in the log, each with the address that is dialled.
+    pub(crate) fn members(&self) -> Vec<pb::Member> {
+        let logged = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let members = logged.nodes().map(|(id, member)| pb::Member {
+            id: *id,
+            name: member.name.clone(),
+            address: self
+                .address(*id, Some(member))
+                .unwrap_or_default()
+                .to_string(),
+        });
+        members.collect()
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -417,10 +436,17 @@ impl Core {
         };
         let identity = Arc::new(NodeIdentity::new(dir.node, cluster, store.clone()));
         let channels = Arc::new(Channels::new(Arc::clone(&config.dialer)));
+        let addresses = Arc::new(Addresses::new(Arc::clone(&replica)));
+        let clearance = Clearance::default();
+        if saved.is_none() {
+            // It has neither voted nor acknowledged anything.
+            clearance.grant(Permission::Request);
+        }
         let network = Network::new(
             Arc::clone(&channels),
             Arc::clone(&identity),
-            Arc::clone(&replica),
+            Arc::clone(&addresses),
+            clearance.clone(),
         );
         let peers = network.peers();
         let raft_config = raft_config(&config).map_err(|detail| OpenError::Start {
@@ -450,6 +476,9 @@ impl Core {
             identity,
             former_clusters: former.into(),
             last_boot,
+            process: environment.random().map_err(io_error)?.max(1),
+            clearance,
+            addresses,
             replica,
             quorum: Quorum::new(
                 raft.clone(),

@@ -27,6 +27,8 @@ impl Core {
             name: self.config.node.clone(),
             founders: sorted_initial_members(&self.config.initial_members()),
             cluster_id: self.cluster().map_or(0, |cluster| cluster.0),
+            address: self.config.advertise.clone(),
+            asks_for_occupant: false,
         }
     }
 
@@ -51,6 +53,20 @@ impl Core {
             }
         })
     }
+}
+
+/// Sends `Hello` to the address of `member`, over a new connection. `None` unless a process with
+/// that identity responds.
+pub(crate) async fn probe_identity(core: &Core, member: &pb::Member) -> Option<pb::HelloResponse> {
+    let peer = PeerAddress {
+        address: member.address.clone(),
+        name: Some(member.name.clone()),
+    };
+    let response = probe_address(core, peer).await.ok()?;
+    let is_same_cluster = core
+        .cluster()
+        .is_some_and(|own| own.0 == response.cluster_id);
+    (is_same_cluster && response.id == member.id).then_some(response)
 }
 
 fn sorted_initial_members(members: &[InitialMember]) -> Vec<pb::Founder> {

@@ -46,7 +46,7 @@ pub(crate) async fn discover_membership(core: &Core) {
 /// Sends `Hello` to all contacts, and passes on the responses of trusted members only. A learner's
 /// view of the membership counts only if no voter responds, because the learner may have been
 /// promoted.
-async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse)) {
+pub(super) async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse)) {
     let (mut has_voter, mut by_learners) = (false, Vec::new());
     let requests = contacts(core).into_iter().map(|(address, name)| async {
         let peer = PeerAddress {
@@ -106,8 +106,8 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
         let address = core.address(*id, Some(member))?;
         Some((address.to_string(), Some(member.name.clone())))
     });
-    // If an address appears twice, the membership has the latest name.
-    let mut contacts: BTreeMap<_, _> = seeds.chain(initial_members).chain(members).collect();
+    // If an address appears twice, the membership has the latest name. A seed may be any node.
+    let mut contacts: BTreeMap<_, _> = initial_members.chain(members).chain(seeds).collect();
     contacts.remove(&core.config.advertise);
     contacts
 }
@@ -115,7 +115,7 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
 /// Whether responses from `name` are trusted: it is a known member or an initial member, and was
 /// not removed. Members match by name, because a node that lost its data has a new id. A new node
 /// has no membership yet, and trusts its configured contacts.
-fn is_trusted(core: &Core, name: &str) -> bool {
+pub(crate) fn is_trusted(core: &Core, name: &str) -> bool {
     let metrics = core.raft.metrics();
     let logged = Arc::clone(&metrics.borrow().membership_config);
     if logged.nodes().next().is_none() {

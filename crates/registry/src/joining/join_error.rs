@@ -54,6 +54,17 @@ pub enum JoinError {
     /// Another process with this node's identity has joined later.
     #[error("another process has joined with this node's identity")]
     Superseded,
+    /// Another process runs with this node's identity.
+    #[error(
+        "{node} is already running at {address}, so this data_dir is a copy of its own: to add a node, give it \
+         another name and an empty data_dir; to move {node}, stop it first"
+    )]
+    Copied {
+        /// The name of the node.
+        node: String,
+        /// Where the other process responds.
+        address: String,
+    },
     /// The node is leaving.
     #[error("the node is leaving the cluster")]
     Leaving,

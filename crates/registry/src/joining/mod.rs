@@ -4,12 +4,14 @@
 //! `cluster` and `raft`, and `leader` for the encoding of a lease. Start at [`become_member`] in
 //! `formation.rs`; its decisions are in `step.rs`.
 
+mod copies;
 mod formation;
 mod join_error;
 mod recovery;
 mod removal;
 mod step;
 
+pub(crate) use self::copies::{find_occupant, refuse_if_copy};
 pub(crate) use self::formation::{JoinRequester, become_member, is_member};
 pub use self::join_error::JoinError;
 pub(crate) use self::recovery::fail_if_superseded;

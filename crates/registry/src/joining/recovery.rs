@@ -198,6 +198,7 @@ impl Recovery {
             name: self.config.node.clone(),
             founders: Vec::new(),
             cluster_id: self.survivor.cluster,
+            ..pb::HelloRequest::default()
         });
         let response = timeout(REQUEST_TIMEOUT, hello)
             .await

@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::incarnation::{
     IncarnationState, LeaseKeeper, Lifecycle, OwnLease, keep_lease_through_stalls,
 };
-use crate::joining::{JoinError, become_member, fail_if_superseded};
+use crate::joining::{JoinError, become_member, fail_if_superseded, refuse_if_copy};
 use crate::leader::{
     AdminOperations, LeaseManager, MembershipManager, expire_holds, maintain_membership,
     rebalance_leadership,
@@ -107,6 +107,7 @@ impl Registry {
         tasks.spawn(core.quorum.clone().monitor(core.tasks.clone()));
         tasks.spawn(cluster::watch_leader(core.clone()));
         tasks.spawn(cluster::run_pre_vote(core.clone()));
+        tasks.spawn(cluster::find_moved_members(core.clone()));
         tasks.spawn(fail_if_superseded(core.clone()));
         let state = watch::Sender::new(IncarnationState::default());
         let (alive_tx, alive) = watch::channel(None);
@@ -178,6 +179,7 @@ impl Registry {
     ///
     /// If joining can never succeed with this configuration.
     pub async fn join(&self) -> Result<Incarnation, JoinError> {
+        refuse_if_copy(&self.core).await?;
         self.core.may_campaign.store(true, Ordering::Relaxed);
         become_member(&self.core).await?;
         self.elect_if_sole_voter().await;

@@ -1,12 +1,16 @@
 //! The transport to peers: connections, Raft's calls, and the header of every request.
 
+mod addresses;
 mod channels;
+mod clearance;
 mod identity;
 mod log_check;
 mod network;
 mod reachability;
 
+pub(crate) use self::addresses::Addresses;
 pub(crate) use self::channels::{ChannelKind, Channels};
+pub(crate) use self::clearance::{Clearance, Permission};
 pub use self::identity::ClusterId;
 pub(crate) use self::identity::NodeIdentity;
 pub(crate) use self::network::Network;

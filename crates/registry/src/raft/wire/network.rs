@@ -22,15 +22,15 @@ use tokio_stream::iter;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
+use super::addresses::Addresses;
 use super::channels::{ChannelKind, Channels};
+use super::clearance::{Clearance, Permission};
 use super::identity::NodeIdentity;
 use super::log_check::AcknowledgedIndexes;
 use super::reachability::Reachability;
-use crate::NodeId;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_client::RaftClient;
-use crate::raft::replica::Replica;
 use crate::raft::type_config::{LogEntry, LogId, RaftMember, RaftSnapshot, TypeConfig, Vote};
 
 /// Creates openraft's clients for peers.
@@ -38,7 +38,8 @@ use crate::raft::type_config::{LogEntry, LogId, RaftMember, RaftSnapshot, TypeCo
 pub(crate) struct Network {
     channels: Arc<Channels>,
     identity: Arc<NodeIdentity>,
-    replica: Arc<Replica>,
+    addresses: Arc<Addresses>,
+    clearance: Clearance,
     peers: Arc<Reachability>,
     acknowledged: Arc<AcknowledgedIndexes>,
 }
@@ -58,6 +59,8 @@ pub(crate) struct RaftPeer {
 /// link or disk may never meet. The call therefore continues, and the next attempt waits for it.
 #[derive(Debug)]
 struct AppendCall {
+    /// A call to an address that the peer has left may never end.
+    address: Option<Arc<str>>,
     vote: Vote,
     previous: Option<LogId>,
     last: Option<LogId>,
@@ -87,12 +90,14 @@ impl Network {
     pub(crate) fn new(
         channels: Arc<Channels>,
         identity: Arc<NodeIdentity>,
-        replica: Arc<Replica>,
+        addresses: Arc<Addresses>,
+        clearance: Clearance,
     ) -> Self {
         Self {
             channels,
             identity,
-            replica,
+            addresses,
+            clearance,
             peers: Arc::default(),
             acknowledged: Arc::default(),
         }
@@ -122,16 +127,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl RaftPeer {
     fn client(&self, lane: ChannelKind) -> Result<RaftClient<Channel>, Unreachable> {
-        // The table has the current address of a node that has moved.
-        let address = self.network.replica.read(|state| {
-            let row = state.table.node(NodeId(self.id));
-            row.map_or_else(
-                || self.address.as_str().into(),
-                |row| Arc::clone(&row.address),
-            )
-        });
+        let address = self.network.addresses.get(self.id);
         let peer = PeerAddress {
-            address: address.to_string(),
+            address: address.as_deref().unwrap_or(&self.address).to_owned(),
             name: Some(self.name.clone()),
         };
         let channel = self.network.channels.get(peer, lane);
@@ -183,8 +181,10 @@ impl RaftPeer {
         &mut self,
         rpc: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<(AppendResult, Option<LogId>), RpcError> {
+        let address = self.network.addresses.get(self.id);
         let earlier = self.in_flight.take().filter(|call| {
             (call.vote, call.previous) == (rpc.vote, rpc.prev_log_id)
+                && call.address == address
                 && call.started.elapsed() < MAX_APPEND_TIME
         });
         let call = match earlier {
@@ -193,6 +193,7 @@ impl RaftPeer {
                 return Err(PayloadTooLarge::new_entries_hint(count as u64).into());
             }
             None => AppendCall {
+                address,
                 vote: rpc.vote,
                 previous: rpc.prev_log_id,
                 last: rpc.entries.last().map(|entry| entry.log_id),
@@ -269,6 +270,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        self.network.clearance.until(Permission::Request).await;
         if self.network.peers.is_suppressed(self.id) {
             let reason = AnyError::error("leadership is being handed over");
             return Err(Unreachable::new(&reason).into());
@@ -293,6 +295,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError> {
+        self.network.clearance.until(Permission::Request).await;
         let mut client = self.client(ChannelKind::Raft)?;
         let request = pb::VoteRequest {
             header: self.header(),
@@ -318,6 +321,9 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, SnapshotRpcError> {
+        if !self.network.clearance.has(Permission::Request) {
+            return Err(Unreachable::new(&AnyError::error("this node is starting")).into());
+        }
         let mut client = self.client(ChannelKind::Snapshot)?;
         let head = pb::SnapshotHead {
             header: self.header(),

@@ -12,7 +12,7 @@ use super::gate::PeerGate;
 use crate::caller::Caller;
 use crate::cluster::{Core, Leader, ReadCoalescer, not_the_leader, proof_of_leadership};
 use crate::incarnation::restart_leases;
-use crate::joining::is_member;
+use crate::joining::{find_occupant, is_member};
 use crate::leader::{AddressCheck, AdminOperations, MembershipManager, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
@@ -173,6 +173,15 @@ impl membership_server::Membership for MembershipService {
         let is_member = is_member(&self.core).await;
         let is_member = is_member.map_err(|error| Status::unavailable(error.to_string()))?;
         let cluster = self.core.cluster().filter(|_| is_member);
+        let membership = self.membership_for(&hello);
+        let (mut addresses, mut occupant) = (Vec::new(), None);
+        if membership.is_some() && !is_other {
+            self.core.addresses.note_claimed(hello.id, &hello.address);
+            addresses = self.core.members();
+            if hello.asks_for_occupant {
+                occupant = find_occupant(&self.core, hello.id).await;
+            }
+        }
         Ok(Response::new(pb::HelloResponse {
             cluster: own.cluster,
             id: own.id,
@@ -181,9 +190,13 @@ impl membership_server::Membership for MembershipService {
             cluster_id: cluster.map_or(0, |cluster| cluster.0),
             leader: self.leader_member(),
             address: self.core.config.advertise.clone(),
-            membership: self.membership_for(&hello),
+            membership,
             hears_leader: self.core.hears_leader().await,
             supersedes: self.core.former_clusters.contains(&hello.cluster_id),
+            process: self.core.process,
+            last_boot: self.core.last_boot,
+            addresses,
+            occupant,
         }))
     }
 

@@ -14,7 +14,9 @@ use crate::cluster::Core;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_server;
 use crate::raft::disk::{SnapshotContent, run_blocking};
-use crate::raft::wire::{LogInconsistency, check_request, check_response, is_consecutive};
+use crate::raft::wire::{
+    LogInconsistency, Permission, check_request, check_response, is_consecutive,
+};
 use crate::raft::{LogEntry, RaftSnapshot, Vote};
 
 /// Validates the Raft calls of peers, and passes them to openraft.
@@ -60,6 +62,7 @@ impl RaftService {
             return Err(invalid("the vote is not that of the sender"));
         }
         self.gate.check_voter(caller, from).await?;
+        self.core.clearance.until(Permission::Respond).await;
         self.check_removed(from, vote)?;
         self.core.check_disk()?;
         self.core.identity.check_or_adopt(header).await
