@@ -23,6 +23,7 @@ class Case:
 COMPONENTS = ("--idle 1000 --with component", "--idle 10000 --with component")
 TABLES = ("--idle 1", "--idle 10000")
 TAKEOVERS = ("--gateway 10000 --takeover --nodes 3", "--gateway 100000 --takeover --nodes 3")
+STORM = "--storm 20000 --busy 30"
 CASES = {
     "growth-traffic": Case(
         "Idle traffic of 15 nodes (kB/s): 1 and 1,000 tables", "idle_kb_per_second",
@@ -38,6 +39,17 @@ CASES = {
     "growth-tables": Case("Idle CPU per node (%): 1 and 10,000 unconnected tables", "idle_cpu_percent", *TABLES),
     "growth-status": Case("`status` (CPU ms): 1,000 and 10,000 components", "status_cpu_ms", *COMPONENTS, of_small=12),
     "growth-takeover": Case("Takeover (s): 10,000 and 100,000 joins", "takeover_seconds", *TAKEOVERS, of_small=12),
+    "growth-storm": Case(
+        "20,000 logins beside 30 busy loops (s): 500 at a time and all at once", "seconds",
+        f"{STORM} --batch 500", STORM, of_small=1.5),
+}
+CASES |= {
+    f"growth-copies-{policy}-{phase}": Case(
+        f"{title}: 250 and 1,000 instances under `{policy}`", field,
+        f"--copies 250 --policy {policy} --parallel 1", f"--copies 1000 --policy {policy} --parallel 1", of_small=5)
+    for policy in ("local", "sender", "recipient", "standby")
+    for phase, title, field in (
+        ("login", "All logins (CPU ms)", "login_cpu_ms"), ("idle", "Idle CPU (%)", "idle_cpu_percent"))
 }
 # Each measurement covers one period of the nodes' comparison of their configurations.
 SECONDS = 5

@@ -15,7 +15,7 @@ const NOT_ROUTING: [&str; 6] = [
 pub(crate) struct Load {
     #[command(flatten)]
     pub(crate) mode: Mode,
-    /// Nodes [default: 1; 3 with --uplink, --idle, --failover and --growth]
+    /// Nodes [default: 1; 3 with --uplink, --idle, --failover and --growth; 5 with --storm]
     #[arg(long)]
     pub(crate) nodes: Option<usize>,
     /// Pairs of components, one sending, one receiving, on neighbouring nodes.
@@ -54,7 +54,7 @@ pub(crate) struct Load {
     /// Measure pairs through a relay that checks nothing instead of Switchyard.
     #[arg(long, conflicts_with_all = ["Mode", "server", "nodes", "listener_key"])]
     pub(crate) relay: bool,
-    /// Print the result as JSON, with pairs, --room, --gateway and --idle.
+    /// Print the result as JSON, with pairs, --room, --gateway, --idle, --storm and --copies.
     #[arg(long, conflicts_with_all = NOT_ROUTING)]
     pub(crate) json: bool,
     /// Count the servers' system calls with `perf`, which adds to their CPU time.
@@ -63,7 +63,24 @@ pub(crate) struct Load {
     /// What each domain of --idle has besides its table.
     #[arg(long, requires = "idle")]
     pub(crate) with: Option<IdleConnection>,
-    /// Handshakes under way at once, with --connects, --remotes and --growth.
+    /// The `balance` of --copies.
+    #[arg(long, default_value = "standby", requires = "copies")]
+    pub(crate) policy: String,
+    /// Wait for each batch of this many logins, with --storm [default: all at once]
+    #[arg(long, requires = "storm")]
+    pub(crate) batch: Option<usize>,
+    /// Busy loops that compete for the CPUs, with --storm.
+    #[arg(long, default_value_t = 0, requires = "storm")]
+    pub(crate) busy: usize,
+    /// Fail after this long, with --storm.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 180,
+        requires = "storm"
+    )]
+    pub(crate) give_up: u64,
+    /// Handshakes under way at once, with --connects, --copies, --remotes and --growth.
     #[arg(long, default_value_t = 64)]
     pub(crate) parallel: usize,
     /// Over TLS, with --connects.
@@ -134,6 +151,12 @@ pub(crate) struct Mode {
     /// at once.
     #[arg(long, value_name = "COMPONENTS")]
     pub(crate) failover: Option<usize>,
+    /// Log in that many components, which retry, on two CPUs. Two others exchange messages meanwhile.
+    #[arg(long, value_name = "COMPONENTS")]
+    pub(crate) storm: Option<usize>,
+    /// Connect that many instances of one name, and see what they cost then and while they do nothing.
+    #[arg(long, value_name = "INSTANCES")]
+    pub(crate) copies: Option<usize>,
     /// What a table of that many domains costs.
     #[arg(long, value_name = "DOMAINS")]
     pub(crate) growth: Option<usize>,

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::Result;
 use tokio::task::JoinSet;
@@ -12,11 +13,16 @@ use tokio_rustls::rustls::ClientConfig;
 use super::client::Client;
 use super::quantiles::Quantiles;
 
+/// The delay before a refused component retries.
+const RETRY: Duration = Duration::from_millis(100);
+
 /// The listeners to connect to. Components are assigned round-robin by number.
 #[derive(Debug, Clone)]
 pub(crate) struct Listeners {
     addresses: Arc<[SocketAddr]>,
     tls: Option<Arc<ClientConfig>>,
+    /// Present if all components are instances of one name.
+    name: Option<&'static str>,
 }
 
 impl Listeners {
@@ -27,15 +33,35 @@ impl Listeners {
         Self {
             addresses: addresses.into_iter().collect(),
             tls,
+            name: None,
         }
+    }
+
+    /// Makes all components instances of `name`.
+    pub(crate) fn for_name(self, name: &'static str) -> Self {
+        let name = Some(name);
+        Self { name, ..self }
     }
 
     /// Connects component `number`.
     pub(crate) async fn connect(&self, number: usize) -> Result<Client> {
         let address = self.addresses[number % self.addresses.len()];
+        let domain = self.name.map_or_else(|| domain(number), str::to_owned);
         match &self.tls {
-            Some(tls) => Client::connect_tls(address, domain(number), Arc::clone(tls)).await,
-            None => Client::connect(address, domain(number)).await,
+            Some(tls) => Client::connect_tls(address, domain, Arc::clone(tls)).await,
+            None => Client::connect(address, domain).await,
+        }
+    }
+
+    /// Tries until component `number` is connected. Also returns how often it has failed.
+    pub(crate) async fn retry(self, number: usize) -> (Client, usize) {
+        let mut refused = 0;
+        loop {
+            match self.connect(number).await {
+                Ok(client) => return (client, refused),
+                Err(_) => refused += 1,
+            }
+            tokio::time::sleep(RETRY).await;
         }
     }
 

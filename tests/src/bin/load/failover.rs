@@ -15,8 +15,6 @@ use super::crowd::Listeners;
 use super::quantiles::Quantiles;
 use super::{pids, usage};
 
-/// The delay before a refused component retries.
-const RETRY: Duration = Duration::from_millis(100);
 /// Concurrent handshakes while connecting to the first node.
 const BEFORE: usize = 64;
 
@@ -65,19 +63,11 @@ async fn reconnect_all(count: usize, others: Vec<SocketAddr>) -> Result<Vec<Reco
     for number in 0..count {
         let listeners = listeners.clone();
         tasks.spawn(async move {
-            let mut refused = 0;
-            loop {
-                match listeners.connect(number).await {
-                    Ok(client) => {
-                        return Reconnected {
-                            client,
-                            after: start.elapsed(),
-                            refused,
-                        };
-                    }
-                    Err(_) => refused += 1,
-                }
-                tokio::time::sleep(RETRY).await;
+            let (client, refused) = listeners.retry(number).await;
+            Reconnected {
+                client,
+                after: start.elapsed(),
+                refused,
             }
         });
     }

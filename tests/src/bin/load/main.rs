@@ -14,6 +14,8 @@
 //! target/release/load --connects 5000 --tls       # connections: rate, CPU time, memory
 //! target/release/load --connects 400 --nodes 3 --parallel 1   # registrations one at a time
 //! target/release/load --failover 10000            # a node dies, its components come back at once
+//! target/release/load --storm 20000 --busy 30     # all log in at once while CPU is scarce
+//! target/release/load --copies 1000               # instances of one name
 //! target/release/load --growth 100000             # a large table
 //! target/release/load --idle 1000 --with uplink   # what idle domains add to the cost of other work
 //! target/release/load --members 30                # a large cluster
@@ -28,6 +30,7 @@ mod api;
 mod args;
 mod client;
 mod connects;
+mod copies;
 mod crowd;
 mod failover;
 mod fleet;
@@ -43,6 +46,7 @@ mod quantiles;
 mod remote;
 mod routing;
 mod stanzas;
+mod storm;
 mod tls;
 mod usage;
 
@@ -87,6 +91,10 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
         connects::measure(load, count, runtime)
     } else if let Some(count) = mode.failover {
         failover::measure(load, count, runtime)
+    } else if let Some(count) = mode.storm {
+        storm::measure(load, count, runtime)
+    } else if let Some(count) = mode.copies {
+        copies::measure(load, count, runtime)
     } else if let Some(domains) = mode.growth {
         growth::measure(load, domains, runtime)
     } else if let Some(domains) = mode.idle {

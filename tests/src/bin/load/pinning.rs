@@ -13,6 +13,11 @@ pub(crate) fn pin(servers: &[u32]) -> Result<()> {
     taskset("1", std::process::id())
 }
 
+/// Confines this process, and the servers that it starts afterwards, to the first two CPUs.
+pub(crate) fn share_two_cpus() -> Result<()> {
+    taskset("0,1", std::process::id())
+}
+
 fn taskset(cpu: &str, pid: u32) -> Result<()> {
     for _ in 0..ATTEMPTS {
         let status = Command::new("taskset")
