@@ -1,6 +1,8 @@
 //! Several instances of one component (contract B1, B2, B5).
 
 mod iqs;
+mod local_routing;
+mod logins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
