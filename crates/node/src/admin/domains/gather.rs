@@ -187,7 +187,11 @@ impl<'a> FactSource<'a> {
 
     fn add_instances(&self, facts: &mut DomainFacts, address: &Domain) {
         let registry = self.switch.registry();
-        let targets = self.switch.dispatcher.resolver.instances(address);
+        let targets = self
+            .switch
+            .dispatcher
+            .resolver
+            .instances_in_cluster(address);
         let listing = registry.routes().listing(address.as_str());
         let records = listing.seats.iter().map(|seat| (seat.key(), &seat.seat));
         let records: HashMap<_, _> = records.collect();

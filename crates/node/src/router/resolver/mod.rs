@@ -21,6 +21,7 @@ pub(crate) use self::chain::Chain;
 use self::chain::ChainMatch;
 pub(crate) use self::domains::Domains;
 use self::outbound::Exit;
+use self::targets::Scope;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{HoldReason, Route, Targets, Wait};
@@ -76,15 +77,9 @@ impl Resolver {
         let targets = match self.domains.find(to, &queue.ended) {
             Some(ChainMatch::Entity) => return Route::Entity,
             found => found.map(|it| {
-                let prefers_local = matches!(it, ChainMatch::Local(_));
+                let scope = Scope::of(Some(&it));
                 let (domains, uplinks) = (&self.domains, &self.uplinks);
-                targets::build(
-                    domains,
-                    uplinks,
-                    (to, &listing),
-                    &queue.ended,
-                    prefers_local,
-                )
+                targets::build(domains, uplinks, (to, &listing), &queue.ended, scope)
             }),
         };
         let head_start = (self.uplinks.group_of(to)).and_then(|group| {
@@ -233,25 +228,23 @@ impl Resolver {
 
     /// Every instance of `domain`, including those that take no new traffic.
     pub(crate) fn instances(&self, domain: &Domain) -> Targets {
-        let prefers_local = matches!(self.domains.find(domain, &[]), Some(ChainMatch::Local(_)));
-        self.targets(domain, prefers_local)
+        self.targets(domain, Scope::of(self.domains.find(domain, &[]).as_ref()))
     }
 
     /// The same without the preference for this node's instances, so that all nodes make the same
     /// choice.
     pub(super) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
-        self.targets(domain, false)
+        self.targets(domain, Scope::Routed)
     }
 
-    fn targets(&self, domain: &Domain, prefers_local: bool) -> Targets {
+    /// The same with the instances that this node's routing modules do not find.
+    pub(crate) fn instances_in_cluster(&self, domain: &Domain) -> Targets {
+        self.targets(domain, Scope::Table)
+    }
+
+    fn targets(&self, domain: &Domain, scope: Scope) -> Targets {
         let listing = self.domains.cluster.topology.listing(domain.as_str());
-        targets::build(
-            &self.domains,
-            &self.uplinks,
-            (domain, &listing),
-            &[],
-            prefers_local,
-        )
+        targets::build(&self.domains, &self.uplinks, (domain, &listing), &[], scope)
     }
 
     /// Whether a quorum read could still add instances that had connected when the batch was read.

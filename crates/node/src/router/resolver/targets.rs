@@ -9,6 +9,7 @@ use switchyard_registry::{
 };
 use tokio::time::Instant;
 
+use super::chain::ChainMatch;
 use super::domains::Domains;
 use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
@@ -22,14 +23,34 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// No route changes when that contact returns, so a node that waits for it looks this often.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Every instance of `listing` whose connection has not `ended`, and every awaited one.
-/// `prefers_local` is the routing chain's verdict.
+/// What the routing chain means for the instances of a domain. It matters only under
+/// [`Policy::Local`]: the other policies choose among all instances (contract R2, B1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Those that the chain finds, and it prefers this node's.
+    LocalFirst,
+    /// Those that the chain finds.
+    Routed,
+    /// Also those that only other nodes route to.
+    Table,
+}
+
+impl Scope {
+    pub(super) const fn of(found: Option<&ChainMatch>) -> Self {
+        match found {
+            Some(ChainMatch::Local(_)) => Self::LocalFirst,
+            _ => Self::Routed,
+        }
+    }
+}
+
+/// Every instance of `listing` in `scope` whose connection has not `ended`, and every awaited one.
 pub(super) fn build(
     domains: &Domains,
     uplinks: &Uplinks,
     (domain, listing): (&Domain, &Listing),
     ended: &[ConnectionRef],
-    prefers_local: bool,
+    scope: Scope,
 ) -> Targets {
     let topology = &domains.cluster.topology;
     let own = topology.own_node();
@@ -103,15 +124,19 @@ pub(super) fn build(
          }| (registration, Some(record), true),
     );
     for (row, record, is_awaited) in connected.chain(awaited) {
-        if row.node == own || domains.chain.reaches(row) {
+        if row.node == own
+            || scope == Scope::Table
+            || row.placement.policy != Policy::Local
+            || domains.chain.reaches(row)
+        {
             let (candidate, target) = listed(domains, row, record, is_awaited);
             candidates.push(candidate);
             all.push(target);
         }
     }
     let uses_tags = all.len() > 1 && topology.supports_replicas();
-    let selector = Selector::new(domain, &candidates, prefers_local.then_some(own), uses_tags)
-        .unwrap_or_default();
+    let preferred = (scope == Scope::LocalFirst).then_some(own);
+    let selector = Selector::new(domain, &candidates, preferred, uses_tags).unwrap_or_default();
     for (index, target) in all.iter_mut().enumerate() {
         target.is_active = selector.is_active(index);
     }
