@@ -62,7 +62,7 @@ pub(crate) trait Topology: Send + Sync {
     fn changed(&self, seen: u64) -> BoxFuture<'_, ()>;
 
     /// The rows for a domain or an uplink name. Never empty.
-    fn lookup(&self, name: &str) -> Option<Arc<[Registration]>>;
+    fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>>;
 
     /// The rows together with the instance records, including those of awaited instances.
     fn listing(&self, name: &str) -> Listing;
@@ -174,8 +174,8 @@ impl Topology for LiveTopology {
         Box::pin(self.registry.routes().changed(seen))
     }
 
-    fn lookup(&self, name: &str) -> Option<Arc<[Registration]>> {
-        self.registry.routes().lookup(name)
+    fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>> {
+        self.registry.routes().shared_rows(name)
     }
 
     fn listing(&self, name: &str) -> Listing {

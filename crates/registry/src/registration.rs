@@ -199,17 +199,18 @@ impl Rank {
     /// The rank of an instance that joins `others`.
     #[must_use]
     pub fn after(others: &[Self], policy: Policy) -> Self {
-        let mut slots: Vec<_> = others.iter().map(|it| it.slot).collect();
-        slots.sort_unstable();
         let is_hashed = matches!(policy, Policy::Sender | Policy::Recipient);
-        let free = (0..u32::MAX).find(|slot| !is_hashed || slots.binary_search(slot).is_err());
-        Self {
-            order: others
-                .iter()
-                .map(|it| it.order.saturating_add(1))
-                .max()
-                .unwrap_or(0),
-            slot: free.unwrap_or(u32::MAX),
+        // The lowest free slot is at most the number of the others.
+        let mut is_taken = vec![false; if is_hashed { others.len() } else { 0 }];
+        let mut order = 0;
+        for other in others {
+            order = order.max(other.order.saturating_add(1));
+            if (other.slot as usize) < is_taken.len() {
+                is_taken[other.slot as usize] = true;
+            }
         }
+        let free = is_taken.iter().position(|it| !it);
+        let slot = u32::try_from(free.unwrap_or(is_taken.len())).unwrap_or(u32::MAX);
+        Self { order, slot }
     }
 }

@@ -299,17 +299,24 @@ impl InstanceState {
         has_backlog: impl FnOnce() -> bool,
         now: (Timestamp, Instant),
     ) {
-        if self.active == *active {
+        if Arc::ptr_eq(&self.active, active) {
+            return;
+        }
+        let before = std::mem::replace(&mut self.active, Arc::clone(active));
+        if before == *active || !has_backlog() {
             return;
         }
         let is_shared = active.iter().any(|(it, _)| *it != own);
         let is_own_inactive = active.iter().all(|(it, _)| *it != own);
-        let has_lost_traffic =
-            is_own_inactive || is_shared && active.iter().any(|it| !self.active.contains(it));
-        if has_lost_traffic && has_backlog() {
+        let before = BTreeSet::from_iter(before.iter());
+        if is_own_inactive || is_shared && active.iter().any(|it| !before.contains(it)) {
             self.overtaken = Some(now);
         }
-        self.active = Arc::clone(active);
+    }
+
+    /// The set of the last [`Self::record_active`].
+    pub(crate) fn active(&self) -> ActiveSet {
+        Arc::clone(&self.active)
     }
 
     /// Whether newer stanzas may have reached another instance than those that were read at

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use switchyard_listener::{Delivery, Domain, Outbox};
+use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, Placement, Policy, RegistrationId};
 use tokio::time::Instant;
 
@@ -76,9 +76,23 @@ impl LocalComponents {
     /// The instances that keep a connection with `placement` from having `name`. A prefix can
     /// conflict with one at each of its domains.
     pub(crate) fn rivals(&self, name: &Name, placement: Placement) -> Vec<Arc<LocalInstance>> {
+        if placement.shares_node && self.other_policy(name, placement.policy).is_none() {
+            return Vec::new();
+        }
         let mut present = self.present(name);
         present.retain(|it| !placement.shares_node || it.placement.policy != placement.policy);
         present
+    }
+
+    /// The policy of an instance that has `name` or one of its domains, if that is not `policy`.
+    pub(crate) fn other_policy(&self, name: &Name, policy: Policy) -> Option<Policy> {
+        // The instances of a name, and those of a domain, all have one policy (contract B1).
+        let of = |all: &[Arc<LocalInstance>]| {
+            Some(all.first()?.placement.policy).filter(|it| *it != policy)
+        };
+        let mut domains = name.domains(&*self.hosts).into_iter();
+        let by_name = self.names.get(name).and_then(|all| of(&all));
+        by_name.or_else(|| domains.find_map(|domain| of(&self.domains.get(&domain)?)))
     }
 
     /// Gives `instance` the name of `rivals`, which the caller removes afterwards, so that lookups
@@ -100,6 +114,12 @@ impl LocalComponents {
 
     pub(crate) fn by_registration(&self, id: RegistrationId) -> Option<Arc<LocalInstance>> {
         self.registrations.get(&id).map(|it| Arc::clone(&it))
+    }
+
+    /// The instance of `connection`, while that has its name.
+    pub(crate) fn by_connection(&self, connection: ConnectionId) -> Option<Arc<LocalInstance>> {
+        let found = Arc::clone(&*self.connections.get(&connection.0)?);
+        self.has(&found).then_some(found)
     }
 
     /// The domains at which `name` is reached on this node (contract R4).
@@ -202,11 +222,15 @@ impl LocalComponents {
 
     /// The instance at `domain` that has `outbox`.
     pub(crate) fn with_outbox(&self, domain: &str, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
-        self.domains
-            .get(domain)?
-            .iter()
-            .find(|it| it.owns(outbox))
-            .cloned()
+        let all = self.domains.get(domain)?;
+        all.iter().rfind(|it| it.owns(outbox)).cloned()
+    }
+
+    /// The number of other instances at `domain`. `None` unless `instance` is there.
+    pub(crate) fn count_beside(&self, domain: &str, instance: &LocalInstance) -> Option<usize> {
+        let all = self.domains.get(domain)?;
+        let is_own = |it: &Arc<LocalInstance>| it.registration == instance.registration;
+        all.iter().rev().any(is_own).then(|| all.len() - 1)
     }
 
     /// The instance that has `outbox`, at any domain.
@@ -251,7 +275,12 @@ impl LocalComponents {
     /// Whether the connection of `instance` still has its name.
     pub(crate) fn has(&self, instance: &LocalInstance) -> bool {
         let present = self.names.get(&instance.name);
-        present.is_some_and(|all| all.iter().any(|it| it.connection == instance.connection))
+        // Mostly new instances ask, and they are at the end.
+        present.is_some_and(|all| {
+            all.iter()
+                .rev()
+                .any(|it| it.connection == instance.connection)
+        })
     }
 
     /// Increases with every change.
@@ -351,7 +380,7 @@ mod tests {
     use std::collections::HashSet;
 
     use proptest::prelude::*;
-    use switchyard_listener::{ConnectionId, OutboxLimits};
+    use switchyard_listener::OutboxLimits;
 
     use super::*;
 

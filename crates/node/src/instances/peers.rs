@@ -63,7 +63,8 @@ async fn is_closing(registry: &Registry, cluster: &ClusterView, row: &Registrati
     let Some(channel) = channel_to(registry, cluster, row) else {
         return false;
     };
-    let response = ask_responsiveness(registry, channel, &row.name.domain).await;
+    // Without a domain, the node looks at no instance.
+    let response = ask_responsiveness(registry, channel, None).await;
     response.is_ok_and(|response| response.closing)
 }
 
@@ -126,7 +127,7 @@ async fn best_standing(
     channel: Channel,
     domain: &DomainKey,
 ) -> Option<PingStanding> {
-    match ask_responsiveness(registry, channel, domain).await {
+    match ask_responsiveness(registry, channel, Some(domain)).await {
         Ok(response) if response.unresponsive => None,
         Ok(response) => Some(match response.replies_to_pings {
             Some(false) => PingStanding::Overdue,
@@ -140,10 +141,10 @@ async fn best_standing(
 async fn ask_responsiveness(
     registry: &Registry,
     channel: Channel,
-    domain: &DomainKey,
+    domain: Option<&DomainKey>,
 ) -> Result<ConnectionsResponse, Status> {
     let request = ConnectionsRequest {
-        domain: Some(domain.to_string()),
+        domain: Some(domain.map(DomainKey::to_string).unwrap_or_default()),
         node: registry.node_id().0,
         only_responsiveness: true,
         ..ConnectionsRequest::default()

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use switchyard_listener::Domain;
-use switchyard_registry::internal::{TableFeed, TableUpdate};
+use switchyard_registry::internal::{Delta, TableChange, TableFeed, TableUpdate};
 use switchyard_registry::{Name, Registration, RegistrationId, Registry};
 
+use super::changes::DomainChanges;
 use super::local_components::LocalComponents;
 use crate::topology::Topology;
 
@@ -15,6 +16,9 @@ pub(crate) struct ClusterView {
     /// `general.hosts`.
     pub(crate) hosts: Arc<[Domain]>,
     pub(crate) locals: LocalComponents,
+    /// Only the removals that leave a domain with at most one row. Its instances can wait for those
+    /// without waking at each login.
+    pub(super) last_siblings: DomainChanges,
     pub(crate) topology: Arc<dyn Topology>,
     /// The node is stopping or drained, so its instances move and senders no longer wait for room.
     pub(crate) is_stopping: AtomicBool,
@@ -37,6 +41,7 @@ impl ClusterView {
     ) -> Arc<Self> {
         Arc::new(Self {
             locals: LocalComponents::new(Arc::clone(&hosts), first),
+            last_siblings: DomainChanges::new(Arc::clone(&hosts)),
             hosts,
             topology,
             is_stopping: AtomicBool::new(false),
@@ -79,13 +84,29 @@ impl ClusterView {
                     changes.raise_all();
                 }
                 update = table.next() => match update {
-                    Some(TableUpdate::Entry(delta)) => changes.raise_rows(&delta),
+                    Some(TableUpdate::Entry(delta)) => {
+                        changes.raise_rows(&delta);
+                        self.report_last_siblings(&delta);
+                    }
                     Some(TableUpdate::Whole(rows)) => {
                         changes.raise_all();
                         changes.raise_rows(&rows);
+                        self.last_siblings.raise_rows(&rows);
                     }
                     None => return,
                 },
+            }
+        }
+    }
+
+    fn report_last_siblings(&self, delta: &Delta) {
+        for change in &delta.changes {
+            if let TableChange::Removed(row) = change
+                && let domains = row.domains()
+                && let mut rows = domains.iter().map(|it| self.topology.lookup(it.as_str()))
+                && rows.any(|rows| rows.is_none_or(|rows| rows.len() <= 1))
+            {
+                (self.last_siblings).raise(&row.registration.name.domain, &domains);
             }
         }
     }

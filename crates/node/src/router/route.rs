@@ -141,6 +141,10 @@ impl Targets {
         let instance =
             |(index, seed): (usize, u64)| Some((self.all.get(index)?.component()?.id, seed));
         let active: ActiveSet = self.selector.seeds().filter_map(instance).collect();
+        // The instances share an unchanged set, so that only one of them compares it.
+        let first = self.components().find_map(|it| it.local.as_ref());
+        let known = first.map(|local| local.state.lock().active());
+        let active = known.filter(|it| *it == active).unwrap_or(active);
         for target in self.components() {
             if let Some(local) = &target.local {
                 let has_backlog = || local.outbox.backlog().stanzas > 0;

@@ -48,12 +48,8 @@ impl InstanceRouter for Switch {
     }
 
     fn takes_traffic(&self, name: &Name, connection: ConnectionId) -> bool {
-        self.dispatcher.cluster.domains_of(name).any(|domain| {
-            let targets = self.dispatcher.resolver.instances(&domain);
-            let active = targets.components().filter(|target| target.is_active);
-            let mut locals = active.filter_map(|target| target.local.as_ref());
-            locals.any(|local| local.connection == connection)
-        })
+        let mut domains = self.dispatcher.cluster.domains_of(name);
+        domains.any(|domain| self.dispatcher.resolver.takes_traffic(&domain, connection))
     }
 
     fn lacks_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, bool> {

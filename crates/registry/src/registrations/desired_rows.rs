@@ -55,6 +55,8 @@ struct NameEntry {
     locals: Vec<LocalRegistration>,
     /// The name's key in `dirty`, while it is dirty.
     dirty_seq: Option<DirtySeq>,
+    /// The registrations and rows below this id agree, so a login need not compare them again.
+    agreed_below: u64,
     /// The table has, or may get, a row of this node, which must be removed after the last release.
     may_have_row: bool,
     /// The released registrations whose instances are expected back.
@@ -118,7 +120,7 @@ impl DesiredRows {
         instance: Option<InstanceRequest>,
         reply: ReplySender,
     ) {
-        let name = new.name.clone();
+        let (name, id) = (new.name.clone(), new.id);
         let entry = self.names.entry(name.clone()).or_default();
         let at = entry.locals.partition_point(|other| other.new.id < new.id);
         let reply = Some(reply);
@@ -129,9 +131,11 @@ impl DesiredRows {
             was_set_aside: false,
             reply,
         };
-        entry.locals.reserve_exact(1);
+        if entry.locals.is_empty() {
+            entry.locals.reserve_exact(1);
+        }
         entry.locals.insert(at, local);
-        self.mark_dirty(name);
+        self.mark_dirty_from(name, id);
     }
 
     /// Marks a registration as draining.
@@ -303,7 +307,15 @@ impl DesiredRows {
             let view = TableView::of(&name, table, self.node, self.supports_records);
             let refused = entry.settle(&requested, view);
             lost.extend(refused.into_iter().map(|id| (name.clone(), id)));
-            if entry.unwanted(view).next().is_some() || entry.wanted(view).next().is_some() {
+            let differences = [
+                entry.unwanted(view).next(),
+                entry.wanted(view).next().map(|it| it.new.id),
+            ];
+            let pending = entry.locals[entry.agreed_locals()..].iter();
+            let pending = pending.filter(|it| it.reply.is_some()).map(|it| it.new.id);
+            let open = differences.into_iter().flatten().chain(pending).min();
+            entry.agreed_below = open.map_or(u64::MAX, |id| id.0);
+            if differences.iter().any(Option::is_some) {
                 continue;
             }
             (entry.holds, entry.aside) = (Vec::new(), Vec::new());
@@ -322,6 +334,7 @@ impl DesiredRows {
     pub(crate) fn refuse(&mut self, proposal: &Proposal, error: &RegistrationError) {
         for (name, _) in &proposal.names {
             if let Some(entry) = self.names.get_mut(name) {
+                entry.agreed_below = 0;
                 entry.locals.retain_mut(|local| {
                     let is_pending = local.reply.is_some();
                     local.respond(Err(error.clone()));
@@ -415,7 +428,13 @@ impl DesiredRows {
     }
 
     fn mark_dirty(&mut self, name: Name) {
+        self.mark_dirty_from(name, RegistrationId(0));
+    }
+
+    /// Marks `name` as dirty for a change that concerns no registration before `id`.
+    fn mark_dirty_from(&mut self, name: Name, id: RegistrationId) {
         let entry = self.names.entry(name.clone()).or_default();
+        entry.agreed_below = entry.agreed_below.min(id.0);
         if entry.dirty_seq.is_none() {
             self.last_seq.0 += 1;
             entry.dirty_seq = Some(self.last_seq);
@@ -434,6 +453,11 @@ impl<'a> TableView<'a> {
             latest: table.newest(name, node),
         }
     }
+
+    fn row(&self, id: RegistrationId) -> Option<&'a ComponentRow> {
+        let at = self.rows.binary_search_by_key(&id, |row| row.id);
+        self.rows.get(at.ok()?)
+    }
 }
 
 // === impl NameEntry ===
@@ -441,7 +465,8 @@ impl<'a> TableView<'a> {
 impl NameEntry {
     /// The rows that have no local registration.
     fn unwanted(&self, view: TableView<'_>) -> impl Iterator<Item = RegistrationId> {
-        view.rows
+        let agreed = view.rows.partition_point(|it| it.id.0 < self.agreed_below);
+        view.rows[agreed..]
             .iter()
             .map(|row| row.id)
             .filter(|id| !self.has(*id))
@@ -449,20 +474,21 @@ impl NameEntry {
 
     /// The registrations whose row is missing or outdated, unless a later one replaces them.
     fn wanted(&self, view: TableView<'_>) -> impl Iterator<Item = &LocalRegistration> {
-        let first = self.locals.iter().rposition(|it| !it.placement.shares_node);
+        let locals = &self.locals[self.agreed_locals()..];
+        let first = locals.iter().rposition(|it| !it.placement.shares_node);
         let latest = self.latest(view);
-        self.locals[first.unwrap_or(0)..].iter().filter(move |it| {
-            match view.rows.iter().find(|row| row.id == it.new.id) {
+        locals[first.unwrap_or(0)..]
+            .iter()
+            .filter(move |it| match view.row(it.new.id) {
                 Some(row) => it.is_ahead_of(row, view.supports_records),
                 None => latest < Some(it.new.id),
-            }
-        })
+            })
     }
 
     /// The table's newest row, unless that is about to be removed.
     fn latest(&self, view: TableView<'_>) -> Option<RegistrationId> {
         view.latest
-            .filter(|id| !self.unwanted(view).any(|it| it == *id))
+            .filter(|id| view.row(*id).is_none() || self.has(*id))
     }
 
     /// Responds to the pending registrations whose outcome is decided. Returns the accepted ones
@@ -470,16 +496,18 @@ impl NameEntry {
     fn settle(&mut self, requested: &[RegistrationId], view: TableView<'_>) -> Vec<RegistrationId> {
         let latest = self.latest(view);
         let mut refused = Vec::new();
-        self.locals.retain_mut(|local| {
+        let mut open = self.locals.split_off(self.agreed_locals());
+        let count = open.len();
+        open.retain_mut(|local| {
             let id = Some(local.new.id);
             let is_held = local.reply.is_none();
-            if let Some(row) = view.rows.iter().find(|row| row.id == local.new.id) {
+            if let Some(row) = view.row(local.new.id) {
                 local.confirm(row);
                 local.respond(Ok(()));
             } else if latest > id && !is_held {
                 local.respond(Err(RegistrationError::Superseded));
                 return false;
-            } else if latest < id && requested.contains(&local.new.id) {
+            } else if latest < id && requested.binary_search(&local.new.id).is_ok() {
                 local.respond(Err(RegistrationError::Taken));
                 refused.extend(id.filter(|_| is_held));
                 return false;
@@ -487,16 +515,30 @@ impl NameEntry {
             // A superseded registration that was accepted stays, because the later one may end.
             true
         });
+        if open.len() < count {
+            // An earlier registration may be wanted again.
+            self.agreed_below = 0;
+        }
+        self.locals.append(&mut open);
         self.may_have_row = !view.rows.is_empty();
         refused
     }
 
     fn has(&self, id: RegistrationId) -> bool {
-        self.locals.iter().any(|local| local.new.id == id)
+        self.position(id).is_some()
     }
 
     fn find(&mut self, id: RegistrationId) -> Option<&mut LocalRegistration> {
-        self.locals.iter_mut().find(|local| local.new.id == id)
+        self.position(id).map(|at| &mut self.locals[at])
+    }
+
+    fn position(&self, id: RegistrationId) -> Option<usize> {
+        self.locals.binary_search_by_key(&id, |it| it.new.id).ok()
+    }
+
+    /// The number of registrations below [`Self::agreed_below`].
+    fn agreed_locals(&self) -> usize {
+        (self.locals).partition_point(|it| it.new.id.0 < self.agreed_below)
     }
 }
 
@@ -528,7 +570,7 @@ impl LocalRegistration {
     /// The change that returns its row to service, if that is draining. Every release with instance
     /// records then replaces the row and keeps its id and share, but refuses [`Succession::Resumes`].
     fn restoration(&self, view: TableView<'_>) -> Option<RowChange> {
-        let row = view.rows.iter().find(|row| row.id == self.new.id)?;
+        let row = view.row(self.new.id)?;
         let (mut placement, mut request) = (self.placement, **self.instance.as_ref()?);
         (placement.is_draining, request.succession) = (false, Succession::Any);
         (row.placement.is_draining && view.supports_records)

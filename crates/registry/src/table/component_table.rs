@@ -11,7 +11,7 @@ use super::delta::{Delta, FullRow, IncarnationEnd, NodeInfo, TableChange};
 use super::precedence::Precedence;
 use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
+    ClusterVersion, ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
     RegisteredInstance, Registration, RegistrationId,
 };
 
@@ -210,25 +210,70 @@ impl RegistryTable {
         found
     }
 
-    /// The rows of `name`, and the rows that share a domain with `name` if `node` holds it.
-    pub(super) fn overlapping(
+    /// The rows of `name`, and the rows that share a domain with `name` if `node` holds it. They
+    /// are in order of name and key, in one slice for each name and node.
+    pub(super) fn overlapping_by_node(
         &self,
         name: &Name,
         node: NodeId,
-    ) -> BTreeMap<(Name, (NodeId, RegistrationId)), ComponentRow> {
-        let same = self.holders(name).iter().map(|row| (name.clone(), row));
-        let domains = name.domains(&*self.hosts(node));
-        let others = domains.iter().flat_map(|domain| self.instances(domain));
-        same.chain(others)
-            .map(|(name, row)| ((name, row.key()), *row))
-            .collect()
+    ) -> Vec<(&Name, &[ComponentRow])> {
+        let mut found = Vec::from_iter(self.holders_by_node(name));
+        for domain in name.domains(&*self.hosts(node)) {
+            for (prefix, host) in Name::prefixes_of(&domain) {
+                let serves = |(_, rows): &(_, &[ComponentRow])| {
+                    let node = self.node(rows[0].node);
+                    node.is_some_and(|node| node.hosts.contains(host))
+                };
+                found.extend(self.holders_by_node(&prefix).filter(serves));
+            }
+            if name.is_subdomain {
+                found.extend(self.holders_by_node(&Name::of_domain(domain)));
+            }
+        }
+        found.sort_by_key(|(name, rows)| (*name, rows[0].node));
+        found.dedup_by_key(|(name, rows)| (*name, rows[0].node));
+        found
+    }
+
+    /// [`Self::overlapping_by_node`], row by row.
+    pub(super) fn overlapping<'a>(
+        &'a self,
+        name: &Name,
+        node: NodeId,
+    ) -> impl Iterator<Item = (&'a Name, &'a ComponentRow)> + use<'a> {
+        let by_node = self.overlapping_by_node(name, node).into_iter();
+        by_node.flat_map(|(name, rows)| rows.iter().map(move |row| (name, row)))
+    }
+
+    /// The rows of `name`, in one non-empty slice for each node.
+    fn holders_by_node<'a>(
+        &'a self,
+        name: &Name,
+    ) -> impl Iterator<Item = (&'a Name, &'a [ComponentRow])> + use<'a> {
+        let found = self.rows.get_key_value(name);
+        let mut rest = found.map(|(name, rows)| (name, rows.as_slice()));
+        iter::from_fn(move || {
+            let (name, rows) = rest.as_mut()?;
+            let node = rows.first()?.node;
+            let end = rows.partition_point(|row| row.node <= node);
+            Some((*name, rows.split_off(..end)?))
+        })
+    }
+
+    /// The row of `name` that has `key`.
+    pub(crate) fn row(&self, name: &Name, key: ConnectionKey) -> Option<&ComponentRow> {
+        let rows = self.holders(name);
+        rows.get(rows.binary_search_by_key(&key, ComponentRow::key).ok()?)
     }
 
     /// The newest registration on `node` that overlaps `name` and replaces older ones.
     pub(crate) fn newest(&self, name: &Name, node: NodeId) -> Option<RegistrationId> {
-        let overlapping = self.overlapping(name, node).into_values();
-        let own = overlapping.filter(|row| row.node == node && !row.placement.shares_node);
-        own.map(|row| row.id).max()
+        let overlapping = self.overlapping_by_node(name, node).into_iter();
+        let own = overlapping.filter(|(_, rows)| rows[0].node == node);
+        // Such a row has replaced the older rows of its name, so it is the first.
+        let first = own.map(|(_, rows)| &rows[0]);
+        let replacing = first.filter(|row| !row.placement.shares_node);
+        replacing.map(|row| row.id).max()
     }
 
     /// The names of components in order, with their rows.
@@ -274,8 +319,9 @@ impl RegistryTable {
         let is_ahead = |other: &ComponentRow| precedence(other) < precedence(row);
         let has_older = || {
             let awaited = self.awaited_overlapping(name, row.node);
-            let mut others = self.oldest(name, row.node).into_iter().chain(awaited);
-            others.any(|(_, other)| is_ahead(&other))
+            let mut connected = self.overlapping(name, row.node);
+            connected.any(|(_, other)| is_ahead(other))
+                || awaited.iter().any(|(_, other)| is_ahead(other))
         };
         if row.placement.is_draining {
             InstanceRole::Draining
@@ -290,13 +336,10 @@ impl RegistryTable {
 
     /// The oldest [overlapping](Self::overlapping) row that is not draining.
     fn oldest(&self, name: &Name, node: NodeId) -> Option<(Name, ComponentRow)> {
-        let overlapping = self
-            .overlapping(name, node)
-            .into_iter()
-            .map(|((name, _), row)| (name, row));
-        overlapping
+        self.overlapping(name, node)
             .filter(|(_, row)| !row.placement.is_draining)
             .min_by_key(|(_, row)| precedence(row))
+            .map(|(name, row)| (name.clone(), *row))
     }
 
     /// Repeats the rows that the changes from index `start` on affect: a promoted standby, and a
@@ -381,11 +424,10 @@ impl RegistryTable {
         (node, id): (NodeId, RegistrationId),
         delta: &mut Delta,
     ) {
-        let on_node = self.rows_on(name, node);
-        let Some(row) = on_node.iter().find(|it| it.id == id).copied() else {
+        let Some(&row) = self.row(name, (node, id)) else {
             return;
         };
-        if on_node.len() == 1
+        if self.rows_on(name, node).len() == 1
             && let Some(held) = self.held.get_mut(&node)
         {
             held.remove(name);
@@ -402,7 +444,8 @@ impl RegistryTable {
             }
         }
         for domain in name.domains(&*self.hosts(node)) {
-            if self.instances(&domain).is_empty() {
+            let is_held = !self.holders(&Name::of_domain(domain.clone())).is_empty();
+            if !is_held && self.instances(&domain).is_empty() {
                 self.away.insert(domain, row.hold_ms);
             }
         }
@@ -455,13 +498,12 @@ impl RegistryTable {
             let joined = table
                 .node(row.node)
                 .is_some_and(|node| node.incarnation.is_some());
-            let overlapping = table.overlapping(&name, row.node);
-            if joined && !overlapping.values().any(|it| it.blocks(&row, false)) {
-                for ((name, key), _) in overlapping
-                    .iter()
-                    .filter(|(_, it)| it.is_replaced_by(&row, false))
-                {
-                    table.remove_row(name, *key, &mut ignored);
+            let overlapping = || table.overlapping(&name, row.node);
+            if joined && !overlapping().any(|(_, it)| it.blocks(&row, false)) {
+                let replaced = overlapping().filter(|(_, it)| it.is_replaced_by(&row, false));
+                let replaced = replaced.map(|(name, it)| (name.clone(), it.key()));
+                for (name, key) in Vec::from_iter(replaced) {
+                    table.remove_row(&name, key, &mut ignored);
                 }
                 table.insert_row(&name, row, &mut ignored);
             }
@@ -533,7 +575,7 @@ impl RegistryTable {
                 ..*it
             } == *row
         };
-        self.rows_on(name, row.node).iter().any(is_same)
+        self.row(name, row.key()).is_some_and(is_same)
             && incarnation_in(self) == incarnation_in(other)
     }
 }

@@ -9,11 +9,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
+use super::command::Name;
 use super::component_table::RegistryTable;
 use super::delta::{Delta, FullRow, NodeInfo, TableChange};
 use crate::record::is_routable;
 use crate::timers::MAX_HOLD;
-use crate::{DomainKey, Incarnation, NodeId, RegisteredInstance, Registration};
+use crate::{
+    ConnectionKey, DomainKey, Incarnation, InstanceRecord, NodeId, RegisteredInstance, Registration,
+};
 
 /// The routing index over this node's copy of the component table, as of the last applied log
 /// entry. Reads never wait for Raft.
@@ -36,25 +39,59 @@ pub struct Routes {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Listing {
-    /// The connected ones.
-    pub rows: Arc<[Registration]>,
-    /// Those that have an instance record, including the awaited ones.
-    pub seats: Arc<[RegisteredInstance]>,
+    /// The connected ones, in order of their keys.
+    pub rows: Arc<Vec<Registration>>,
+    /// Those that have an instance record: the connected and then the awaited ones, each in order
+    /// of their keys.
+    pub seats: Arc<Vec<RegisteredInstance>>,
 }
 
 impl Listing {
     /// Creates a listing.
     #[must_use]
-    pub fn new(rows: Vec<Registration>, seats: Vec<RegisteredInstance>) -> Self {
+    pub fn new(mut rows: Vec<Registration>, mut seats: Vec<RegisteredInstance>) -> Self {
+        rows.sort_by_key(key_of);
+        seats.sort_by_key(seat_order);
+        rows.shrink_to_fit();
+        seats.shrink_to_fit();
         Self {
             rows: rows.into(),
-            // The default needs no allocation.
-            seats: match seats.is_empty() {
-                true => Arc::default(),
-                false => seats.into(),
-            },
+            seats: seats.into(),
         }
     }
+
+    /// The row of the connection `key`.
+    #[must_use]
+    pub fn row(&self, key: ConnectionKey) -> Option<&Registration> {
+        let at = self.rows.binary_search_by_key(&key, key_of);
+        self.rows.get(at.ok()?)
+    }
+
+    /// The connected or the awaited instance whose latest connection is `key`.
+    #[must_use]
+    pub fn seat(&self, key: ConnectionKey, is_awaited: bool) -> Option<&RegisteredInstance> {
+        let at = (self.seats).binary_search_by_key(&(is_awaited, key), seat_order);
+        self.seats.get(at.ok()?)
+    }
+
+    /// Adds a connected instance. Copies the others only if a reader still has them.
+    fn add(&mut self, row: &Registration, record: Option<InstanceRecord>) {
+        let at = self.rows.partition_point(|it| key_of(it) < key_of(row));
+        Arc::make_mut(&mut self.rows).insert(at, row.clone());
+        if let Some(record) = record {
+            let seat = RegisteredInstance::new(row.clone(), record, false);
+            let at = (self.seats).partition_point(|it| seat_order(it) < seat_order(&seat));
+            Arc::make_mut(&mut self.seats).insert(at, seat);
+        }
+    }
+}
+
+const fn key_of(row: &Registration) -> ConnectionKey {
+    (row.node, row.id)
+}
+
+const fn seat_order(seat: &RegisteredInstance) -> (bool, ConnectionKey) {
+    (seat.is_awaited, seat.key())
 }
 
 /// When this process saw each domain lose its last holder. The table itself has no clock.
@@ -121,6 +158,13 @@ impl Routes {
     /// host that their node serves (contract R4). The slice is never empty.
     #[must_use]
     pub fn lookup(&self, domain: &str) -> Option<Arc<[Registration]>> {
+        Some(self.shared_rows(domain)?.as_slice().into())
+    }
+
+    /// Like [`Self::lookup`], without copying the rows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_rows(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
         let rows = Arc::clone(&self.domains.get(domain)?.rows);
         (!rows.is_empty()).then_some(rows)
     }
@@ -199,20 +243,31 @@ impl Routes {
 
     /// Updates the index for `delta`. `table` is the state after it.
     pub(crate) fn apply(&self, table: &RegistryTable, delta: &Delta) {
+        // Listings that only gain rows are extended. Each of the others is rebuilt once.
+        let mut is_rebuilt = BTreeMap::new();
+        for change in &delta.changes {
+            if let TableChange::Removed(row)
+            | TableChange::Updated(row)
+            | TableChange::Awaited(row) = change
+            {
+                is_rebuilt.extend(listed_under(row).map(|name| (name, false)));
+            }
+        }
         for change in &delta.changes {
             match change {
                 TableChange::Added(row) => {
-                    self.refresh(table, row, false);
+                    self.refresh(table, row, &mut is_rebuilt);
                     self.count
                         .fetch_add(component_count(row), Ordering::Relaxed);
                 }
                 TableChange::Removed(row) => {
-                    self.refresh(table, row, true);
+                    self.record_departure(table, row);
+                    self.refresh(table, row, &mut is_rebuilt);
                     self.count
                         .fetch_sub(component_count(row), Ordering::Relaxed);
                 }
                 TableChange::Updated(row) | TableChange::Awaited(row) => {
-                    self.refresh(table, row, false)
+                    self.refresh(table, row, &mut is_rebuilt)
                 }
                 TableChange::NodeJoined { id, info } => self.nodes.lock().join(*id, info),
                 TableChange::NodeGone {
@@ -231,29 +286,53 @@ impl Routes {
         self.changed.notify_waiters();
     }
 
-    /// Rebuilds the listings for the name of `row`, which was added, changed or removed.
-    fn refresh(&self, table: &RegistryTable, row: &FullRow, has_left: bool) {
-        let name = &row.registration.name;
-        for domain in name.domains(&*row.hosts) {
-            let mut routes: Vec<Registration> = table
-                .instances(&domain)
-                .iter()
-                .map(|(name, row)| table.registration(name, row))
-                .collect();
-            routes.sort_unstable_by_key(|route| (route.node, route.id));
-            if has_left && is_routable(&row.registration) && !routes.iter().any(is_routable) {
-                self.departures.record(domain.clone());
+    /// Updates the listings of `row`. `is_rebuilt` has those that the delta does not only add to.
+    fn refresh(&self, table: &RegistryTable, row: &FullRow, is_rebuilt: &mut BTreeMap<Name, bool>) {
+        for name in listed_under(row) {
+            let (index, record) = match name.is_subdomain {
+                true => (&self.prefixes, None),
+                false => (&self.domains, row.record),
+            };
+            if !is_rebuilt.contains_key(&name)
+                && let Some(mut listing) = index.get_mut(&name.domain)
+            {
+                listing.add(&row.registration, record);
+            } else if is_rebuilt.insert(name.clone(), true) != Some(true) {
+                set(index, name.domain.clone(), build_listing(table, &name));
             }
-            let listing = Listing::new(routes, table.registered_instances(&domain));
-            set(&self.domains, domain, listing);
-        }
-        if name.is_subdomain {
-            let holders = table.holders(name).iter();
-            let routes = holders.map(|row| table.registration(name, row));
-            let listing = Listing::new(routes.collect(), Vec::new());
-            set(&self.prefixes, name.domain.clone(), listing);
         }
     }
+
+    /// Notes the domains whose last routable row was `row`.
+    fn record_departure(&self, table: &RegistryTable, row: &FullRow) {
+        for domain in row.domains() {
+            let name = Name::of_domain(domain);
+            let mut others = table.overlapping(&name, row.registration.node);
+            if is_routable(&row.registration)
+                && !others.any(|(name, row)| is_routable(&table.registration(name, row)))
+            {
+                self.departures.record(name.domain);
+            }
+        }
+    }
+}
+
+/// The domains and the prefix whose listings have `row`.
+fn listed_under(row: &FullRow) -> impl Iterator<Item = Name> {
+    let prefix = Some(&row.registration.name).filter(|name| name.is_subdomain);
+    let domains = row.domains().into_iter().map(Name::of_domain);
+    domains.chain(prefix.cloned())
+}
+
+fn build_listing(table: &RegistryTable, name: &Name) -> Listing {
+    if name.is_subdomain {
+        let rows = table.holders(name).iter();
+        let rows = rows.map(|row| table.registration(name, row));
+        return Listing::new(rows.collect(), Vec::new());
+    }
+    let rows = table.instances(&name.domain).into_iter();
+    let rows = rows.map(|(name, row)| table.registration(&name, row));
+    Listing::new(rows.collect(), table.registered_instances(&name.domain))
 }
 
 /// 1 if the row belongs to a component, otherwise 0.
@@ -316,7 +395,7 @@ impl JoinedNodes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::command::{Name, RowChange, RowChanges, TableCommand};
+    use super::super::command::{RowChange, RowChanges, TableCommand};
     use super::*;
     use crate::{Claim, NewRegistration, RegistrationId};
 
@@ -382,6 +461,61 @@ mod tests {
         };
         apply(&routes, &mut table, 8, &left);
         assert_eq!(routes.count(), 0);
+    }
+
+    #[test]
+    fn a_login_extends_a_listing_in_place_and_yields_what_a_rebuild_would() {
+        let (routes, mut table) = (Routes::default(), RegistryTable::default());
+        for node in 1..=2 {
+            let joined = TableCommand::NodeJoined {
+                node: NodeId(node),
+                name: format!("n{node}"),
+                address: String::new(),
+                boot: 1,
+                hosts: [DomainKey::prepared("test")].into(),
+                secret: Default::default(),
+                version: crate::ClusterVersion::CURRENT,
+            };
+            apply(&routes, &mut table, node, &joined);
+        }
+        let name = Name::of_domain(DomainKey::prepared("a.test"));
+        let names = [name.clone(), Name::of_prefix(DomainKey::prepared("a"))];
+        let mut addresses = Vec::new();
+        for entry in 1..=20 {
+            let register = |id: u64| {
+                let new = NewRegistration {
+                    name: names[usize::from(id.is_multiple_of(3))].clone(),
+                    id: RegistrationId(id),
+                    hidden: false,
+                    internal: false,
+                    hold_ms: 0,
+                    claim: Claim::Shared,
+                };
+                let placement = crate::Placement {
+                    shares_node: true,
+                    ..Default::default()
+                };
+                let source = [127, 0, 0, 1].into();
+                let request = crate::InstanceRequest::new(source, None, crate::Succession::Any);
+                RowChange::RegisterWithRecord(new, placement, request)
+            };
+            let changes = TableCommand::Changes(RowChanges {
+                node: NodeId(1 + entry % 2),
+                incarnation: Incarnation(1 + entry % 2),
+                sequence: entry,
+                changes: vec![register(2 * entry), register(2 * entry + 1)],
+            });
+            apply(&routes, &mut table, 2 + entry, &changes);
+            let (listing, rebuilt) = (routes.listing("a.test"), build_listing(&table, &name));
+            assert_eq!(listing.rows.len() as u64, 2 * entry);
+            assert_eq!(
+                (&listing.rows, &listing.seats),
+                (&rebuilt.rows, &rebuilt.seats)
+            );
+            addresses.push((Arc::as_ptr(&listing.rows), Arc::as_ptr(&listing.seats)));
+        }
+        addresses.dedup();
+        assert_eq!(addresses.len(), 1);
     }
 
     #[test]

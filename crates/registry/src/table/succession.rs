@@ -19,11 +19,20 @@ struct Predecessor {
     has_rank: bool,
 }
 
+impl Predecessor {
+    const fn ranked(row: &ComponentRow) -> Self {
+        Self {
+            row: *row,
+            has_rank: true,
+        }
+    }
+}
+
 impl RegistryTable {
     /// The last connection of the instance of `name` that has `token`.
     pub(crate) fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
-        let has_token = |it: &Predecessor| it.row.record.and_then(|it| it.token) == Some(*token);
-        Some(self.known(name).find(has_token)?.row.key())
+        let has_token = |it: &InstanceRecord| it.token.as_ref() == Some(token);
+        self.find_record(name, has_token)
     }
 
     /// Adds `new`, unless another instance or `request` prevents it.
@@ -40,8 +49,6 @@ impl RegistryTable {
         }
         let predecessor = request.and_then(|it| self.predecessor(name, &new, &it));
         let is_other = |row: &ComponentRow| predecessor.is_none_or(|it| it.row.key() != row.key());
-        let mut overlapping = self.overlapping(name, new.node);
-        overlapping.retain(|_, row| is_other(row));
         let mut awaited = self.awaited_overlapping(name, new.node);
         awaited.retain(|(_, row)| is_other(row));
 
@@ -49,21 +56,26 @@ impl RegistryTable {
         let is_displaced = |row: &ComponentRow| takes_over || has_other_policy(row);
         let excludes = |row: &ComponentRow| (row.exclusive || new.exclusive) && !is_displaced(row);
         let must_resume = request.is_some_and(|it| matches!(it.succession, Succession::Resumes(_)));
-        if overlapping.values().any(|it| it.blocks(&new, takes_over))
-            || awaited.iter().any(|(_, it)| excludes(it))
-            || must_resume && predecessor.is_none()
-        {
+        if awaited.iter().any(|(_, it)| excludes(it)) || must_resume && predecessor.is_none() {
             return;
         }
-
         // Version 3 knows neither instance records nor predecessors.
-        let connected = self.overlapping(name, new.node).into_values();
-        let staying = connected.filter(|it| !it.is_replaced_by(&new, takes_over));
-        let version_3_rows: Vec<_> = staying.collect();
-        for ((name, key), other) in overlapping {
-            if other.is_replaced_by(&new, takes_over) {
-                self.disconnect(&name, key, None, delta);
+        let (mut replaced, mut version_3) = (Vec::new(), Version3Rows::default());
+        let is_ranked = request.is_some() && new.placement.policy != Policy::Local;
+        for (name, rows) in self.overlapping_by_node(name, new.node) {
+            for row in rows {
+                if row.blocks(&new, takes_over) && is_other(row) {
+                    return;
+                } else if row.is_replaced_by(&new, takes_over) {
+                    replaced.extend(is_other(row).then(|| (name.clone(), row.key())));
+                } else if is_ranked {
+                    version_3.add(row);
+                }
             }
+        }
+
+        for (name, key) in replaced {
+            self.disconnect(&name, key, None, delta);
         }
         for (name, row) in awaited.iter().filter(|(_, it)| is_displaced(it)) {
             self.stop_awaiting(name, row.key(), delta);
@@ -100,7 +112,7 @@ impl RegistryTable {
                     }
                     _ => None,
                 },
-                has_inherited_rank: differs_from_version_3(&new, &version_3_rows),
+                has_inherited_rank: version_3.route_differently(&new),
                 ..InstanceRecord::new(
                     former.map_or_else(|| self.free_id(name, new.key()), |(_, it)| it.instance),
                     request.source,
@@ -119,7 +131,7 @@ impl RegistryTable {
         request: Option<InstanceRequest>,
         delta: &mut Delta,
     ) -> bool {
-        let Some(before) = self.row(name, new.key()) else {
+        let Some(&before) = self.row(name, new.key()) else {
             return false;
         };
         let mut row = before;
@@ -149,7 +161,10 @@ impl RegistryTable {
         new: &ComponentRow,
         request: &InstanceRequest,
     ) -> Option<Predecessor> {
-        let find = |key| self.known(name).find(|it| it.row.key() == key);
+        let find = |key| match self.row(name, key) {
+            Some(row) => Some(Predecessor::ranked(row)),
+            None => self.absent_instances(name).find(|it| it.row.key() == key),
+        };
         // A node that was declared dead registers its connections again.
         let own = find(new.key());
         if let Succession::Resumes(key) = request.succession {
@@ -167,12 +182,7 @@ impl RegistryTable {
         };
         let awaited = self.absent.awaited(name).iter().map(|it| &it.row);
         let oldest = oldest_open(awaited.chain(dead), new, request);
-        own.or_else(|| {
-            Some(Predecessor {
-                row: oldest?,
-                has_rank: true,
-            })
-        })
+        own.or_else(|| oldest.as_ref().map(Predecessor::ranked))
     }
 
     /// The id of a new instance with the connection `key`.
@@ -181,13 +191,13 @@ impl RegistryTable {
     /// continued. That one keeps the id, and its own key becomes the id of the new instance.
     fn free_id(&self, name: &Name, key: ConnectionKey) -> InstanceId {
         let holder = |key: &ConnectionKey| {
-            let mut rows = self.known(name).map(|it| it.row);
-            let row = rows.find(|it| it.record.is_some_and(|it| it.instance.0 == *key))?;
-            Some(row.key()).filter(|it| it != key)
+            let holder = self.find_record(name, |it| it.instance.0 == *key);
+            holder.filter(|it| it != key)
         };
         let keys = std::iter::successors(Some(key), holder);
         // The bound only matters if `key` is still known.
-        let last = keys.take(self.known(name).count() + 1).last();
+        let known = self.holders(name).len() + self.absent_instances(name).count();
+        let last = keys.take(known + 1).last();
         InstanceId(last.unwrap_or(key))
     }
 
@@ -196,7 +206,7 @@ impl RegistryTable {
     fn has_lost_role(&self, name: &Name, row: &ComponentRow) -> bool {
         let mut expired = self.absent.expired(name).iter();
         expired.any(|it| it.row.key() == row.key() && it.was_active)
-            && !(self.overlapping(name, row.node).is_empty()
+            && !(self.overlapping_by_node(name, row.node).is_empty()
                 && self.awaited_overlapping(name, row.node).is_empty())
     }
 
@@ -209,18 +219,20 @@ impl RegistryTable {
         request: Option<&InstanceRequest>,
         predecessor: Option<Predecessor>,
     ) -> Rank {
-        let awaited = self.awaited_overlapping(name, new.node).into_iter();
-        let others = self.overlapping(name, new.node).into_values();
-        let ranks: Vec<_> = others
-            .chain(awaited.map(|(_, row)| row))
-            .map(|it| it.rank)
-            .collect();
+        let awaited = self.awaited_overlapping(name, new.node);
+        let mut ranks = Vec::from_iter(awaited.iter().map(|(_, row)| row.rank));
+        for (_, rows) in self.overlapping_by_node(name, new.node) {
+            ranks.extend(rows.iter().map(|row| row.rank));
+        }
         let rank = Rank::after(&ranks, new.placement.policy);
-        let Some(request) = request else { return rank };
-        let expired = self.absent.expired(name).iter().map(|it| it.row);
-        let free = expired.filter(|row| {
+        let expired = self.absent.expired(name);
+        let Some(request) = request.filter(|_| !expired.is_empty()) else {
+            return rank;
+        };
+        ranks.sort_unstable_by_key(|it| it.slot);
+        let free = expired.iter().map(|it| it.row).filter(|row| {
             row.placement.policy == new.placement.policy
-                && ranks.iter().all(|it| it.slot != row.rank.slot)
+                && (ranks.binary_search_by_key(&row.rank.slot, |it| it.slot)).is_err()
         });
         let preferred = free.max_by_key(|row| {
             (
@@ -244,7 +256,7 @@ impl RegistryTable {
         hold: Option<Hold>,
         delta: &mut Delta,
     ) {
-        let Some(mut row) = self.row(name, key) else {
+        let Some(mut row) = self.row(name, key).copied() else {
             return;
         };
         let incarnation = self.registration(name, &row).incarnation;
@@ -362,8 +374,9 @@ impl RegistryTable {
         name: &Name,
         key: ConnectionKey,
     ) -> impl Iterator<Item = ComponentRow> {
-        let rows = self.holders(name).iter().copied();
+        let rows = self.holders(name).iter();
         rows.filter(move |row| row.record.is_some_and(|it| it.heir_to == Some(key)))
+            .copied()
     }
 
     /// Turns the remaining pending successors of `key` into independent instances.
@@ -374,20 +387,29 @@ impl RegistryTable {
         }
     }
 
-    /// The connected, awaited and expired instances of `name`.
-    fn known(&self, name: &Name) -> impl Iterator<Item = Predecessor> {
-        let awaited = self.absent.awaited(name).iter().map(|it| &it.row);
-        let ranked = self.holders(name).iter().chain(awaited);
-        let expired = self.absent.expired(name).iter();
-        ranked
-            .map(|row| (*row, true))
-            .chain(expired.map(|it| (it.row, false)))
-            .map(|(row, has_rank)| Predecessor { row, has_rank })
+    /// The awaited and expired instances of `name`.
+    fn absent_instances(&self, name: &Name) -> impl Iterator<Item = Predecessor> {
+        let awaited = self.absent.awaited(name).iter();
+        let expired = self.absent.expired(name).iter().map(|it| Predecessor {
+            row: it.row,
+            has_rank: false,
+        });
+        awaited
+            .map(|it| Predecessor::ranked(&it.row))
+            .chain(expired)
     }
 
-    fn row(&self, name: &Name, key: ConnectionKey) -> Option<ComponentRow> {
-        let rows = self.rows_on(name, key.0);
-        rows.iter().find(|it| it.key() == key).copied()
+    /// The last connection of the first connected, awaited or expired instance that passes `test`.
+    fn find_record(
+        &self,
+        name: &Name,
+        test: impl Fn(&InstanceRecord) -> bool,
+    ) -> Option<ConnectionKey> {
+        let awaited = self.absent.awaited(name).iter().map(|it| &it.row);
+        let expired = self.absent.expired(name).iter().map(|it| &it.row);
+        let mut rows = self.holders(name).iter().chain(awaited).chain(expired);
+        let found = rows.find(|row| matches!(&row.record, Some(record) if test(record)));
+        found.map(ComponentRow::key)
     }
 
     /// The rows of the node of `key`, up to `key`.
@@ -424,18 +446,27 @@ fn last_removal(delta: &mut Delta) -> Option<&mut TableChange> {
     changes.rfind(|it| matches!(it, TableChange::Removed(_)))
 }
 
-/// Whether a node of cluster version 3, whose table has the rows `overlapping`, would route
-/// differently after registering `new`.
-fn differs_from_version_3(new: &ComponentRow, overlapping: &[ComponentRow]) -> bool {
-    let ranks: Vec<_> = overlapping.iter().map(|it| it.rank).collect();
-    match new.placement.policy {
-        Policy::Local => false,
-        Policy::Standby => ranks.iter().any(|it| it.order >= new.rank.order),
-        policy @ (Policy::Sender | Policy::Recipient) => {
-            Rank::after(&ranks, policy).slot != new.rank.slot
-                || overlapping
-                    .iter()
-                    .any(|it| it.record.is_some_and(|it| it.has_inherited_rank))
+/// The overlapping rows that a node of cluster version 3 keeps beside a new one.
+#[derive(Default)]
+struct Version3Rows {
+    ranks: Vec<Rank>,
+    has_inherited_rank: bool,
+}
+
+impl Version3Rows {
+    fn add(&mut self, row: &ComponentRow) {
+        self.ranks.push(row.rank);
+        self.has_inherited_rank |= matches!(&row.record, Some(it) if it.has_inherited_rank);
+    }
+
+    /// Whether that node would route differently after registering `new`.
+    fn route_differently(&self, new: &ComponentRow) -> bool {
+        match new.placement.policy {
+            Policy::Local => false,
+            Policy::Standby => self.ranks.iter().any(|it| it.order >= new.rank.order),
+            policy @ (Policy::Sender | Policy::Recipient) => {
+                self.has_inherited_rank || Rank::after(&self.ranks, policy).slot != new.rank.slot
+            }
         }
     }
 }

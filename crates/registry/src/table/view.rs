@@ -83,12 +83,31 @@ impl NodeView<'_> {
     /// The connected and the awaited instances that have a domain of `name`.
     #[must_use]
     pub fn rows(&self, name: &Name) -> Vec<InstanceRow> {
-        let connected = self.table.overlapping(name, self.node).into_iter();
+        self.iter_rows(name).collect()
+    }
+
+    /// [`Self::rows`] for a search that can end early.
+    pub fn iter_rows(&self, name: &Name) -> impl Iterator<Item = InstanceRow> {
+        let connected = self.table.overlapping(name, self.node);
         let awaited = self.table.awaited_overlapping(name, self.node).into_iter();
         connected
-            .map(|((name, _), row)| self.convert(&name, &row, Presence::Connected))
+            .map(|(name, row)| self.convert(name, row, Presence::Connected))
             .chain(awaited.map(|(name, row)| self.convert(&name, &row, Presence::Awaited)))
-            .collect()
+    }
+
+    /// For each other node and each name that has a domain of `name`: the newest connected instance
+    /// whose record passes `test`.
+    pub fn newest_elsewhere(
+        &self,
+        name: &Name,
+        test: impl Fn(Option<&InstanceRecord>) -> bool,
+    ) -> impl Iterator<Item = Registration> {
+        let by_node = self.table.overlapping_by_node(name, self.node).into_iter();
+        let remote = by_node.filter(|(_, rows)| rows[0].node != self.node);
+        remote.filter_map(move |(name, rows)| {
+            let row = rows.iter().rfind(|row| test(row.record.as_ref()))?;
+            Some(self.table.registration(name, row))
+        })
     }
 
     /// The name of each lease row, connected or awaited, with the domain that it is for.
@@ -134,15 +153,17 @@ impl NodeView<'_> {
         if own.placement.policy != Policy::Standby {
             return self.table.role(name, own) == InstanceRole::Active;
         }
-        let rows = self.rows(name).into_iter();
-        let ranked = rows.filter(|it| it.record.is_none_or(|it| it.heir_to.is_none()));
-        let oldest = ranked.min_by_key(|it| (it.registration.rank.order, it.key()));
-        oldest.is_some_and(|it| it.key() == own.key())
+        let is_ranked =
+            |record: Option<InstanceRecord>| record.is_none_or(|it| it.heir_to.is_none());
+        let is_older = |it: InstanceRow| {
+            is_ranked(it.record)
+                && (it.registration.rank.order, it.key()) < (own.rank.order, own.key())
+        };
+        is_ranked(own.record) && !self.iter_rows(name).any(is_older)
     }
 
     fn own(&self, name: &Name, id: RegistrationId) -> Option<&ComponentRow> {
-        let rows = self.table.rows_on(name, self.node);
-        rows.iter().find(|it| it.id == id)
+        self.table.row(name, (self.node, id))
     }
 
     fn convert(&self, name: &Name, row: &ComponentRow, presence: Presence) -> InstanceRow {

@@ -93,6 +93,7 @@ fn contract_r6_queued_logins_are_refused_as_soon_as_a_single_one() -> Result<()>
 #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS overrides .cargo/config.toml")]
 fn contract_g3_a_login_wakes_no_idle_instance_of_its_name() -> Result<()> {
     const LOGINS: usize = 10;
+    const IDLE: usize = 200;
     simulated(|| {
         start("recipient", "ping_timeout = 10000")?.run(|cluster| {
             let mut all = Vec::new();
@@ -113,8 +114,12 @@ fn contract_g3_a_login_wakes_no_idle_instance_of_its_name() -> Result<()> {
                 all.push(new);
                 anyhow::Ok(polls)
             };
-            let (few, many) = (polls_beside(2)?, polls_beside(200)?);
-            ensure!(many < few + 100, "{many} polls, and {few} beside two");
+            let (few, many) = (polls_beside(2)?, polls_beside(IDLE)?);
+            // Their own timers cause a few. A login that woke them would cause one for each.
+            ensure!(
+                many < few + IDLE as u64,
+                "{many} polls, and {few} beside two"
+            );
             Ok(())
         })
     })

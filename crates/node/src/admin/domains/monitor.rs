@@ -25,7 +25,7 @@ use crate::admin::verdict::proto::ConfiguredDomains;
 use crate::admin::verdict::proto::symptoms_server::SymptomsServer;
 use crate::admin::verdict::{DomainState, Fault, Requirement, assess};
 use crate::config::NodeConfig;
-use crate::instances::Changed;
+use crate::instances::{Changed, survey_pause};
 use crate::router::Switch;
 use crate::telemetry::meters::OpenFault;
 use crate::telemetry::metrics::Scrape;
@@ -102,27 +102,30 @@ impl DomainMonitor {
         let mut feed = self.switch.locals().by_domain.feed();
         loop {
             let (changed, began) = (feed.next().await, Instant::now());
-            self.count_reconnects(&changed);
+            let most = self.count_reconnects(&changed);
             // Limits this task to 5 % of a core, however many domains change.
-            sleep(began.elapsed() * 20).await;
+            sleep(survey_pause(most).max(began.elapsed() * 20)).await;
         }
     }
 
-    fn count_reconnects(&self, changed: &Changed) {
+    /// Returns the most instances that one of the domains has.
+    fn count_reconnects(&self, changed: &Changed) -> usize {
         let (routes, mut configured) = (self.switch.registry().routes(), self.configured.lock());
         let id = |row: &Registration| (row.incarnation, row.id);
         let names: Vec<String> = match changed {
             Changed::All => configured.keys().cloned().collect(),
             Changed::Only(names) => names.iter().map(ToString::to_string).collect(),
         };
+        let mut most = 0;
         for name in names {
             let (Some(counters), Ok(domain)) = (configured.get_mut(&name), Domain::prepare(&name))
             else {
                 continue;
             };
             let rows = routes
-                .lookup(address_of(&self.switch, &domain).as_str())
+                .shared_rows(address_of(&self.switch, &domain).as_str())
                 .unwrap_or_default();
+            most = rows.len().max(most);
             counters.components.observe(rows.iter().map(id).collect());
             let group = self.switch.uplinks.table.group_of(&domain);
             let uplinks = group.iter().flat_map(|group| &group.all);
@@ -135,6 +138,7 @@ impl DomainMonitor {
                 .filter(|row| UplinkRecord::is_open(row));
             counters.uplinks.observe(open.map(id).collect());
         }
+        most
     }
 
     fn readiness(&self, domain: &Domain) -> Readiness {

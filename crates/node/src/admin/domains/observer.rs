@@ -19,7 +19,7 @@ use crate::admin::verdict::machine_at;
 use crate::admin::verdict::proto::{
     CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkSymptom,
 };
-use crate::instances::{Changed, LocalInstance};
+use crate::instances::{Changed, LocalInstance, survey_pause};
 use crate::router::Switch;
 use crate::telemetry::meters::{Endpoints, StreamPhase, StreamStatus};
 use crate::uplink::UplinkManager;
@@ -116,14 +116,15 @@ impl Observer {
                 .chain(changed.clone())
                 .reduce(Changed::union);
             let scope = scope.filter(|_| began < all_due).unwrap_or(Changed::All);
-            let starting = self.look_at(&scope);
+            let (starting, most) = self.look_at(&scope);
             if scope == Changed::All {
                 all_due = began + INTERVAL;
             }
             let starting = (!starting.is_empty()).then_some(Changed::Only(starting));
             busy = changed.into_iter().chain(starting).reduce(Changed::union);
             // Limits this task to 5 % of a core, however many instances there are.
-            sleep((began.elapsed() * 20).clamp(MIN_PAUSE, INTERVAL)).await;
+            let pause = survey_pause(most).max(began.elapsed() * 20);
+            sleep(pause.clamp(MIN_PAUSE, INTERVAL)).await;
         }
     }
 
@@ -132,8 +133,9 @@ impl Observer {
         self.look_at(&Changed::All);
     }
 
-    /// Updates the report about `scope`. Returns the names in it whose command is starting.
-    fn look_at(&self, scope: &Changed) -> BTreeSet<DomainKey> {
+    /// Updates the report about `scope`. Returns the names in it whose command is starting, and the
+    /// most instances that one name has.
+    fn look_at(&self, scope: &Changed) -> (BTreeSet<DomainKey>, usize) {
         // The lock also keeps an older result from replacing a newer one.
         let mut memory = self.memory.lock();
         let instances = self.instances(scope);
@@ -153,7 +155,8 @@ impl Observer {
             }
             has_changed
         });
-        starting
+        let names = instances.chunk_by(|one, other| one.name == other.name);
+        (starting, names.map(<[_]>::len).max().unwrap_or(0))
     }
 
     /// The IP address of every instance, by registration id.

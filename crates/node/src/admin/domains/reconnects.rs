@@ -5,16 +5,18 @@ use switchyard_registry::{Incarnation, RegistrationId};
 /// Counts connections that replace an earlier one. An additional replica is not a reconnect.
 #[derive(Default)]
 pub(super) struct ReconnectCounter {
+    /// Sorted.
     present: Vec<(Incarnation, RegistrationId)>,
     unreplaced: usize,
     pub(super) count: u64,
 }
 
 impl ReconnectCounter {
-    pub(super) fn observe(&mut self, present: Vec<(Incarnation, RegistrationId)>) {
+    pub(super) fn observe(&mut self, mut present: Vec<(Incarnation, RegistrationId)>) {
+        present.sort_unstable();
         let retained = present
             .iter()
-            .filter(|id| self.present.contains(id))
+            .filter(|id| self.present.binary_search(id).is_ok())
             .count();
         self.unreplaced += self.present.len() - retained;
         let replaced = self.unreplaced.min(present.len() - retained);

@@ -280,8 +280,7 @@ impl Driver {
         outbox: &Arc<Outbox>,
         previous: Option<NodeId>,
     ) {
-        let present = self.cluster.locals.present(name);
-        let instance = present.iter().find(|it| it.connection == connection);
+        let instance = self.cluster.locals.by_connection(connection);
         // It may have been replaced already.
         let id = instance.map_or_else(
             || self.cluster.locals.next_registration(),

@@ -49,13 +49,8 @@ impl Failure {
 }
 
 impl Instances {
-    fn find(&self, component: &Component, id: ConnectionId) -> Option<Arc<LocalInstance>> {
-        let present = self.0.cluster.locals.present(&name_of(component));
-        present.into_iter().find(|it| it.connection == id)
-    }
-
-    async fn close(&self, component: &Component, id: ConnectionId, why: Option<Suspension>) {
-        if let Some(instance) = self.find(component, id) {
+    async fn close(&self, id: ConnectionId, why: Option<Suspension>) {
+        if let Some(instance) = self.0.cluster.locals.by_connection(id) {
             let failure = Failure::of(&instance, why);
             if instance.outbox.meter().is_logging_in() {
                 self.0.router.refused(&instance.name, &instance.outbox);
@@ -149,16 +144,16 @@ impl Registrar for Instances {
         self.apply(request, Some(arrival)).await
     }
 
-    async fn suspend(&self, component: &Component, id: ConnectionId, why: Suspension) {
-        self.close(component, id, Some(why)).await;
+    async fn suspend(&self, _: &Component, id: ConnectionId, why: Suspension) {
+        self.close(id, Some(why)).await;
     }
 
-    async fn unregister(&self, component: &Component, id: ConnectionId) {
-        self.close(component, id, None).await;
+    async fn unregister(&self, _: &Component, id: ConnectionId) {
+        self.close(id, None).await;
     }
 
-    fn supervise(&self, component: &Component, id: ConnectionId) -> Option<Arc<dyn Supervision>> {
-        let instance = self.find(component, id)?;
+    fn supervise(&self, _: &Component, id: ConnectionId) -> Option<Arc<dyn Supervision>> {
+        let instance = self.0.cluster.locals.by_connection(id)?;
         Some(Arc::new(SupervisedConnection(
             Arc::clone(&self.0),
             instance,
@@ -202,12 +197,12 @@ impl Registrar for Instances {
     }
 
     async fn until_several_instances(&self, component: &Component, wanted: bool) {
-        let mut watch = self
-            .0
-            .cluster
-            .locals
-            .by_domain
-            .watch(name_of(component).domain);
+        let cluster = &self.0.cluster;
+        let changes = match wanted {
+            true => &cluster.locals.by_domain,
+            false => &cluster.last_siblings,
+        };
+        let mut watch = changes.watch(name_of(component).domain);
         while self.has_several_instances(component) != wanted {
             watch.rows_changed().await;
         }

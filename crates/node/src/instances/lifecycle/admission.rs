@@ -370,13 +370,9 @@ fn is_connected(name: &Name, token: &TokenDigest, cx: Context<'_>) -> bool {
 /// The connections on other nodes that a plain one from `source` may continue: the latest of each
 /// node, oldest instance first.
 fn possible_predecessors(name: &Name, source: IpAddr, cx: Context<'_>) -> Vec<Registration> {
-    let open = cx.table.rows(name).into_iter().filter(|it| {
-        it.presence == Presence::Connected && it.record.is_some_and(|it| it.is_open_to(source))
-    });
-    let mut rows: Vec<_> = open.map(|it| it.registration).collect();
-    rows.retain(|it| it.name == *name && it.node != cx.table.node);
-    rows.sort_by_key(|it| std::cmp::Reverse((it.node, it.id)));
-    rows.dedup_by_key(|it| it.node);
+    let open = (cx.table).newest_elsewhere(name, |it| it.is_some_and(|it| it.is_open_to(source)));
+    let mut rows: Vec<_> = open.filter(|it| it.name == *name).collect();
+    rows.reverse();
     rows.sort_by_key(|it| it.rank.order);
     rows
 }
@@ -386,7 +382,7 @@ fn has_older_instance(name: &Name, id: RegistrationId, cx: Context<'_>) -> bool 
     let own = cx.table.own_row(name, id);
     own.filter(|_| cx.table.version >= ClusterVersion::V3)
         .is_some_and(|own| {
-            let mut all = cx.table.rows(name).into_iter();
+            let mut all = cx.table.iter_rows(name);
             all.any(|it| it.registration.rank.order < own.registration.rank.order)
         })
 }

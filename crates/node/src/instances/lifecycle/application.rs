@@ -7,7 +7,6 @@ use std::time::Duration;
 use switchyard_listener::{
     Balance, Component, ConflictBehaviour, ConflictScope, RegisterError, RegisterRequest,
 };
-use switchyard_registry::internal::Presence;
 use switchyard_registry::{Claim, DomainKey, Name, Placement, Registration, TokenDigest};
 
 use super::action::{Context, Outcome};
@@ -91,21 +90,17 @@ impl Application {
         matches!(self.intent, Intent::Resume(_))
     }
 
-    /// The connected instances of its name on other nodes.
+    /// One connected instance of its name for each other node. The rest have the same policy and claim.
     pub(super) fn remote_rows(&self, cx: Context<'_>) -> impl Iterator<Item = Registration> {
-        let rows = cx.table.rows(&self.name()).into_iter();
-        let connected = rows.filter(|it| it.presence == Presence::Connected);
-        connected
-            .map(|it| it.registration)
-            .filter(move |it| it.node != cx.table.node)
+        Vec::from_iter(cx.table.newest_elsewhere(&self.name(), |_| true)).into_iter()
     }
 
     /// The refusal if its policy differs from that of the connected instances (contract B1).
     pub(super) fn policy_conflict(&self, cx: Context<'_>) -> Option<RegisterError> {
         let (name, wanted) = (self.name(), self.placement().policy);
-        let local = cx.locals.present(&name).into_iter().map(|it| it.placement);
-        let mut placements = local.chain(self.remote_rows(cx).map(|it| it.placement));
-        let other = placements.find(|it| it.policy != wanted)?.policy;
+        let mut remote = self.remote_rows(cx).map(|it| it.placement.policy);
+        let local = cx.locals.other_policy(&name, wanted);
+        let other = local.or_else(|| remote.find(|it| *it != wanted))?;
         let origin = match (self.request.balance, self.runs_command) {
             (None, true) => " for commands, by default",
             _ => "",

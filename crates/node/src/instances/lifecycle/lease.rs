@@ -54,7 +54,7 @@ impl Lease {
                 token?,
                 request.conflict == ConflictBehaviour::KickOld
                     && !request.share
-                    && !cx.table.rows(&name).is_empty(),
+                    && cx.table.iter_rows(&name).next().is_some(),
             ),
             Intent::Resume(token) => (token, false),
             Intent::Release(_) => return None,

@@ -53,8 +53,8 @@ pub(super) struct Lifecycle {
     entries: BTreeMap<ConnectionId, Entry>,
     /// The entries with [`Wait::Table`].
     watched: BTreeSet<ConnectionId>,
-    /// The entries with [`Wait::Rows`].
-    settled: BTreeSet<ConnectionId>,
+    /// The entries with [`Wait::Rows`], by their domain or prefix.
+    settled: BTreeSet<(DomainKey, ConnectionId)>,
     deadline: Option<Instant>,
     actions: Vec<Action>,
     damper: KickDamper,
@@ -186,9 +186,11 @@ impl Lifecycle {
     pub(super) fn lost(&mut self, loss: &Loss, cx: Context<'_>) {
         let (id, is_own) = (loss.registration, loss.node == cx.table.node);
         if !loss.name.domain.is_domain() {
+            let settled = self.settled.iter().map(|(_, connection)| connection);
             let mut watched = self
                 .watched
-                .union(&self.settled)
+                .iter()
+                .chain(settled)
                 .copied()
                 .filter(|_| is_own);
             let lease = |it| self.entries.get(&it)?.lease.as_ref();
@@ -246,7 +248,9 @@ impl Lifecycle {
 
     /// Call it when the table or the quorum has changed, and at [`Self::deadline`].
     pub(super) fn tick(&mut self, cx: Context<'_>) {
-        self.watched.append(&mut self.settled);
+        let settled = std::mem::take(&mut self.settled).into_iter();
+        self.watched
+            .extend(settled.map(|(_, connection)| connection));
         self.tick_for(&[], cx);
     }
 
@@ -256,11 +260,11 @@ impl Lifecycle {
         domains: impl IntoIterator<Item = &'a DomainKey>,
         cx: Context<'_>,
     ) {
-        for instance in domains
-            .into_iter()
-            .flat_map(|domain| cx.locals.all_named(domain))
-        {
-            self.watched.extend(self.settled.take(&instance.connection));
+        for domain in domains {
+            let [first, last] = [0, u64::MAX].map(|it| (domain.clone(), ConnectionId(it)));
+            let settled = self.settled.extract_if(first..=last, |_| true);
+            self.watched
+                .extend(settled.map(|(_, connection)| connection));
         }
         self.deadline = None;
         for connection in self.watched.clone() {
@@ -317,10 +321,11 @@ impl Lifecycle {
     /// Does all that `connection` can do at the moment.
     fn advance(&mut self, connection: ConnectionId, cx: Context<'_>) {
         self.watched.remove(&connection);
-        self.settled.remove(&connection);
         let Some(mut entry) = self.entries.remove(&connection) else {
             return;
         };
+        let key = (entry.name.domain.clone(), connection);
+        self.settled.remove(&key);
         let wait = loop {
             let (lease, actions) = (entry.lease.as_deref_mut(), &mut self.actions);
             match &mut entry.phase {
@@ -336,7 +341,7 @@ impl Lifecycle {
             self.watched.insert(connection);
             self.deadline = earliest(self.deadline, deadline);
         } else if matches!(wait, Wait::Rows) {
-            self.settled.insert(connection);
+            self.settled.insert(key);
         }
         if !matches!(wait, Wait::Done) {
             self.entries.insert(connection, entry);
@@ -433,7 +438,9 @@ impl Lifecycle {
             Phase::Ended(_) => return self.advance(connection, cx),
         };
 
-        self.watched.extend(self.settled.take(&connection));
+        if (self.settled).remove(&(entry.name.domain.clone(), connection)) {
+            self.watched.insert(connection);
+        }
         cx.locals.remove(&instance);
         let hold = match ending {
             // The table does not await a draining row.

@@ -126,7 +126,7 @@ impl Connected {
     fn follow_start(&mut self, cx: Context<'_>, actions: &mut Vec<Action>) -> Option<Instant> {
         let (name, id) = (&self.instance.name, self.instance.registration);
         let has_other_instance = || {
-            cx.table.rows(name).iter().any(|row| {
+            cx.table.iter_rows(name).any(|row| {
                 row.key() != (cx.table.node, id)
                     && row.presence == Presence::Connected
                     && !row.registration.placement.is_draining

@@ -9,19 +9,24 @@ use std::time::Duration;
 
 use switchyard_listener::internal::PingStanding;
 use switchyard_registry::Name;
-use switchyard_registry::internal::Presence;
+use switchyard_registry::internal::{InstanceRow, Presence};
 use tokio::time::Instant;
 
 use super::action::{Action, Context};
+use crate::instances::survey::survey_pause;
 
 /// How long the result of a query counts, from its start. An instance that recovers needs longer
 /// than this to time out again, so no result is applied to an instance that other nodes have seen
 /// responsive since the query began.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The start of the current query for each name, and whether it has found a replacement.
 #[derive(Default)]
-pub(super) struct Queries(BTreeMap<(Name, PingStanding), (Instant, bool)>);
+pub(super) struct Queries {
+    /// The start of the current query for each name, and whether it has found a replacement.
+    open: BTreeMap<(Name, PingStanding), (Instant, bool)>,
+    /// Until when a name with many instances is not searched again, after a search in vain.
+    paused: BTreeMap<(Name, PingStanding), Instant>,
+}
 
 impl Queries {
     /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in
@@ -33,8 +38,31 @@ impl Queries {
         cx: Context<'_>,
         actions: &mut Vec<Action>,
     ) -> bool {
+        let key = (name.clone(), wanted);
+        if self.paused.get(&key).is_some_and(|until| cx.now < *until) {
+            return false;
+        }
         let mut rows = cx.table.rows(name);
         rows.retain(|it| it.presence == Presence::Connected);
+        let is_found = self.search(name, wanted, &rows, cx, actions);
+        if !is_found
+            && let pause = survey_pause(rows.len())
+            && !pause.is_zero()
+        {
+            self.paused.retain(|_, until| cx.now < *until);
+            self.paused.insert(key, cx.now + pause);
+        }
+        is_found
+    }
+
+    fn search(
+        &mut self,
+        name: &Name,
+        wanted: PingStanding,
+        rows: &[InstanceRow],
+        cx: Context<'_>,
+        actions: &mut Vec<Action>,
+    ) -> bool {
         let domains = cx.locals.domains_of(name);
         let mut remote = BTreeMap::new();
         for domain in domains.iter().filter(|_| rows.len() > 1) {
@@ -47,12 +75,12 @@ impl Queries {
             let nodes = others.map(|it| it.node).filter(|it| *it != cx.table.node);
             remote.extend(nodes.map(|node| (node, domain.clone())));
         }
-        self.0
+        self.open
             .retain(|_, (started, _)| cx.now < *started + QUERY_TIMEOUT);
         if remote.is_empty() {
             return false;
         }
-        let query = self.0.entry((name.clone(), wanted)).or_insert_with(|| {
+        let query = self.open.entry((name.clone(), wanted)).or_insert_with(|| {
             actions.push(Action::FindReplacement(name.clone(), wanted, remote));
             (cx.now, false)
         });
@@ -61,8 +89,9 @@ impl Queries {
 
     /// The query that began at `started` has found a responsive instance.
     pub(super) fn found_replacement(&mut self, query: &(Name, PingStanding), started: Instant) {
-        if let Some((_, has_found)) = self.0.get_mut(query).filter(|it| it.0 == started) {
+        if let Some((_, has_found)) = self.open.get_mut(query).filter(|it| it.0 == started) {
             *has_found = true;
+            self.paused.remove(query);
         }
     }
 }

@@ -151,7 +151,7 @@ impl Topology for Cluster {
         Box::pin(self.changes.changed(seen))
     }
 
-    fn lookup(&self, name: &str) -> Option<Arc<[Registration]>> {
+    fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>> {
         Some(self.listing(name).rows).filter(|it| !it.is_empty())
     }
 

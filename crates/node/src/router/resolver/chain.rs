@@ -16,19 +16,19 @@ pub(crate) enum ChainMatch {
     /// A component on this node.
     Local(LocalComponent),
     /// Components on any node (contract R2). Never empty.
-    Instances(Arc<[Registration]>),
+    Instances(Arc<Vec<Registration>>),
 }
 
 /// The `routes` that are not excluded, or `None` if none is left.
 pub(crate) fn without(
-    routes: &Arc<[Registration]>,
+    routes: &Arc<Vec<Registration>>,
     is_excluded: impl Fn(&Registration) -> bool,
-) -> Option<Arc<[Registration]>> {
+) -> Option<Arc<Vec<Registration>>> {
     if !routes.iter().any(&is_excluded) {
         return Some(Arc::clone(routes));
     }
     let left = routes.iter().filter(|route| !is_excluded(route));
-    let left: Arc<[Registration]> = left.cloned().collect();
+    let left = Arc::new(Vec::from_iter(left.cloned()));
     Some(left).filter(|routes| !routes.is_empty())
 }
 
@@ -41,7 +41,7 @@ pub(crate) trait Directory {
     fn local(&self, domain: &str) -> Option<LocalComponent>;
 
     /// The components on all nodes that are reached at `domain`; never an empty slice.
-    fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>>;
+    fn anywhere(&self, domain: &str) -> Option<Arc<Vec<Registration>>>;
 }
 
 /// The modules of `general.routing_modules`, in order (contract R1). The first that matches a
@@ -142,7 +142,7 @@ impl<D: Directory> Directory for Reachable<'_, D> {
         self.directory.local(domain).filter(is_found)
     }
 
-    fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
+    fn anywhere(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
         without(&self.directory.anywhere(domain)?, |route| {
             !self.chain.reaches(route)
         })
@@ -193,9 +193,9 @@ mod tests {
             self.local.get(domain).cloned()
         }
 
-        fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
+        fn anywhere(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
             let routes = self.anywhere.get(domain)?;
-            Some(routes.as_slice().into())
+            Some(routes.clone().into())
         }
     }
 

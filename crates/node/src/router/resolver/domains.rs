@@ -36,7 +36,7 @@ impl Directory for Available<'_> {
         self.domains.cluster.locals.at(domain)
     }
 
-    fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
+    fn anywhere(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
         let topology = &self.domains.cluster.topology;
         let own = topology.own_node();
         let has_ended = |row: &Registration| {

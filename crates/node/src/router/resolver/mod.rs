@@ -4,6 +4,7 @@ mod chain;
 mod domains;
 mod head_start;
 mod outbound;
+mod takers;
 mod targets;
 
 use std::sync::Arc;
@@ -13,18 +14,20 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::HashSet;
-use switchyard_listener::{Domain, Sender};
-use switchyard_registry::{Listing, Name, Policy};
+use switchyard_listener::{ConnectionId, Domain, Sender};
+use switchyard_registry::{InstanceId, Listing, Name, Policy};
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
 use self::chain::ChainMatch;
 pub(crate) use self::domains::Domains;
 use self::outbound::Exit;
+use self::takers::Takers;
 use self::targets::Scope;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{HoldReason, Route, Targets, Wait};
+use crate::instances::LocalInstance;
 use crate::peer::PeerLink;
 use crate::timers::{DEPARTURE_TIMEOUT, REPLY_HOLD};
 use crate::undeliverable::Undeliverable;
@@ -35,6 +38,7 @@ pub(crate) struct Resolver {
     pub(crate) uplinks: Arc<Uplinks>,
     known_remote: Mutex<KnownRemote>,
     reads: QuorumReads,
+    takers: Mutex<Takers>,
 }
 
 /// The input of [`Resolver::resolve`].
@@ -57,6 +61,7 @@ impl Resolver {
             uplinks: Arc::default(),
             known_remote: Mutex::default(),
             reads: QuorumReads::default(),
+            takers: Mutex::default(),
         }
     }
 
@@ -240,6 +245,32 @@ impl Resolver {
     /// The same with the instances that this node's routing modules do not find.
     pub(crate) fn instances_in_cluster(&self, domain: &Domain) -> Targets {
         self.targets(domain, Scope::Table)
+    }
+
+    /// Whether the instance of `connection`, which is on this node, gets new traffic for `domain`.
+    pub(super) fn takes_traffic(&self, domain: &Domain, connection: ConnectionId) -> bool {
+        let find = || {
+            let targets = self.instances(domain);
+            let active = targets.components().filter(|target| target.is_active);
+            let locals = active.filter_map(|target| Some(target.local.as_ref()?.connection));
+            (locals.collect(), targets.all.len())
+        };
+        (self.takers.lock()).contains(domain, connection, Instant::now(), find)
+    }
+
+    /// The id of `instance`, and whether `domain` has other instances. `None` unless `instance` is
+    /// reached at `domain`.
+    pub(super) fn identify(
+        &self,
+        domain: &Domain,
+        instance: &LocalInstance,
+    ) -> Option<(InstanceId, bool)> {
+        let cluster = &self.domains.cluster;
+        let locals = cluster.locals.count_beside(domain.as_str(), instance)?;
+        let listing = cluster.topology.listing(domain.as_str());
+        let key = (cluster.topology.own_node(), instance.registration);
+        let id = targets::local_record(&listing, key).map_or(InstanceId(key), |it| it.instance);
+        Some((id, locals > 0 || self.instances(domain).all.len() > 1))
     }
 
     fn targets(&self, domain: &Domain, scope: Scope) -> Targets {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_registry::{
-    Incarnation, InstanceId, InstanceRecord, Listing, Policy, RegisteredInstance, Registration,
+    ConnectionKey, Incarnation, InstanceId, InstanceRecord, Listing, Policy, RegisteredInstance,
+    Registration,
 };
 use tokio::time::Instant;
 
@@ -54,23 +55,11 @@ pub(super) fn build(
 ) -> Targets {
     let topology = &domains.cluster.topology;
     let own = topology.own_node();
-    let record_of = |key| {
-        let registered = listing
-            .seats
-            .iter()
-            .find(|it| !it.is_awaited && it.key() == key);
-        registered.map(|it| &it.seat)
-    };
+    let record_of = |key| listing.seat(key, false).map(|it| &it.seat);
     let (mut candidates, mut all) = (Vec::new(), Vec::new());
     for local in domains.cluster.locals.all_at(domain.as_str()) {
         let key = (own, local.registration);
-        let (row, record) = (
-            listing.rows.iter().find(|it| (it.node, it.id) == key),
-            record_of(key),
-        );
-        // This node may have been declared dead, and not have registered the connection again yet.
-        let record =
-            record.or_else(|| Some(&listing.seats.iter().find(|it| it.key() == key)?.seat));
+        let (row, record) = (listing.row(key), local_record(listing, key));
         let id = record.map_or(InstanceId(key), |it| it.instance);
         // A local connection outlives this node's incarnations.
         let connection = (Incarnation(0), local.registration);
@@ -108,9 +97,9 @@ pub(super) fn build(
         row.node == own
             && listed.seat.token.is_some()
             && matches!(row.placement.policy, Policy::Sender | Policy::Recipient)
-            && all.iter().all(|local| local.connection.1 != row.id)
             && (domains.cluster.is_stopping.load(Ordering::Relaxed)
                 || topology.has_lease() && topology.was_out_of_contact(Duration::ZERO))
+            && all.iter().all(|local| local.connection.1 != row.id)
     };
     let awaited = listing
         .seats
@@ -159,6 +148,13 @@ pub(super) fn build(
         hold: Duration::from_millis(hold_ms.unwrap_or_default().into()),
         announcements: uplinks.announcements(domain.as_str()),
     }
+}
+
+/// The record of a connection of this node. That node may have been declared dead, and not have
+/// registered the connection again yet.
+pub(super) fn local_record(listing: &Listing, key: ConnectionKey) -> Option<&InstanceRecord> {
+    let seat = listing.seat(key, false).or_else(|| listing.seat(key, true));
+    seat.map(|it| &it.seat)
 }
 
 /// Until when the instance of `row` keeps its share, if its link has been down `since` that time.

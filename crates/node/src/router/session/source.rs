@@ -63,16 +63,11 @@ impl IqSource {
         }
         (self.generation, self.spelling) = (generation, spelling.into());
         let found = jid::prepared_domain(spelling).ok().and_then(|domain| {
-            let targets = resolver.instances(&domain);
-            let is_own = |it: &Arc<LocalInstance>| it.registration == self.instance.registration;
-            let own = targets
-                .components()
-                .find(|it| it.local.as_ref().is_some_and(is_own))?;
-            let is_shared =
-                targets.all.len() > 1 && resolver.domains.cluster.topology.supports_replicas();
+            let (id, has_others) = resolver.identify(&domain, &self.instance)?;
+            let is_shared = has_others && resolver.domains.cluster.topology.supports_replicas();
             Some(match is_shared {
-                true => Requester::Tagged(Tag::new(&domain, own.id)),
-                false => Requester::Sole(Tag::new(&domain, own.id)),
+                true => Requester::Tagged(Tag::new(&domain, id)),
+                false => Requester::Sole(Tag::new(&domain, id)),
             })
         });
         // A closing connection is no longer listed, but its instance may return.
