@@ -54,15 +54,16 @@ pub trait Registrar: Send + Sync + 'static {
         }
     }
 
-    /// Waits while [`Self::admit`] would refuse the component for a reason that may soon end. The
-    /// registrar limits that time, which does not count towards `state_timeout`.
+    /// Waits while [`Self::admit`] would refuse the component for a reason that may soon end, or
+    /// is busy with earlier logins. The registrar limits that time, which does not count towards
+    /// `state_timeout`.
     #[doc(hidden)]
     fn until_admissible(
         &self,
         _component: &Component,
         _arrival: &Arrival,
-    ) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
+    ) -> impl Future<Output = Result<(), RegisterError>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Like [`Self::unregister`], but the instance may keep its role. The client is told to

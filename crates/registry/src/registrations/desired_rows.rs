@@ -28,6 +28,9 @@ pub(crate) struct DesiredRows {
     /// The names for which the table may differ, in the order in which they were marked.
     dirty: BTreeMap<DirtySeq, Name>,
     last_seq: DirtySeq,
+    /// The number of requests so far, and of those that came before the last decided proposal.
+    requests: u64,
+    decided: u64,
     /// Whether the cluster has version 4. Otherwise proposals omit instance records and holds.
     supports_records: bool,
 }
@@ -46,6 +49,8 @@ pub(crate) struct Proposal {
     pub(crate) changes: Vec<RowChange>,
     /// Each name with the registrations that the proposal requests for it.
     names: Vec<(Name, Vec<RegistrationId>)>,
+    /// [`DesiredRows::requests`] when it was made.
+    requests: u64,
 }
 
 /// The local registrations of one name.
@@ -96,6 +101,8 @@ struct LocalRegistration {
 }
 
 const MAX_NAMES_PER_ENTRY: usize = 512;
+/// Enough to share the cost of a commit, and few enough that their tasks do not delay Raft's.
+const MAX_UNDECIDED: u64 = 256;
 
 // === requests from components ===
 
@@ -108,6 +115,8 @@ impl DesiredRows {
             names: BTreeMap::new(),
             dirty: BTreeMap::new(),
             last_seq: DirtySeq::default(),
+            requests: 0,
+            decided: 0,
             supports_records: false,
         }
     }
@@ -135,7 +144,19 @@ impl DesiredRows {
             entry.locals.reserve_exact(1);
         }
         entry.locals.insert(at, local);
+        if self.dirty.is_empty() {
+            self.decided = self.requests;
+        }
+        self.requests += 1;
         self.mark_dirty_from(name, id);
+    }
+
+    /// Whether a new request would be part of the next proposal, or of the one after it. A request
+    /// that has timed out still counts, so that only the cluster's progress makes room.
+    pub(crate) fn has_room(&self) -> bool {
+        self.dirty.is_empty()
+            || self.dirty.len() < MAX_NAMES_PER_ENTRY
+                && self.requests - self.decided < MAX_UNDECIDED
     }
 
     /// Marks a registration as draining.
@@ -260,7 +281,10 @@ impl DesiredRows {
 impl DesiredRows {
     /// The changes for the next log entry. `None` if no name is dirty.
     pub(crate) fn next_proposal(&mut self, table: &RegistryTable) -> Option<Proposal> {
-        let mut proposal = Proposal::default();
+        let mut proposal = Proposal {
+            requests: self.requests,
+            ..Proposal::default()
+        };
         for name in self.dirty.values().take(MAX_NAMES_PER_ENTRY) {
             let Some(entry) = self.names.get_mut(name) else {
                 continue;
@@ -299,6 +323,7 @@ impl DesiredRows {
         proposal: Proposal,
         table: &RegistryTable,
     ) -> Vec<(Name, RegistrationId)> {
+        self.decided = self.decided.max(proposal.requests);
         let mut lost = Vec::new();
         for (name, requested) in proposal.names {
             let Some(entry) = self.names.get_mut(&name) else {
@@ -332,6 +357,7 @@ impl DesiredRows {
     /// Fails the pending registrations in a proposal that the cluster refused. Accepted ones
     /// remain.
     pub(crate) fn refuse(&mut self, proposal: &Proposal, error: &RegistrationError) {
+        self.decided = self.decided.max(proposal.requests);
         for (name, _) in &proposal.names {
             if let Some(entry) = self.names.get_mut(name) {
                 entry.agreed_below = 0;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::desired_rows::{DesiredRows, DirtySeq, Proposal, RegistrationError};
@@ -27,6 +27,10 @@ pub(crate) struct Reconciler {
     desired: Arc<Mutex<DesiredRows>>,
     /// Wakes [`Self::run`] when a name may be dirty.
     dirty: Arc<Notify>,
+    /// When the cluster last decided a proposal.
+    progress: Arc<watch::Sender<Instant>>,
+    /// Keeps the logins that wait for room in order. Only those with a permit look for it.
+    queue_head: Arc<Semaphore>,
     /// Subscribers to losses. Unbounded, because each loss ends a connection, and a subscriber that
     /// stops reading drops its receiver.
     losses: Arc<Mutex<Vec<mpsc::UnboundedSender<Loss>>>>,
@@ -35,6 +39,8 @@ pub(crate) struct Reconciler {
 }
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How many logins leave the queue side by side. One by one, each would wait for all other tasks.
+const QUEUE_WIDTH: usize = 32;
 
 // === requests from components ===
 
@@ -45,8 +51,42 @@ impl Reconciler {
             core,
             desired: Arc::new(Mutex::new(desired)),
             dirty: Arc::default(),
+            progress: Arc::new(watch::Sender::new(Instant::now())),
+            queue_head: Arc::new(Semaphore::new(QUEUE_WIDTH)),
             losses: Arc::default(),
             is_local_only: Arc::default(),
+        }
+    }
+
+    /// See [`crate::Registry::until_room`].
+    pub(crate) async fn until_room(&self, is_urgent: bool) -> Result<(), RegistrationError> {
+        let room = async {
+            let _turn = match is_urgent {
+                true => None,
+                false => self.queue_head.acquire().await.ok(),
+            };
+            let mut progress = self.progress.subscribe();
+            while !self.desired.lock().has_room() && progress.changed().await.is_ok() {}
+        };
+        let stalled = async {
+            let mut since = Instant::now();
+            loop {
+                sleep_until(since + self.core.config.timings.propose).await;
+                match *self.progress.borrow() {
+                    latest if latest > since => since = latest,
+                    _ => return,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = room => return Ok(()),
+            () = self.core.quorum.until_lost() => {}
+            () = stalled => {}
+        }
+        match self.core.config.on_no_quorum == OnNoQuorum::AcceptLocal {
+            true => Ok(()),
+            false => Err(RegistrationError::NoQuorum),
         }
     }
 
@@ -217,6 +257,8 @@ impl Reconciler {
             let proposal = match self.next_proposal(incarnation) {
                 NextProposal::Proposal(proposal) => proposal,
                 NextProposal::Nothing => {
+                    // Releases can have emptied the queue without a proposal.
+                    self.progress.send_modify(|_| {});
                     self.dirty.notified().await;
                     continue;
                 }
@@ -302,6 +344,7 @@ impl Reconciler {
             SubmitError::Stopped(_) => RegistrationError::Stopped,
         };
         self.desired.lock().refuse(proposal, &error);
+        self.progress.send_replace(Instant::now());
         if !self.core.supports(ClusterVersion::V3) {
             let lost = self.desired.lock().release_placed(proposal);
             self.publish_own(lost);
@@ -316,6 +359,7 @@ impl Reconciler {
             let is_current = state.table.is_current(node, incarnation);
             is_current.then(|| self.desired.lock().settle(proposal, &state.table))
         });
+        self.progress.send_replace(Instant::now());
         self.publish_own(lost.unwrap_or_default());
     }
 

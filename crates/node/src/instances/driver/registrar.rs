@@ -126,14 +126,22 @@ impl Registrar for Instances {
         self.apply(request, None).await.map(drop)
     }
 
-    async fn until_admissible(&self, component: &Component, arrival: &Arrival) {
+    async fn until_admissible(
+        &self,
+        component: &Component,
+        arrival: &Arrival,
+    ) -> Result<(), RegisterError> {
         let name = name_of(component);
-        let wait = |is_resuming| self.0.router.await_uplink(&name, is_resuming);
-        let _gave_up = match &arrival.resumption {
-            None => return wait(false).await,
-            Some(Resumption::Release(_)) => return,
-            Some(it) => timeout(UPLINK_PATIENCE, wait(matches!(it, Resumption::Resume(_)))).await,
-        };
+        let is_resuming = matches!(arrival.resumption, Some(Resumption::Resume(_)));
+        let uplink = || self.0.router.await_uplink(&name, is_resuming);
+        match &arrival.resumption {
+            None => uplink().await,
+            Some(Resumption::Release(_)) => return Ok(()),
+            Some(_) => timeout(UPLINK_PATIENCE, uplink()).await.unwrap_or(()),
+        }
+        // A resumption goes first, because the hold of its instance is running.
+        let room = self.0.registry.until_room(is_resuming).await;
+        room.map_err(|error| RegisterError::Unavailable(error.to_string()))
     }
 
     async fn admit(
