@@ -73,13 +73,11 @@ pub(crate) struct Load {
     #[arg(long, default_value_t = 0, requires = "storm")]
     pub(crate) busy: usize,
     /// Fail after this long, with --storm.
-    #[arg(
-        long,
-        value_name = "SECONDS",
-        default_value_t = 180,
-        requires = "storm"
-    )]
+    #[arg(long, value_name = "SECONDS", default_value_t = 180)]
     pub(crate) give_up: u64,
+    /// Run a child process of --storm.
+    #[arg(long, hide = true, requires = "hold")]
+    pub(crate) retry: bool,
     /// Handshakes under way at once, with --connects, --copies, --remotes and --growth.
     #[arg(long, default_value_t = 64)]
     pub(crate) parallel: usize,

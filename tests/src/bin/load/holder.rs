@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -23,9 +24,23 @@ impl Holder {
         count: usize,
         parallel: usize,
     ) -> Result<Self> {
+        Self::spawn(address, first..first + count, parallel, &[])
+    }
+
+    /// Like [`Self::start`], with `more` arguments.
+    pub(crate) fn spawn(
+        address: SocketAddr,
+        numbers: Range<usize>,
+        parallel: usize,
+        more: &[&str],
+    ) -> Result<Self> {
         let child = Command::new(std::env::current_exe()?)
-            .args(["--hold", &format!("{address},{first},{count}")])
+            .args([
+                "--hold",
+                &format!("{address},{},{}", numbers.start, numbers.len()),
+            ])
             .args(["--parallel", &parallel.to_string()])
+            .args(more)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -34,11 +49,16 @@ impl Holder {
 
     /// Waits until all its components are registered.
     pub(crate) fn wait(&mut self) -> Result<()> {
+        self.report().map(drop)
+    }
+
+    /// Waits for the line that it prints after its logins.
+    pub(crate) fn report(&mut self) -> Result<String> {
         let stdout = self.0.stdout.as_mut().context("no standard output")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
         ensure!(!line.is_empty(), "a process that holds components failed");
-        Ok(())
+        Ok(line)
     }
 }
 

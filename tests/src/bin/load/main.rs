@@ -64,7 +64,10 @@ fn main() -> Result<()> {
     limits::raise_open_files()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     if let Some(held) = load.mode.hold {
-        return holder::hold(held, load.parallel, &runtime);
+        return match load.retry {
+            true => storm::hold(&load, held, &runtime),
+            false => holder::hold(held, load.parallel, &runtime),
+        };
     }
     if let Some(pairs) = load.mode.serve_relay {
         return routing::relay::serve(pairs, &runtime);

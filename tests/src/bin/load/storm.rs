@@ -1,6 +1,7 @@
 //! Measures many logins while CPU is scarce, and what they cost the components that are connected.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{hint, thread};
@@ -10,11 +11,12 @@ use serde_json::json;
 use switchyard_tests::{Cluster, Listener, TIMEOUT};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-use tokio::time::timeout_at;
+use tokio::time::timeout;
 
-use super::args::Load;
+use super::args::{Held, Load};
 use super::client::Client;
 use super::crowd::Listeners;
+use super::holder::Holder;
 use super::pinning;
 
 /// The time between two messages of the connected pair.
@@ -25,7 +27,7 @@ const EXPIRY: &str = "Node declared dead";
 /// The outcome of all logins.
 #[derive(Default)]
 struct Logins {
-    clients: Vec<Client>,
+    connected: usize,
     refusals: usize,
     seconds: f64,
 }
@@ -37,7 +39,6 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
     }
     Cluster::start(load.nodes.unwrap_or(5))?.run(|cluster| {
         let address = |node: usize| cluster[node % cluster.len()].listener(Listener::Disconnect);
-        let listeners = Listeners::new((0..cluster.len()).map(address), None);
         let connect = |node, name: &str| runtime.block_on(Client::connect(address(node), name.into()));
         let pair = (connect(0, "from.load.example")?, connect(1, "to.load.example")?);
         let is_over = AtomicBool::new(false);
@@ -50,13 +51,13 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
                 });
             }
             let messages = scope.spawn(|| exchange_messages(pair, &is_over));
-            let logins = runtime.block_on(log_in(load, &listeners, count));
+            let logins = log_in(load, &Vec::from_iter((0..cluster.len()).map(address)), count);
             is_over.store(true, Ordering::Relaxed);
             (logins, messages.join())
         });
-        let (logins, (sent, missing)) = (logins?, messages.ok().context("the pair has panicked")??);
+        let ((logins, _holders), (sent, missing)) = (logins?, messages.ok().context("the pair has panicked")??);
         let expiries = cluster.iter().map(|node| node.log().matches(EXPIRY).count());
-        let (expiries, connected) = (expiries.max().unwrap_or(0), logins.clients.len());
+        let (expiries, connected) = (expiries.max().unwrap_or(0), logins.connected);
         let summary = format!(
             "{connected} of {count} components after {:.1} s, {} refusals, {expiries} expired leases, \
              {missing} of {sent} messages not delivered",
@@ -71,24 +72,46 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
     })
 }
 
-async fn log_in(load: &Load, listeners: &Listeners, count: usize) -> Result<Logins> {
+/// Starts one process for each node, because a single one may have too few descriptors.
+fn log_in(load: &Load, nodes: &[SocketAddr], count: usize) -> Result<(Logins, Vec<Holder>)> {
     let (start, mut logins) = (Instant::now(), Logins::default());
-    let deadline = start + Duration::from_secs(load.give_up);
-    let batch = load.batch.unwrap_or(count).max(1);
-    'batches: for first in (0..count).step_by(batch) {
-        let numbers = first..count.min(first + batch);
-        let mut tasks: JoinSet<_> = numbers.map(|it| listeners.clone().retry(it)).collect();
-        while !tasks.is_empty() {
-            let Ok(Some(done)) = timeout_at(deadline.into(), tasks.join_next()).await else {
-                break 'batches;
-            };
-            let (client, refusals) = done.context("a component's task failed")?;
-            logins.clients.push(client);
-            logins.refusals += refusals;
-        }
+    let batch = load.batch.unwrap_or(count).div_ceil(nodes.len());
+    let more = ["--retry", "--give-up", &load.give_up.to_string()];
+    let first = |node: usize| count * node / nodes.len();
+    let spawn = |node| Holder::spawn(nodes[node], first(node)..first(node + 1), batch, &more);
+    let mut holders = (0..nodes.len()).map(spawn).collect::<Result<Vec<_>>>()?;
+    for holder in &mut holders {
+        let (connected, refusals): (usize, usize) = serde_json::from_str(&holder.report()?)?;
+        logins.connected += connected;
+        logins.refusals += refusals;
     }
     logins.seconds = start.elapsed().as_secs_f64();
-    Ok(logins)
+    Ok((logins, holders))
+}
+
+/// The body of such a process. It keeps its components until standard input closes.
+pub(crate) fn hold(load: &Load, held: Held, runtime: &Runtime) -> Result<()> {
+    let (listeners, end) = (
+        Listeners::new([held.address], None),
+        held.first + held.count,
+    );
+    let (batch, mut clients, mut refusals) = (load.parallel.max(1), Vec::new(), 0);
+    let logins = async {
+        for first in (held.first..end).step_by(batch) {
+            let numbers = first..end.min(first + batch);
+            let mut tasks: JoinSet<_> = numbers.map(|it| listeners.clone().retry(it)).collect();
+            while let Some(Ok((client, refused))) = tasks.join_next().await {
+                clients.push(client);
+                refusals += refused;
+            }
+        }
+    };
+    let limit = Duration::from_secs(load.give_up);
+    // The count shows whether the time was enough.
+    let _ = runtime.block_on(async { timeout(limit, logins).await });
+    println!("{}", json!([clients.len(), refusals]));
+    io::stdin().read_to_end(&mut Vec::new())?;
+    Ok(())
 }
 
 /// Sends messages until `is_over`. Returns their number, and how many of them have not arrived.
