@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use switchyard_listener::internal::system::HashSet;
 use switchyard_registry::internal::{RecordKey, UplinkRecord};
 use switchyard_registry::{DomainKey, RegistrationId};
 use tokio::time::timeout;
@@ -40,9 +41,11 @@ impl<R: UplinkRouter> Announcer<R> {
         let mut instances = cx.cluster.locals.by_domain.watch(key);
         let mut requests = FuturesUnordered::new();
         loop {
-            // Looked up for each instance, so that one which the egress has just served is not
-            // forgotten.
-            announcements.retain(|stream| router.streams(domain).iter().any(|it| it.0 == stream));
+            let streams = || HashSet::from_iter(router.streams(domain).into_iter().map(|it| it.0));
+            // A missing instance is looked up again, so that one which the egress has just served is
+            // not forgotten.
+            let known = streams();
+            announcements.retain(|stream| known.contains(&stream) || streams().contains(&stream));
             let mut full: FuturesUnordered<_> =
                 router.announce(domain).into_iter().flatten().collect();
             if announcements.is_finished() {
