@@ -1,11 +1,15 @@
 //! Enforces `max_connections` and the file descriptor budget.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::metrics::ListenerMetrics;
@@ -14,6 +18,10 @@ use crate::settings::LiveConfig;
 
 /// How long a connection waits for slots that only unauthenticated clients occupy.
 const NEGOTIATION_WAIT: Duration = Duration::from_millis(250);
+/// So many negotiations can run before the process's other tasks do.
+const TURNS: usize = 32;
+/// So many negotiations share one `state_timeout`.
+const NEGOTIATIONS_PER_TIMEOUT: u32 = 512;
 
 /// The connection slots of a listener.
 ///
@@ -30,6 +38,7 @@ pub(crate) struct SlotPool {
     counts: Mutex<SlotCounts>,
     /// Notified when a slot may have become free.
     changed: Notify,
+    turns: Semaphore,
     log: LogLimit,
 }
 
@@ -73,6 +82,7 @@ impl SlotPool {
             metrics,
             counts: Mutex::default(),
             changed: Notify::new(),
+            turns: Semaphore::new(TURNS),
             log: LogLimit::default(),
         })
     }
@@ -198,6 +208,42 @@ impl Drop for ListenerSlot {
 }
 
 // === impl NegotiationSlot ===
+
+impl NegotiationSlot {
+    /// What a new connection gets in addition to `timeout`, for those that negotiate already
+    /// (contract S7).
+    ///
+    /// They compete for the CPU of this node, and often for that of one client. With the same limit
+    /// for all, a large crowd would time out and retry for ever. A queue instead would let idle
+    /// connections keep others out (contract G4).
+    pub(crate) fn extra_time(&self, timeout: Duration) -> Duration {
+        let others = self.0.counts.lock().negotiations.saturating_sub(1);
+        let others = u32::try_from(others).unwrap_or(u32::MAX);
+        timeout.saturating_mul(others / NEGOTIATIONS_PER_TIMEOUT)
+    }
+
+    /// Runs `negotiation`. In a crowd, each of its steps waits for a turn, so that thousands that are
+    /// ready at once do not delay the tasks of Raft, leases and open streams.
+    pub(crate) async fn pace<T>(&self, negotiation: impl Future<Output = T>) -> T {
+        let mut negotiation = pin!(negotiation);
+        loop {
+            let is_crowded = self.0.counts.lock().negotiations > 4 * TURNS;
+            if is_crowded {
+                let _turn = self.0.turns.acquire().await;
+                yield_now().await;
+            }
+            // Polls it once, and then waits until it wakes this task.
+            let mut is_woken = false;
+            let step = poll_fn(|cx| match std::mem::replace(&mut is_woken, true) {
+                false => negotiation.as_mut().poll(cx).map(Some),
+                true => Poll::Ready(None),
+            });
+            if let Some(outcome) = step.await {
+                return outcome;
+            }
+        }
+    }
+}
 
 impl Drop for NegotiationSlot {
     fn drop(&mut self) {

@@ -59,6 +59,21 @@ fn contract_s7_the_queue_of_logins_counts_towards_no_deadline() -> Result<()> {
 }
 
 #[test]
+fn contract_s7_a_client_that_is_busy_with_a_crowd_gets_more_time() -> Result<()> {
+    simulate!();
+    Cluster::start(1)?.run(|cluster| {
+        let address = cluster[0].listener(Listener::Disconnect);
+        let open = |number| Component::open(address, &format!("c{number}.test"), "");
+        let mut crowd = (0..600).map(open).collect::<Result<Vec<_>>>()?;
+        cluster[0].connect("prompt.test")?;
+        thread::sleep(Duration::from_secs(6));
+        crowd.remove(599).authenticate(SECRET)?;
+        let mut first = crowd.remove(0).send_digest(SECRET)?;
+        first.receive_stream_error("connection-timeout").map(drop)
+    })
+}
+
+#[test]
 fn contract_r6_queued_logins_are_refused_as_soon_as_a_single_one() -> Result<()> {
     simulated(|| {
         Cluster::start(3)?.run(|cluster| {
