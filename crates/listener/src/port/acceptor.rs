@@ -155,6 +155,7 @@ impl ListenerState {
         &self,
         accepted: &AcceptedSocket,
     ) -> Option<NegotiationSlot> {
+        self.slots.take_turn().await;
         let peer = accepted.peer;
         if let Err(error) =
             sockets::set_options(accepted.socket.socket(), self.config.load().write_timeout)

@@ -19,7 +19,9 @@ use crate::settings::LiveConfig;
 /// How long a connection waits for slots that only unauthenticated clients occupy.
 const NEGOTIATION_WAIT: Duration = Duration::from_millis(250);
 /// So many negotiations can run before the process's other tasks do.
-const TURNS: usize = 32;
+const TURNS: usize = 16;
+/// Up to this many negotiations need no turns.
+const CROWD: usize = 64;
 /// So many negotiations share one `state_timeout`.
 const NEGOTIATIONS_PER_TIMEOUT: u32 = 512;
 
@@ -130,6 +132,15 @@ impl SlotPool {
         })
     }
 
+    /// Lets the process's other tasks run first, if a crowd is negotiating.
+    pub(crate) async fn take_turn(&self) {
+        let is_crowded = self.counts.lock().negotiations > CROWD;
+        if is_crowded {
+            let _turn = self.turns.acquire().await;
+            yield_now().await;
+        }
+    }
+
     /// Wakes the waiters because `max_connections` may have changed.
     pub(crate) fn notify_limit_changed(&self) {
         self.changed.notify_waiters();
@@ -227,11 +238,7 @@ impl NegotiationSlot {
     pub(crate) async fn pace<T>(&self, negotiation: impl Future<Output = T>) -> T {
         let mut negotiation = pin!(negotiation);
         loop {
-            let is_crowded = self.0.counts.lock().negotiations > 4 * TURNS;
-            if is_crowded {
-                let _turn = self.0.turns.acquire().await;
-                yield_now().await;
-            }
+            self.0.take_turn().await;
             // Polls it once, and then waits until it wakes this task.
             let mut is_woken = false;
             let step = poll_fn(|cx| match std::mem::replace(&mut is_woken, true) {

@@ -102,7 +102,7 @@ struct LocalRegistration {
 
 const MAX_NAMES_PER_ENTRY: usize = 512;
 /// Enough to share the cost of a commit, and few enough that their tasks do not delay Raft's.
-const MAX_UNDECIDED: u64 = 256;
+const MAX_UNDECIDED: u64 = 128;
 
 // === requests from components ===
 

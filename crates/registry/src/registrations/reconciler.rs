@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::desired_rows::{DesiredRows, DirtySeq, Proposal, RegistrationError};
@@ -40,7 +41,7 @@ pub(crate) struct Reconciler {
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How many logins leave the queue side by side. One by one, each would wait for all other tasks.
-const QUEUE_WIDTH: usize = 32;
+const QUEUE_WIDTH: usize = 16;
 
 // === requests from components ===
 
@@ -60,30 +61,26 @@ impl Reconciler {
 
     /// See [`crate::Registry::until_room`].
     pub(crate) async fn until_room(&self, is_urgent: bool) -> Result<(), RegistrationError> {
-        let room = async {
-            let _turn = match is_urgent {
-                true => None,
-                false => self.queue_head.acquire().await.ok(),
-            };
-            let mut progress = self.progress.subscribe();
-            while !self.desired.lock().has_room() && progress.changed().await.is_ok() {}
+        let mut since = Instant::now();
+        let _turn = match is_urgent {
+            true => None,
+            false => self.queue_head.acquire().await.ok(),
         };
-        let stalled = async {
-            let mut since = Instant::now();
-            loop {
-                sleep_until(since + self.core.config.timings.propose).await;
-                match *self.progress.borrow() {
-                    latest if latest > since => since = latest,
-                    _ => return,
-                }
+        let mut progress = self.progress.subscribe();
+        loop {
+            since = since.max(*progress.borrow_and_update());
+            if self.desired.lock().has_room() {
+                return Ok(());
             }
-        };
-        tokio::select! {
-            biased;
-            () = room => return Ok(()),
-            () = self.core.quorum.until_lost() => {}
-            () = stalled => {}
+            tokio::select! {
+                biased;
+                Ok(()) = progress.changed() => {}
+                () = self.core.quorum.until_lost() => break,
+                () = sleep_until(since + self.core.config.timings.propose) => break,
+            }
         }
+        // Thousands of refusals at once would delay the tasks that restore the quorum.
+        yield_now().await;
         match self.core.config.on_no_quorum == OnNoQuorum::AcceptLocal {
             true => Ok(()),
             false => Err(RegistrationError::NoQuorum),

@@ -122,7 +122,8 @@ fn exchange_messages((from, to): (Client, Client), is_over: &AtomicBool) -> Resu
     );
     let (mut from, mut to, mut sent) = (from.into_socket()?, to.into_socket()?, 0);
     while !is_over.load(Ordering::Relaxed) {
-        from.write_all(message.as_bytes())?;
+        // After a disconnection, the rest counts as not delivered.
+        let _ = from.write_all(message.as_bytes());
         sent += 1;
         thread::sleep(MESSAGE_INTERVAL);
     }
