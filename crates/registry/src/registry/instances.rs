@@ -20,6 +20,21 @@ use crate::{
 /// The number of registration ids that one process may use.
 const IDS_PER_PROCESS: u64 = 1_000_000_000;
 
+// === logins ===
+
+impl Registry {
+    /// Waits until a registration would not queue behind many others, so that its deadline measures
+    /// the cluster and not that queue. Callers proceed in order, unless one `is_urgent`.
+    ///
+    /// # Errors
+    ///
+    /// When the cluster has committed nothing for as long as a registration may take.
+    #[doc(hidden)]
+    pub async fn until_room(&self, is_urgent: bool) -> Result<(), RegistrationError> {
+        self.reconciler.until_room(is_urgent).await
+    }
+}
+
 // === replicas ===
 
 impl Registry {
@@ -103,8 +118,7 @@ impl Registry {
     #[must_use]
     pub fn component(&self, name: &Name, id: RegistrationId) -> Option<Component> {
         self.core.replica.read(|state| {
-            let rows = state.table.rows_on(name, self.node_id());
-            let row = rows.iter().find(|it| it.id == id)?;
+            let row = state.table.row(name, (self.node_id(), id))?;
             Some(convert::component(&state.table.full_row(name, row)))
         })
     }
@@ -189,10 +203,9 @@ impl Registry {
     /// The instance record of a connection of this node, once it is committed.
     #[must_use]
     pub fn instance_record(&self, name: &Name, id: RegistrationId) -> Option<InstanceRecord> {
-        self.core.replica.read(|state| {
-            let rows = state.table.rows_on(name, self.node_id());
-            rows.iter().find(|it| it.id == id)?.record
-        })
+        self.core
+            .replica
+            .read(|state| state.table.row(name, (self.node_id(), id))?.record)
     }
 
     /// The present or last connection of the instance of `name` that has `token`, according to this

@@ -187,7 +187,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         AcceptedSocket { socket, permit, .. }: AcceptedSocket,
         negotiating: NegotiationSlot,
     ) -> Option<(Box<RegisteredStream>, Box<Transport>, ConnectionSlot)> {
-        let authenticating = Box::pin(self.authenticate_client(socket, &permit));
+        let extra_time = negotiating.extra_time(self.settings.fixed().state_timeout);
+        self.deadline = (self.deadline.checked_add(extra_time)).unwrap_or(self.deadline);
+        let authenticating = negotiating.pace(Box::pin(self.authenticate_client(socket, &permit)));
         let client = tokio::select! {
             biased;
             client = authenticating => client,

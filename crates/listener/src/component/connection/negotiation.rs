@@ -221,11 +221,14 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             resumption: self.stream.resumption(request)?,
             runs_command: self.stream.runs_command(),
         };
-        let (registrar, began) = (self.registrar, Instant::now());
+        let registrar = self.registrar;
         let admissible = registrar.until_admissible(component, &arrival);
-        self.await_registrar(admissible, false).await?;
-        self.deadline += began.elapsed();
+        let admissible = self.await_registrar(admissible, false).await?;
+        if let Err(error) = admissible {
+            self.stream.admitted(Err(error), request, &arrival)?;
+        }
         let config = self.settings.fixed();
+        self.deadline = Instant::now() + config.state_timeout;
         let registration = RegisterRequest {
             component: component.clone(),
             connection: self.connection,
