@@ -1,5 +1,6 @@
 //! Operator commands for diagnosis and recovery (contract A3, A6).
 
+mod health_proxy;
 pub(crate) mod recover;
 mod round_trip;
 mod several_addresses;

@@ -1,6 +1,4 @@
 //! `switchyard health`, and the uplink check that it shares with `cluster status`.
-//!
-//! A minimal HTTP/1.1 client for a node's health endpoints.
 
 mod container;
 mod released;
@@ -12,10 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use axum::body::Body;
+use futures::StreamExt;
+use hyper::Request;
+use hyper::client::conn::http1;
+use hyper::header::{CONNECTION, HOST};
+use hyper_util::rt::TokioIo;
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::TcpStream;
 use switchyard_listener::tls::{TrustAnchors, provider, server_name};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
@@ -185,12 +189,11 @@ fn uplink_faults(streams: &[Remote]) -> Vec<String> {
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// In bytes.
-const MAX_RESPONSE_LEN: u64 = 1 << 20;
+const MAX_RESPONSE_LEN: usize = 1 << 20;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Response {
     pub(crate) status: u16,
-    /// The raw body. Chunked encoding is not decoded, because nodes do not use it.
     pub(crate) body: String,
 }
 
@@ -201,11 +204,10 @@ pub(crate) struct Response {
 /// Fails on a timeout or an I/O error, or if the response is not HTTP.
 pub(crate) async fn get(address: impl Into<ApiAddress>, path: &str) -> io::Result<Response> {
     let response = timeout(REQUEST_TIMEOUT, fetch(address.into(), path));
-    let response = response.await.map_err(|_| ErrorKind::TimedOut)??;
-    parse(&response).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
+    response.await.map_err(|_| ErrorKind::TimedOut)?
 }
 
-async fn fetch(address: ApiAddress, path: &str) -> io::Result<String> {
+async fn fetch(address: ApiAddress, path: &str) -> io::Result<Response> {
     let host = &address.host;
     let stream = TcpStream::connect(host.to_string()).await?;
     if !address.is_tls() {
@@ -231,31 +233,34 @@ async fn fetch(address: ApiAddress, path: &str) -> io::Result<String> {
 }
 
 async fn exchange(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     address: &HostPort,
     path: &str,
-) -> io::Result<String> {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut response = Vec::new();
-    match stream
-        .take(MAX_RESPONSE_LEN)
-        .read_to_end(&mut response)
+) -> io::Result<Response> {
+    let request = Request::get(path)
+        .header(HOST, address.to_string())
+        .header(CONNECTION, "close")
+        .body(Body::empty())
+        .map_err(io::Error::other)?;
+    let not_http = |error| io::Error::other(format!("the answer is not HTTP: {error}"));
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
-    {
-        // Many TLS servers close without a close_notify alert.
-        Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error),
-        _ => Ok(String::from_utf8_lossy(&response).into_owned()),
-    }
-}
-
-fn parse(response: &str) -> Option<Response> {
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?;
-    Some(Response {
-        status: status.parse().ok()?,
-        body: body.to_owned(),
-    })
+        .map_err(not_http)?;
+    let response = async move {
+        let response = sender.send_request(request).await.map_err(not_http)?;
+        let (status, mut body) = (response.status().as_u16(), Vec::new());
+        let mut chunks = Body::new(response.into_body()).into_data_stream();
+        // An error only ends the body, because many TLS servers close without a close_notify alert.
+        while body.len() < MAX_RESPONSE_LEN
+            && let Some(Ok(chunk)) = chunks.next().await
+        {
+            body.extend_from_slice(&chunk);
+        }
+        let body = String::from_utf8_lossy(&body).into_owned();
+        Ok(Response { status, body })
+    };
+    // The connection's errors reach the response.
+    tokio::join!(response, connection).0
 }
 
 #[allow(clippy::disallowed_methods, reason = "these tests are not simulated")]
@@ -266,21 +271,9 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio_util::sync::CancellationToken;
 
-    use super::{Response, get, parse};
+    use super::get;
     use crate::admin::http::{HttpServer, HttpState, Readiness, ReadinessCheck};
     use crate::telemetry::metrics::MetricsRegistry;
-
-    #[test]
-    fn only_http_is_understood() {
-        let ok = "HTTP/1.1 503 Service Unavailable\r\nx: y\r\n\r\nno";
-        let expected = Response {
-            status: 503,
-            body: "no".to_owned(),
-        };
-        assert_eq!(parse(ok), Some(expected));
-        assert_eq!(parse("<stream:stream>\r\n\r\n"), None);
-        assert_eq!(parse("HTTP/1.1 200 OK"), None);
-    }
 
     #[tokio::test]
     async fn contract_a4_endpoints_report_health_readiness_and_metrics() {
