@@ -12,13 +12,11 @@
 mod network;
 mod registry;
 mod runtime;
+mod service_manager;
 mod sharded_map;
 mod signals;
 mod stdio;
 
-use std::io;
-
-use sd_notify::NotifyState;
 use switchyard_listener::internal::system::simulator;
 
 pub(crate) use self::network::{
@@ -27,6 +25,7 @@ pub(crate) use self::network::{
 };
 pub(crate) use self::registry::open_registry;
 pub(crate) use self::runtime::{ProcessRuntime, run_on_own_thread, spawn_disk_job};
+pub(crate) use self::service_manager::notify_service_manager;
 pub(crate) use self::sharded_map::ShardedMap;
 pub(crate) use self::signals::SignalReceiver;
 pub(crate) use self::stdio::{
@@ -36,12 +35,4 @@ pub(crate) use self::stdio::{
 /// A simulated process shares its OS process with others, so it must leave that one's state alone.
 pub(crate) fn is_simulated() -> bool {
     simulator().is_some()
-}
-
-/// Sends `states` to systemd, if it has started this process.
-pub(crate) fn notify_service_manager(states: &[NotifyState<'_>]) -> io::Result<()> {
-    match is_simulated() {
-        true => Ok(()),
-        false => sd_notify::notify(states),
-    }
 }

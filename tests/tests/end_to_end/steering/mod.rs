@@ -1,6 +1,8 @@
 //! Operator commands for diagnosis and recovery (contract A3, A6).
 
 mod health_proxy;
+#[cfg(target_os = "linux")]
+mod notifications;
 pub(crate) mod recover;
 mod round_trip;
 mod several_addresses;
