@@ -16,12 +16,17 @@ const MIN_PROBLEM_WIDTH: usize = 40;
 /// Further problems or warnings of the cluster are only counted.
 const MAX_FINDINGS: usize = 10;
 
-/// Prints the domains, and then the cluster's problems. Fails if a configured domain is down.
+/// Prints the domains, and then the cluster's problems. Fails if a configured domain is down, or if
+/// the node cannot tell.
 pub(crate) fn run(args: &ApiArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(args)?;
     let status = block_on(async {
         let client = ApiClient::connect(target).await?;
-        let status = client.domains(DomainsRequest::default()).await?;
+        let request = DomainsRequest {
+            only_domains: false,
+            allow_unknown: true,
+        };
+        let status = client.domains(request).await?;
         status.with_context(|| {
             format!(
                 "the node at {} has no status of domains: it runs an older version, or this is not its API port",
@@ -32,6 +37,9 @@ pub(crate) fn run(args: &ApiArgs) -> Result<(), CommandError> {
     match args.json {
         true => print_json(&status)?,
         false => print(&describe(&status))?,
+    }
+    if !status.why_unknown.is_empty() {
+        return Err(anyhow!(status.why_unknown).into());
     }
     let mut down = status.domains;
     down.retain(|it| it.configured && it.level() == DomainState::Down);
@@ -44,6 +52,7 @@ pub(crate) fn run(args: &ApiArgs) -> Result<(), CommandError> {
 
 fn describe(status: &DomainsResponse) -> String {
     let table = match status.domains.is_empty() {
+        true if !status.why_unknown.is_empty() => "the domains are not known\n".to_owned(),
         true => "no domain is configured or connected\n".to_owned(),
         false => table(status),
     };

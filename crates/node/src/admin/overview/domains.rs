@@ -42,6 +42,10 @@ impl DomainSummary {
                 duration(system::now().duration_since(time).unwrap_or_default())
             )
         });
+        let machines = |instances| match domain.level() {
+            DomainState::Unknown => "?".to_owned(),
+            _ => machines(instances),
+        };
         let cells = [
             domain.domain.clone(),
             domain.state.clone(),
@@ -54,7 +58,7 @@ impl DomainSummary {
             level: match domain.level() {
                 DomainState::Ok => Level::Ok,
                 DomainState::Warning => Level::Warning,
-                DomainState::Down => Level::Problem,
+                DomainState::Unknown | DomainState::Down => Level::Problem,
             },
             cells: cells.map(|it| if it.is_empty() { "-".to_owned() } else { it }),
             why: domain.problems.join("; "),

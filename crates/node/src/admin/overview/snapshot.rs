@@ -160,6 +160,11 @@ impl ClusterSnapshot {
         let domains = |state| self.domains.iter().filter(|it| it.level() == state).count();
         let mut counts = vec![
             (domains(DomainState::Down), "domain(s) down", Level::Problem),
+            (
+                domains(DomainState::Unknown),
+                "domain(s) unknown",
+                Level::Problem,
+            ),
             (found(Level::Problem), "problem(s)", Level::Problem),
             (count_where(|it| it.slow), "slow", Level::Problem),
             (count_where(|it| it.floods), "flooding", Level::Problem),

@@ -89,7 +89,8 @@ impl PageReporter {
             self.status.monitor.survey()
         );
         let traffic = traffic.map_err(|it| it.message().to_owned());
-        ClusterSnapshot::new(status, traffic, Ok::<_, Infallible>(self.status.rows()))
+        let domains = self.status.rows(self.status.why_unknown().as_deref());
+        ClusterSnapshot::new(status, traffic, Ok::<_, Infallible>(domains))
     }
 
     async fn respond(&self, request: ViewerRequest, snapshot: &ClusterSnapshot) {

@@ -31,6 +31,21 @@ impl DomainStatus {
         }
     }
 
+    /// The row of a node whose table may be stale. It keeps only what the configuration says.
+    pub(super) fn unknown(domain: &str, facts: &DomainFacts, why: &str) -> Self {
+        let state = DomainState::Unknown.to_string();
+        let uplink = facts.best_uplink().map(|_| state.clone());
+        Self {
+            domain: domain.to_owned(),
+            state,
+            configured: facts.copies.is_some(),
+            copies: facts.copies.unwrap_or(0),
+            uplink: uplink.unwrap_or_default(),
+            problems: vec![why.to_owned()],
+            ..Self::default()
+        }
+    }
+
     /// A state that only a later release knows counts as a warning.
     pub(crate) fn level(&self) -> DomainState {
         self.state.parse().unwrap_or(DomainState::Warning)

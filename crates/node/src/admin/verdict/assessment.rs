@@ -14,6 +14,8 @@ const MAX_INSTANCE_FAULTS: usize = 3;
 pub(crate) enum DomainState {
     Ok,
     Warning,
+    /// What an operator sees in place of any verdict of a node without a quorum.
+    Unknown,
     Down,
 }
 

@@ -102,7 +102,9 @@ async fn check_domain_via_api(
     };
     match status.level() {
         DomainState::Ok | DomainState::Warning => print("ready\n"),
-        DomainState::Down => bail!("not ready: {}", status.problems.join("; ")),
+        DomainState::Unknown | DomainState::Down => {
+            bail!("not ready: {}", status.problems.join("; "))
+        }
     }
 }
 

@@ -175,7 +175,10 @@ impl SnapshotPoller {
             tokio::join!(
                 client.status(),
                 client.connections(ClusterSnapshot::request()),
-                client.domains(DomainsRequest { only_domains: true })
+                client.domains(DomainsRequest {
+                    only_domains: true,
+                    allow_unknown: true
+                })
             )
         };
         let (address, seconds) = (client.address(), REQUEST_TIMEOUT.as_secs());
