@@ -24,7 +24,10 @@ fn expect(node: &Node, state: &str, words: &[&str]) -> Result<()> {
             row.starts_with(&format!("{IRC} {state} ")) && has_words,
             "{status:?}"
         );
-        ensure!(status.code == i32::from(state == "down"), "{status:?}");
+        ensure!(
+            status.code == i32::from(matches!(state, "down" | "unknown")),
+            "{status:?}"
+        );
 
         let json: Value = serde_json::from_str(&node.switchyard(&["status", "--json"])?.stdout)?;
         let mut domains = json["domains"].as_array().into_iter().flatten();
@@ -95,7 +98,7 @@ fn contract_a9_all_views_show_a_gateway_that_is_down_short_of_copies_or_taken_ov
 }
 
 #[test]
-fn contract_a9_a_standby_domain_is_down_without_a_quorum() -> Result<()> {
+fn contract_a9_a_standby_domain_is_not_served_without_a_quorum() -> Result<()> {
     simulate!();
     let mut cluster = Cluster::prepare_linked(2, SHORT_LEASE)?;
     for node in &mut cluster[..] {
@@ -107,7 +110,15 @@ fn contract_a9_a_standby_domain_is_down_without_a_quorum() -> Result<()> {
         let _irc = eventually("a login", TIMEOUT, || log_in(address, IRC, "own"))?;
         expect(&cluster[0], "ok", &[])?;
         cluster[1].kill();
-        expect(&cluster[0], "down", &["no instance takes traffic"])
+        expect(&cluster[0], "unknown", &["cannot tell; ask node2"])?;
+        eventually("the lease to end", TIMEOUT, || {
+            let (code, body) = http::get(cluster[0].config().http, &format!("/readyz/{IRC}"))?;
+            ensure!(
+                code == 503 && body.contains("no instance takes traffic"),
+                "{body}"
+            );
+            Ok(())
+        })
     })
 }
 

@@ -116,7 +116,7 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     ),
                 ],
             ),
-            "down" | "" if works => report.judge(
+            "down" | "unknown" | "" if works => report.judge(
                 Anomaly::new("status is down while users are served", *at, event),
                 &[
                     (

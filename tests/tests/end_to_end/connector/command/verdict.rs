@@ -38,7 +38,7 @@ fn status(node: &Node, domain: &str) -> Result<(i32, Value)> {
 
 /// Checks the views that do not make the node ask the others.
 fn check_probes(node: &Node, domain: &str, state: &str) -> Result<()> {
-    let (address, is_down) = (node.config().http, state == "down");
+    let (address, is_down) = (node.config().http, matches!(state, "down" | "unknown"));
     let (code, body) = http::get(address, &format!("/readyz/{domain}"))?;
     ensure!(code == if is_down { 503 } else { 200 }, "{body}");
     let text = fs::read_to_string(node.config_file())?;
@@ -87,7 +87,7 @@ fn expect(nodes: &[Node], domain: &str, state: &str, words: &str) -> Result<()> 
                 "{row}"
             );
             ensure!(
-                code == i32::from(state == "down"),
+                code == i32::from(matches!(state, "down" | "unknown")),
                 "status exits with {code}"
             );
             let top = node.switchyard(&["top"])?.stdout;
@@ -129,7 +129,7 @@ fn contract_a9_all_views_agree_also_on_a_node_whose_file_lacks_the_domain() -> R
         expect(cluster, BOT, "ok", "")?;
         cluster[1].kill();
         cluster[2].kill();
-        expect(&cluster[..1], BOT, "down", "no quorum")
+        expect(&cluster[..1], BOT, "unknown", "no quorum")
     })
 }
 
