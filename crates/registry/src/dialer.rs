@@ -10,6 +10,10 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::{Service, http};
 
+#[cfg(test)]
+use crate::keepalive::{PEER_SILENCE, Watchdog};
+use crate::keepalive::Heartbeats;
+
 /// A node to connect to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PeerAddress {
@@ -22,7 +26,8 @@ pub struct PeerAddress {
 /// Opens connections to peers, with or without TLS.
 ///
 /// The returned stream is passed directly to HTTP/2. The dialer limits the time of a connection
-/// attempt itself, because that must not include the lookup of a host name.
+/// attempt itself, because that must not include the lookup of a host name. Only a
+/// [`Watchdog`](crate::keepalive::Watchdog) in the stream ends a connection whose peer has vanished.
 pub trait Dialer: fmt::Debug + Send + Sync {
     /// The `ip:port` of each address of `host:port`. The first call for a name takes as long as DNS
     /// does, and spares [`Self::dial`] that wait.
@@ -88,7 +93,7 @@ impl Dialer for TcpDialer {
         Box::pin(async move {
             let stream = tokio::net::TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(Watchdog::new(stream, PEER_SILENCE)) as Box<dyn PeerStream>)
         })
     }
 }
@@ -109,7 +114,7 @@ impl Connector {
 }
 
 impl Service<http::Uri> for Connector {
-    type Response = TokioIo<Box<dyn PeerStream>>;
+    type Response = TokioIo<Heartbeats<Box<dyn PeerStream>>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -119,6 +124,6 @@ impl Service<http::Uri> for Connector {
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
         let dialing = self.dialer.dial(&self.peer);
-        Box::pin(async { Ok(TokioIo::new(dialing.await?)) })
+        Box::pin(async { Ok(TokioIo::new(Heartbeats::new(dialing.await?))) })
     }
 }

@@ -65,6 +65,16 @@ pub trait Registrar: Send + Sync + 'static {
         std::future::ready(())
     }
 
+    /// Waits while [`Self::admit`] is busy with earlier logins. That time does not count towards
+    /// `state_timeout` either.
+    #[doc(hidden)]
+    fn until_turn(
+        &self,
+        _arrival: &Arrival,
+    ) -> impl Future<Output = Result<(), RegisterError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Like [`Self::unregister`], but the instance may keep its role. The client is told to
     /// reconnect only afterwards.
     fn suspend(
@@ -88,6 +98,12 @@ pub trait Registrar: Send + Sync + 'static {
 
     /// Whether this node is cut off from its cluster, so that resumable clients should try others.
     fn is_isolated(&self) -> bool {
+        false
+    }
+
+    /// Whether a login would wait for a quorum, or be refused without one.
+    #[doc(hidden)]
+    fn lacks_quorum(&self) -> bool {
         false
     }
 

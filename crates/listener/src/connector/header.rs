@@ -7,7 +7,7 @@ use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
 use crate::client::ClientHandshake;
-use crate::component::{ANY_NAME, CHECK_FLAG};
+use crate::component::{ANY_NAME, CHECK_FLAG, LoginObstacle};
 use crate::xmpp::Domain;
 use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
 
@@ -39,7 +39,18 @@ impl ComponentHeader {
 
     /// The connector's own header, for a command that has not connected yet.
     pub(super) fn for_command(domain: &Domain) -> Self {
-        Self(ClientHandshake::new(domain.as_str(), " command='1'"))
+        Self(ClientHandshake::new(
+            domain.as_str(),
+            " command='1' heartbeats='1'",
+        ))
+    }
+
+    /// The header of a stream that repeats the leases of the connection with `key`.
+    pub(super) fn for_leases(domain: &Domain, key: &str) -> Self {
+        Self(ClientHandshake::new(
+            domain.as_str(),
+            &format!(" leases='{key}'"),
+        ))
     }
 
     /// The header of a check: for `domain`, or else for any name.
@@ -95,8 +106,12 @@ pub(super) struct NodeCapabilities {
     pub(super) has_cookies: bool,
     /// The node understands `<history/>`.
     pub(super) takes_history: bool,
+    /// The node understands the connector's heartbeats.
+    pub(super) takes_heartbeats: bool,
     /// The listener accepts a name that is connected to its node already.
     pub(super) takes_duplicates: bool,
+    /// Why the node would not accept a login at once.
+    pub(super) lacks: Option<LoginObstacle>,
     /// It is another XMPP server.
     pub(super) is_foreign: bool,
     pub(super) max_stanza_size: Option<u32>,
@@ -106,10 +121,8 @@ pub(super) struct NodeCapabilities {
 impl NodeCapabilities {
     pub(super) fn read(header: &[u8]) -> Self {
         let tag = start_tag(header);
-        let number = |name| -> Option<u32> {
-            let attribute = tag.as_ref()?.try_get_attribute(name).ok()??;
-            attribute.value.parse().ok()
-        };
+        let value = |name| Some(tag.as_ref()?.try_get_attribute(name).ok()??.value);
+        let number = |name| -> Option<u32> { value(name)?.parse().ok() };
         Self {
             has_resumption: number("resumption") == Some(1),
             is_revised: number("revision") >= Some(1),
@@ -117,7 +130,9 @@ impl NodeCapabilities {
             has_checks: number("checks") == Some(1),
             has_cookies: number("cookies") == Some(1),
             takes_history: number("history") == Some(1),
+            takes_heartbeats: number("heartbeats") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),
+            lacks: value("lacks").and_then(|it| it.parse().ok()),
             is_foreign: number("resumption").is_none() && !is_of_first_release(header),
             max_stanza_size: number("max_stanza_size"),
             write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),

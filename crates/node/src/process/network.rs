@@ -12,9 +12,10 @@ use futures::future::BoxFuture;
 use switchyard_listener::internal::system::{
     SocketOption, TcpStream, dial, lookup_host, simulator,
 };
+use switchyard_registry::keepalive::{PEER_SILENCE, SocketState, Watchdog};
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
 
-use crate::timers::{API_CONNECT_TIMEOUT, PEER_ACK_TIMEOUT, PEER_CONNECT_TIMEOUT};
+use crate::timers::{API_CONNECT_TIMEOUT, PEER_CONNECT_TIMEOUT};
 
 /// Connects to an API without TLS.
 #[derive(Debug)]
@@ -44,10 +45,24 @@ impl Dialer for PlainPeerDialer {
         let connecting = connect(peer.address.clone(), PEER_CONNECT_TIMEOUT);
         Box::pin(async {
             let stream = connecting.await?;
-            stream.set(SocketOption::UserTimeout(PEER_ACK_TIMEOUT))?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(watched(stream, PEER_SILENCE)) as Box<dyn PeerStream>)
         })
     }
+}
+
+/// Ends `stream` once its peer has been silent for `limit`.
+pub(crate) fn watched(stream: TcpStream, limit: Duration) -> Watchdog<TcpStream> {
+    let inspect = |stream: &TcpStream| SocketState {
+        unread: stream.unread(),
+        backlog_at: (stream.info().ok()).and_then(|it| it.has_unsent.then_some(it.acknowledged)),
+    };
+    // The kernel would otherwise go on sending the rest, beside the next connection.
+    let abort = |stream: &TcpStream| {
+        if stream.info().is_ok_and(|info| !info.is_drained) {
+            let _already_closed = stream.set(SocketOption::ResetOnClose);
+        }
+    };
+    Watchdog::new(stream, limit).with_socket(inspect, abort)
 }
 
 async fn connect(address: String, limit: Duration) -> io::Result<TcpStream> {

@@ -14,6 +14,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::Caller;
 use crate::dialer::{Dialer, PeerAddress, PeerStream};
+use crate::keepalive::{PEER_SILENCE, Watchdog};
 
 /// Where every node listens.
 pub(super) const PORT: u16 = 7000;
@@ -36,7 +37,7 @@ impl Dialer for SimulatedDialer {
         }
         Box::pin(async move {
             let stream = timeout(Duration::from_secs(1), TcpStream::connect(address)).await??;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(Watchdog::new(stream, PEER_SILENCE)) as Box<dyn PeerStream>)
         })
     }
 

@@ -5,6 +5,7 @@
 mod causes;
 mod ending;
 mod handler;
+mod heartbeats;
 mod negotiation;
 mod open_stream;
 mod pings;
@@ -38,6 +39,7 @@ use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
+use heartbeats::PermitSources;
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::{ComponentRun, FirstPing, PingIntolerance, Pings};
 
@@ -63,6 +65,7 @@ impl Listener {
             registrar,
             router,
             ping_intolerance: Arc::default(),
+            permits: PermitSources::default(),
         });
         acceptor
             .run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
@@ -105,6 +108,7 @@ struct ComponentContext<R, Q> {
     registrar: Arc<R>,
     router: Arc<Q>,
     ping_intolerance: Arc<Mutex<PingIntolerance>>,
+    permits: PermitSources,
 }
 
 struct ComponentConnection<R, Q> {
@@ -116,6 +120,8 @@ struct ComponentConnection<R, Q> {
     peer: SocketAddr,
     /// The deadline for the whole negotiation (contract S7).
     deadline: Instant,
+    /// Present if the header has waited for the node (contract S1), with the result.
+    header_wait: Option<Result<(), RegisterError>>,
     stream: ComponentStream,
     /// Present during negotiation only. The reader takes it over.
     framer: Option<Box<Framer>>,
@@ -160,6 +166,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             id: ConnectionId(NEXT.fetch_add(1, Ordering::Relaxed)),
             peer,
             deadline: Instant::now() + config.state_timeout,
+            header_wait: None,
             stream: ComponentStream::new(Arc::clone(config), XmppStreamId::random()?),
             framer: None,
             buffer: ReadBuffer::default(),
@@ -187,7 +194,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         AcceptedSocket { socket, permit, .. }: AcceptedSocket,
         negotiating: NegotiationSlot,
     ) -> Option<(Box<RegisteredStream>, Box<Transport>, ConnectionSlot)> {
-        let authenticating = Box::pin(self.authenticate_client(socket, &permit));
+        let extra_time = negotiating.extra_time(self.settings.fixed().state_timeout);
+        self.deadline = (self.deadline.checked_add(extra_time)).unwrap_or(self.deadline);
+        let authenticating = negotiating.pace(Box::pin(self.authenticate_client(socket, &permit)));
         let client = tokio::select! {
             biased;
             client = authenticating => client,
@@ -363,6 +372,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         ComponentNegotiation {
             live: &shared.port.config,
             registrar: &*shared.registrar,
+            permits: &shared.permits,
             connection: self.id,
             source: self.peer.ip(),
             stop: &shared.port.stop,
@@ -374,7 +384,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             settings: &mut self.settings,
             buffer: &mut self.buffer,
             shaper: &mut self.shaper,
-            deadline: self.deadline,
+            deadline: &mut self.deadline,
+            header_wait: &mut self.header_wait,
             received: 0,
             holds_name: false,
         }

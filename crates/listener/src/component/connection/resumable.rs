@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strum::VariantArray;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::heartbeats::PermitSource;
 use crate::component::check::problem_in;
-use crate::component::registrar::{Permit, Registrar, Supervision};
+use crate::component::registrar::{Registrar, Supervision};
 use crate::component::resumption::RS;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -17,7 +17,7 @@ use crate::wire::{AckPolicy, SM, StanzaAcks, ack_element, request_element};
 use crate::xmpp::{Stanza, StanzaBatch, StanzaKind, StreamCondition, StreamError, Tree};
 
 pub(super) const MOVE: &str = "<move xmlns='urn:switchyard:resumption:0'/>";
-const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
+pub(super) const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
 
 const WINDOW: usize = 1024 * 1024;
 /// The client's acknowledgements queue behind its stanzas, so the backlog in the socket must stay
@@ -28,10 +28,11 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_RETRY: Duration = Duration::from_millis(100);
 const MAX_FAULT_TEXT: usize = 200;
 
-/// The acknowledgements of a resumable stream, in both directions.
+/// The acknowledgements of a resumable stream, in both directions. An `announcement` precedes all
+/// stanzas.
 pub(super) fn stanza_acks(
     registrar: Arc<impl Registrar>,
-    supervision: Option<Arc<dyn Supervision>>,
+    (permits, mut announcement): (Option<PermitSource>, Option<String>),
     outbox: Arc<Outbox>,
     write_timeout: Duration,
 ) -> StanzaAcks {
@@ -42,28 +43,19 @@ pub(super) fn stanza_acks(
         retry: Some(REQUEST_RETRY),
         timeout: Some(write_timeout),
     };
-    let opened = Instant::now();
-    StanzaAcks::mutual(policy, move |is_moving| {
-        let at = opened.elapsed();
-        let permit = supervision.as_ref().map(|it| it.permit(is_moving));
-        status(permit, at, registrar.is_isolated()) + &outbox.take_server_news()
-    })
-}
-
-/// What follows a heartbeat, `at` this time after the stream has opened.
-pub(super) fn status(permit: Option<Permit>, at: Duration, is_isolated: bool) -> String {
-    let mut status = match permit {
-        None | Some(Permit::Denied) => String::new(),
-        Some(Permit::Unlimited) => format!("<run xmlns='{RS}'/>"),
-        Some(Permit::Lease(lease)) => {
-            let (at, lease) = (at.as_millis(), lease.as_millis());
-            format!("<run xmlns='{RS}' at='{at}' lease='{lease}'/>")
+    let is_due = announcement.is_some();
+    let acks = StanzaAcks::mutual(policy, move |is_moving| {
+        let mut out = announcement.take().unwrap_or_default();
+        out.extend(permits.as_ref().map(|it| it.next(is_moving)));
+        if registrar.is_isolated() {
+            out.push_str(ISOLATED);
         }
-    };
-    if is_isolated {
-        status.push_str(ISOLATED);
+        out + &outbox.take_server_news()
+    });
+    if is_due {
+        acks.send_heartbeat();
     }
-    status
+    acks
 }
 
 pub(super) struct ResumableInput {
@@ -154,6 +146,9 @@ impl ResumableInput {
         };
         match (element.namespace(), element.name()) {
             (SM, "a") => {
+                if let Some(bytes) = element.attribute("bytes").and_then(|it| it.parse().ok()) {
+                    outbox.meter().line.set_reported(bytes);
+                }
                 if !self.acks.acknowledge_checked(number(&element, "h")?) {
                     return Err(StreamError::new(
                         StreamCondition::PolicyViolation,

@@ -14,7 +14,7 @@ use quick_xml::events::Event;
 
 use super::check::{ANY_NAME, CHECK_FLAG};
 use super::registrar::RegisterError;
-use super::resumption::{Admission, Arrival, RS, ResumeToken, Resumption};
+use super::resumption::{Admission, Arrival, LoginObstacle, RS, ResumeToken, Resumption};
 use crate::guard::Secret;
 use crate::outbox::CloseReason;
 use crate::port::ProxyFault;
@@ -59,6 +59,12 @@ pub struct ComponentStream {
     supports_resumption: bool,
     /// Whether it also has `command='1'`.
     runs_command: bool,
+    /// Whether it also has `heartbeats='1'`.
+    sends_heartbeats: bool,
+    /// Its `leases` attribute.
+    lease_key: Option<String>,
+    /// What the response header tells a resumable client.
+    obstacle: Option<LoginObstacle>,
     /// Whether it asks only for a check, so that the stream registers nothing.
     is_check: bool,
     /// The `rooms` attribute of its `<enable/>` or `<resume/>`.
@@ -89,6 +95,9 @@ impl ComponentStream {
             in_tls,
             supports_resumption: false,
             runs_command: false,
+            sends_heartbeats: false,
+            lease_key: None,
+            obstacle: None,
             is_check: false,
             rooms: None,
         }
@@ -132,8 +141,7 @@ impl ComponentStream {
         self.fail(StreamError::new(StreamCondition::HostUnknown, text))
     }
 
-    /// Handles the client's header and returns the response header, to be sent at once (contract
-    /// S1).
+    /// Handles the client's header and returns the response header (contract S1).
     pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, CloseFrame> {
         let component = self.component_in(header)?;
         self.respond(header, component)
@@ -169,11 +177,7 @@ impl ComponentStream {
     ) -> Result<Bytes, CloseFrame> {
         let mut out = BytesMut::new();
         let required = self.offered_tls() == Some(TlsMode::StartTlsRequired);
-        // An XEP-0114 client without a version expects nothing before the handshake response, so it
-        // gets features only if TLS is required.
-        let features = required
-            || (self.offered_tls().is_some()
-                && header::expects_features(header.version.as_deref()));
+        let features = self.offers_features(header);
         self.write_header(Some(&component.domain), features, &mut out);
         if features && !header.is_empty {
             write_features(required, &mut out);
@@ -188,6 +192,27 @@ impl ComponentStream {
         }
         self.state = State::AwaitHandshake(component);
         Ok(out.freeze())
+    }
+
+    /// An XEP-0114 client without a version expects nothing before the handshake response, so it gets
+    /// features only if TLS is required.
+    fn offers_features(&self, header: &StreamHeader) -> bool {
+        self.offered_tls().is_some_and(|mode| {
+            mode == TlsMode::StartTlsRequired || header::expects_features(header.version.as_deref())
+        })
+    }
+
+    /// Whether a plain login follows the response to `header`.
+    pub(crate) fn precedes_plain_login(&self, header: &StreamHeader) -> bool {
+        !(self.supports_resumption
+            || self.is_check
+            || header.is_empty
+            || self.offers_features(header))
+    }
+
+    /// Must precede [`Self::respond`].
+    pub(crate) const fn set_obstacle(&mut self, obstacle: Option<LoginObstacle>) {
+        self.obstacle = obstacle;
     }
 
     /// Verifies the first element as a handshake against `secrets` (contract S5). `element` must be
@@ -418,12 +443,16 @@ impl ComponentStream {
             let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
             let terms = format!(
                 "' resumption='1' revision='1' causes='1' checks='1' cookies='1' history='1' \
-                 max_stanza_size='{size}' write_timeout='{}",
+                 heartbeats='1' max_stanza_size='{size}' write_timeout='{}",
                 timeout.as_millis()
             );
             out.put_slice(terms.as_bytes());
             if self.config.share || self.config.conflict == ConflictBehaviour::KickOld {
                 out.put_slice(b"' duplicates='1");
+            }
+            if let Some(obstacle) = self.obstacle {
+                out.put_slice(b"' lacks='");
+                out.put_slice(<&str>::from(obstacle).as_bytes());
             }
         }
         out.put_slice(b"' id='");
@@ -458,10 +487,13 @@ impl ComponentStream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede
     /// [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
-        let has = |name| std::str::from_utf8(header).is_ok_and(|it| has_flag(it, name));
+        let value = |name| attribute(std::str::from_utf8(header).ok()?, name);
+        let has = |name| value(name).is_some_and(|it| it == "1");
         self.supports_resumption =
             memmem::find(header, b"resumption").is_some() && has("resumption");
         self.runs_command = self.supports_resumption && has("command");
+        self.sends_heartbeats = self.runs_command && has("heartbeats");
+        self.lease_key = self.supports_resumption.then(|| value("leases")).flatten();
         self.is_check = memmem::find(header, CHECK_FLAG.as_bytes()).is_some() && has(CHECK_FLAG);
     }
 
@@ -492,6 +524,17 @@ impl ComponentStream {
     /// See [`Arrival::runs_command`].
     pub(crate) const fn runs_command(&self) -> bool {
         self.runs_command
+    }
+
+    /// Whether the client runs a command, and has promised heartbeats.
+    pub(crate) const fn sends_heartbeats(&self) -> bool {
+        self.sends_heartbeats
+    }
+
+    /// The key of the connection whose leases the client asks for, unless it must start TLS first.
+    pub(crate) fn lease_key(&self) -> Option<&str> {
+        let needs_tls = self.offered_tls() == Some(TlsMode::StartTlsRequired);
+        self.lease_key.as_deref().filter(|_| !needs_tls)
     }
 
     /// What the client's previous node has left with it, if the client takes part in that.
@@ -558,7 +601,7 @@ impl ComponentStream {
         arrival: &Arrival,
     ) -> Result<(Admission, Cow<'static, [u8]>), CloseFrame> {
         if outcome == Ok(Admission::UplinkDown) {
-            let text = "The uplink to the XMPP server is down, and this domain requires it; please try again later";
+            let text = LoginObstacle::Uplink.text();
             let condition = match arrival.resumption {
                 Some(_) => StreamCondition::ResourceConstraint,
                 None => StreamCondition::PolicyViolation,
@@ -618,16 +661,15 @@ fn out_of_order() -> StreamError {
     )
 }
 
-fn has_flag(header: &str, name: &str) -> bool {
+fn attribute(header: &str, name: &str) -> Option<String> {
     let mut reader = quick_xml::Reader::from_str(header);
     loop {
         match reader.read_event() {
             Ok(Event::Decl(_) | Event::Text(_)) => {}
             Ok(Event::Start(tag)) => {
-                let attribute = tag.try_get_attribute(name);
-                return matches!(attribute, Ok(Some(it)) if it.value == "1");
+                return Some(tag.try_get_attribute(name).ok()??.value.into_owned());
             }
-            _ => return false,
+            _ => return None,
         }
     }
 }

@@ -49,13 +49,8 @@ impl Failure {
 }
 
 impl Instances {
-    fn find(&self, component: &Component, id: ConnectionId) -> Option<Arc<LocalInstance>> {
-        let present = self.0.cluster.locals.present(&name_of(component));
-        present.into_iter().find(|it| it.connection == id)
-    }
-
-    async fn close(&self, component: &Component, id: ConnectionId, why: Option<Suspension>) {
-        if let Some(instance) = self.find(component, id) {
+    async fn close(&self, id: ConnectionId, why: Option<Suspension>) {
+        if let Some(instance) = self.0.cluster.locals.by_connection(id) {
             let failure = Failure::of(&instance, why);
             if instance.outbox.meter().is_logging_in() {
                 self.0.router.refused(&instance.name, &instance.outbox);
@@ -141,6 +136,16 @@ impl Registrar for Instances {
         };
     }
 
+    async fn until_turn(&self, arrival: &Arrival) -> Result<(), RegisterError> {
+        if matches!(arrival.resumption, Some(Resumption::Release(_))) {
+            return Ok(());
+        }
+        let is_resuming = matches!(arrival.resumption, Some(Resumption::Resume(_)));
+        // A resumption goes first, because the hold of its instance is running.
+        let room = self.0.registry.until_room(is_resuming).await;
+        room.map_err(|error| RegisterError::Unavailable(error.to_string()))
+    }
+
     async fn admit(
         &self,
         request: RegisterRequest,
@@ -149,16 +154,16 @@ impl Registrar for Instances {
         self.apply(request, Some(arrival)).await
     }
 
-    async fn suspend(&self, component: &Component, id: ConnectionId, why: Suspension) {
-        self.close(component, id, Some(why)).await;
+    async fn suspend(&self, _: &Component, id: ConnectionId, why: Suspension) {
+        self.close(id, Some(why)).await;
     }
 
-    async fn unregister(&self, component: &Component, id: ConnectionId) {
-        self.close(component, id, None).await;
+    async fn unregister(&self, _: &Component, id: ConnectionId) {
+        self.close(id, None).await;
     }
 
-    fn supervise(&self, component: &Component, id: ConnectionId) -> Option<Arc<dyn Supervision>> {
-        let instance = self.find(component, id)?;
+    fn supervise(&self, _: &Component, id: ConnectionId) -> Option<Arc<dyn Supervision>> {
+        let instance = self.0.cluster.locals.by_connection(id)?;
         Some(Arc::new(SupervisedConnection(
             Arc::clone(&self.0),
             instance,
@@ -169,10 +174,14 @@ impl Registrar for Instances {
         self.0.registry.is_isolated()
     }
 
+    fn lacks_quorum(&self) -> bool {
+        self.0.registry.lacks_quorum_to_register()
+    }
+
     async fn update_declarations(&self) -> Result<(), RegisterError> {
         let registry = &self.0.registry;
         let declared = registry.claims().declared();
-        if !registry.has_valid_lease() {
+        if !registry.has_valid_lease() || !declared.has_key() {
             let current = declared.until_current(registry.incarnation()).await;
             current.map_err(|error| RegisterError::Unavailable(error.to_string()))?;
         }
@@ -202,12 +211,12 @@ impl Registrar for Instances {
     }
 
     async fn until_several_instances(&self, component: &Component, wanted: bool) {
-        let mut watch = self
-            .0
-            .cluster
-            .locals
-            .by_domain
-            .watch(name_of(component).domain);
+        let cluster = &self.0.cluster;
+        let changes = match wanted {
+            true => &cluster.locals.by_domain,
+            false => &cluster.last_siblings,
+        };
+        let mut watch = changes.watch(name_of(component).domain);
         while self.has_several_instances(component) != wanted {
             watch.rows_changed().await;
         }

@@ -4,6 +4,7 @@ mod chain;
 mod domains;
 mod head_start;
 mod outbound;
+mod takers;
 mod targets;
 
 use std::sync::Arc;
@@ -13,17 +14,20 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::internal::system::HashSet;
-use switchyard_listener::{Domain, Sender};
-use switchyard_registry::{Listing, Name, Policy};
+use switchyard_listener::{ConnectionId, Domain, Sender};
+use switchyard_registry::{InstanceId, Listing, Name, Policy};
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
 use self::chain::ChainMatch;
 pub(crate) use self::domains::Domains;
 use self::outbound::Exit;
+use self::takers::Takers;
+use self::targets::Scope;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{HoldReason, Route, Targets, Wait};
+use crate::instances::LocalInstance;
 use crate::peer::PeerLink;
 use crate::timers::{DEPARTURE_TIMEOUT, REPLY_HOLD};
 use crate::undeliverable::Undeliverable;
@@ -34,6 +38,7 @@ pub(crate) struct Resolver {
     pub(crate) uplinks: Arc<Uplinks>,
     known_remote: Mutex<KnownRemote>,
     reads: QuorumReads,
+    takers: Mutex<Takers>,
 }
 
 /// The input of [`Resolver::resolve`].
@@ -56,6 +61,7 @@ impl Resolver {
             uplinks: Arc::default(),
             known_remote: Mutex::default(),
             reads: QuorumReads::default(),
+            takers: Mutex::default(),
         }
     }
 
@@ -76,15 +82,9 @@ impl Resolver {
         let targets = match self.domains.find(to, &queue.ended) {
             Some(ChainMatch::Entity) => return Route::Entity,
             found => found.map(|it| {
-                let prefers_local = matches!(it, ChainMatch::Local(_));
+                let scope = Scope::of(Some(&it));
                 let (domains, uplinks) = (&self.domains, &self.uplinks);
-                targets::build(
-                    domains,
-                    uplinks,
-                    (to, &listing),
-                    &queue.ended,
-                    prefers_local,
-                )
+                targets::build(domains, uplinks, (to, &listing), &queue.ended, scope)
             }),
         };
         let head_start = (self.uplinks.group_of(to)).and_then(|group| {
@@ -233,25 +233,49 @@ impl Resolver {
 
     /// Every instance of `domain`, including those that take no new traffic.
     pub(crate) fn instances(&self, domain: &Domain) -> Targets {
-        let prefers_local = matches!(self.domains.find(domain, &[]), Some(ChainMatch::Local(_)));
-        self.targets(domain, prefers_local)
+        self.targets(domain, Scope::of(self.domains.find(domain, &[]).as_ref()))
     }
 
     /// The same without the preference for this node's instances, so that all nodes make the same
     /// choice.
     pub(super) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
-        self.targets(domain, false)
+        self.targets(domain, Scope::Routed)
     }
 
-    fn targets(&self, domain: &Domain, prefers_local: bool) -> Targets {
+    /// The same with the instances that this node's routing modules do not find.
+    pub(crate) fn instances_in_cluster(&self, domain: &Domain) -> Targets {
+        self.targets(domain, Scope::Table)
+    }
+
+    /// Whether the instance of `connection`, which is on this node, gets new traffic for `domain`.
+    pub(super) fn takes_traffic(&self, domain: &Domain, connection: ConnectionId) -> bool {
+        let find = || {
+            let targets = self.instances(domain);
+            let active = targets.components().filter(|target| target.is_active);
+            let locals = active.filter_map(|target| Some(target.local.as_ref()?.connection));
+            (locals.collect(), targets.all.len())
+        };
+        (self.takers.lock()).contains(domain, connection, Instant::now(), find)
+    }
+
+    /// The id of `instance`, and whether `domain` has other instances. `None` unless `instance` is
+    /// reached at `domain`.
+    pub(super) fn identify(
+        &self,
+        domain: &Domain,
+        instance: &LocalInstance,
+    ) -> Option<(InstanceId, bool)> {
+        let cluster = &self.domains.cluster;
+        let locals = cluster.locals.count_beside(domain.as_str(), instance)?;
+        let listing = cluster.topology.listing(domain.as_str());
+        let key = (cluster.topology.own_node(), instance.registration);
+        let id = targets::local_record(&listing, key).map_or(InstanceId(key), |it| it.instance);
+        Some((id, locals > 0 || self.instances(domain).all.len() > 1))
+    }
+
+    fn targets(&self, domain: &Domain, scope: Scope) -> Targets {
         let listing = self.domains.cluster.topology.listing(domain.as_str());
-        targets::build(
-            &self.domains,
-            &self.uplinks,
-            (domain, &listing),
-            &[],
-            prefers_local,
-        )
+        targets::build(&self.domains, &self.uplinks, (domain, &listing), &[], scope)
     }
 
     /// Whether a quorum read could still add instances that had connected when the batch was read.

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_registry::{
-    Incarnation, InstanceId, InstanceRecord, Listing, Policy, RegisteredInstance, Registration,
+    ConnectionKey, Incarnation, InstanceId, InstanceRecord, Listing, Policy, RegisteredInstance,
+    Registration,
 };
 use tokio::time::Instant;
 
+use super::chain::ChainMatch;
 use super::domains::Domains;
 use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
@@ -22,34 +24,42 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// No route changes when that contact returns, so a node that waits for it looks this often.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Every instance of `listing` whose connection has not `ended`, and every awaited one.
-/// `prefers_local` is the routing chain's verdict.
+/// What the routing chain means for the instances of a domain. It matters only under
+/// [`Policy::Local`]: the other policies choose among all instances (contract R2, B1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Those that the chain finds, and it prefers this node's.
+    LocalFirst,
+    /// Those that the chain finds.
+    Routed,
+    /// Also those that only other nodes route to.
+    Table,
+}
+
+impl Scope {
+    pub(super) const fn of(found: Option<&ChainMatch>) -> Self {
+        match found {
+            Some(ChainMatch::Local(_)) => Self::LocalFirst,
+            _ => Self::Routed,
+        }
+    }
+}
+
+/// Every instance of `listing` in `scope` whose connection has not `ended`, and every awaited one.
 pub(super) fn build(
     domains: &Domains,
     uplinks: &Uplinks,
     (domain, listing): (&Domain, &Listing),
     ended: &[ConnectionRef],
-    prefers_local: bool,
+    scope: Scope,
 ) -> Targets {
     let topology = &domains.cluster.topology;
     let own = topology.own_node();
-    let record_of = |key| {
-        let registered = listing
-            .seats
-            .iter()
-            .find(|it| !it.is_awaited && it.key() == key);
-        registered.map(|it| &it.seat)
-    };
+    let record_of = |key| listing.seat(key, false).map(|it| &it.seat);
     let (mut candidates, mut all) = (Vec::new(), Vec::new());
     for local in domains.cluster.locals.all_at(domain.as_str()) {
         let key = (own, local.registration);
-        let (row, record) = (
-            listing.rows.iter().find(|it| (it.node, it.id) == key),
-            record_of(key),
-        );
-        // This node may have been declared dead, and not have registered the connection again yet.
-        let record =
-            record.or_else(|| Some(&listing.seats.iter().find(|it| it.key() == key)?.seat));
+        let (row, record) = (listing.row(key), local_record(listing, key));
         let id = record.map_or(InstanceId(key), |it| it.instance);
         // A local connection outlives this node's incarnations.
         let connection = (Incarnation(0), local.registration);
@@ -87,9 +97,9 @@ pub(super) fn build(
         row.node == own
             && listed.seat.token.is_some()
             && matches!(row.placement.policy, Policy::Sender | Policy::Recipient)
-            && all.iter().all(|local| local.connection.1 != row.id)
             && (domains.cluster.is_stopping.load(Ordering::Relaxed)
                 || topology.has_lease() && topology.was_out_of_contact(Duration::ZERO))
+            && all.iter().all(|local| local.connection.1 != row.id)
     };
     let awaited = listing
         .seats
@@ -103,15 +113,19 @@ pub(super) fn build(
          }| (registration, Some(record), true),
     );
     for (row, record, is_awaited) in connected.chain(awaited) {
-        if row.node == own || domains.chain.reaches(row) {
+        if row.node == own
+            || scope == Scope::Table
+            || row.placement.policy != Policy::Local
+            || domains.chain.reaches(row)
+        {
             let (candidate, target) = listed(domains, row, record, is_awaited);
             candidates.push(candidate);
             all.push(target);
         }
     }
     let uses_tags = all.len() > 1 && topology.supports_replicas();
-    let selector = Selector::new(domain, &candidates, prefers_local.then_some(own), uses_tags)
-        .unwrap_or_default();
+    let preferred = (scope == Scope::LocalFirst).then_some(own);
+    let selector = Selector::new(domain, &candidates, preferred, uses_tags).unwrap_or_default();
     for (index, target) in all.iter_mut().enumerate() {
         target.is_active = selector.is_active(index);
     }
@@ -134,6 +148,13 @@ pub(super) fn build(
         hold: Duration::from_millis(hold_ms.unwrap_or_default().into()),
         announcements: uplinks.announcements(domain.as_str()),
     }
+}
+
+/// The record of a connection of this node. That node may have been declared dead, and not have
+/// registered the connection again yet.
+pub(super) fn local_record(listing: &Listing, key: ConnectionKey) -> Option<&InstanceRecord> {
+    let seat = listing.seat(key, false).or_else(|| listing.seat(key, true));
+    seat.map(|it| &it.seat)
 }
 
 /// Until when the instance of `row` keeps its share, if its link has been down `since` that time.

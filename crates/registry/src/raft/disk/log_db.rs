@@ -11,6 +11,7 @@ use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::private_file;
+use super::snapshot::SnapshotFile;
 use crate::pb::peer as pb;
 use crate::raft::codec::InvalidMessage;
 use crate::raft::type_config::{LogEntry, LogId, Vote};
@@ -28,6 +29,10 @@ pub(crate) struct LogDb {
     committed_is_dirty: bool,
     last: Option<LogId>,
     purged: Option<LogId>,
+    /// See [`Self::rewind`].
+    lost: Option<LogId>,
+    /// The snapshot that must cover an entry before it is purged. `None` for a log on its own.
+    pub(super) snapshot: Option<SnapshotFile>,
     /// The number of the last transaction.
     transaction: u64,
     /// A second copy of that number. `None` if the log is not backed by a file.
@@ -78,6 +83,8 @@ const KEY_BOOT: &str = "boot";
 const KEY_VOTE: &str = "vote";
 const KEY_COMMITTED: &str = "committed";
 const KEY_PURGED: &str = "purged";
+const KEY_LOST: &str = "lost";
+const KEY_SCRUBBED: &str = "scrubbed";
 const KEY_TRANSACTION: &str = "transaction";
 
 // === opening ===
@@ -100,7 +107,9 @@ impl LogDb {
             if mark.try_exists()? {
                 return Err(LogDbError::FileMissing(mark.display().to_string()));
             }
-            create(path, node)?;
+            let (file, temporary) = create_temporary(path, |db| prepare(db, node))?;
+            private_file::commit(&file, &temporary, path)?;
+            private_file::sync_directory(path)?;
         }
         let db = open(builder()).map_err(redb::Error::from)?;
         let mut log = Self::read(db, node)?;
@@ -144,6 +153,8 @@ impl LogDb {
             committed_is_dirty: false,
             last: None,
             purged: None,
+            lost: None,
+            snapshot: None,
             transaction: 0,
             mark: None,
             failure: OnceLock::new(),
@@ -165,6 +176,7 @@ impl LogDb {
         }
         self.committed = self.record::<pb::LogId>(KEY_COMMITTED)?.map(Into::into);
         self.purged = self.record::<pb::LogId>(KEY_PURGED)?.map(Into::into);
+        self.lost = self.record::<pb::LogId>(KEY_LOST)?.map(Into::into);
         self.transaction = self.number(KEY_TRANSACTION)?.unwrap_or(0);
         self.read_vote()?;
         self.last = self.check_entries()?.or(self.purged);
@@ -202,20 +214,20 @@ fn builder() -> redb::Builder {
     builder
 }
 
-/// Creates the log under a temporary name, so a crash leaves either a complete file or none.
-fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
+/// Creates a log under a temporary name, so a crash leaves either a complete file at `path` or none.
+fn create_temporary(
+    path: &Path,
+    fill: impl FnOnce(&Database) -> Result<(), LogDbError>,
+) -> Result<(File, PathBuf), LogDbError> {
     let temporary = path.with_extension("new");
     if temporary.try_exists()? {
         fs::remove_file(&temporary)?;
     }
     // redb would create it world-readable.
-    private_file::create(&temporary)?;
-    let db = builder().create(&temporary).map_err(redb::Error::from)?;
-    prepare(&db, node)?;
-    drop(db);
-    fs::rename(&temporary, path)?;
-    private_file::sync_directory(path)?;
-    Ok(())
+    let file = private_file::create(&temporary)?;
+    private_file::before_write()?;
+    fill(&builder().create(&temporary).map_err(redb::Error::from)?)?;
+    Ok((file, temporary))
 }
 
 /// Writes the initial tables and metadata to an empty database.
@@ -224,6 +236,7 @@ fn prepare(db: &Database, node: u64) -> Result<(), LogDbError> {
     write.open_table(LOG).map_err(redb::Error::from)?;
     put(&write, KEY_FORMAT, &FORMAT.to_le_bytes())?;
     put(&write, KEY_NODE, &node.to_le_bytes())?;
+    put(&write, KEY_SCRUBBED, &[])?;
     write.commit().map_err(redb::Error::from)?;
     Ok(())
 }
@@ -265,8 +278,28 @@ impl LogDb {
     pub(crate) fn purge(&mut self, log_id: LogId) -> Result<(), LogDbError> {
         self.write(|write| purge(write, log_id))?;
         self.purged = Some(log_id);
-        self.last = self.last.max(self.purged);
+        self.last = self.last_entry()?.or(self.purged);
         Ok(())
+    }
+
+    /// Makes a log without entries continue after `snapshot`, although more has been purged.
+    ///
+    /// The entries in between were committed, and this node may have acknowledged them. The log
+    /// therefore keeps the id of the last one as [`Self::lost`].
+    pub(super) fn rewind(&mut self, snapshot: Option<LogId>) -> Result<(), LogDbError> {
+        let encode = |id: Option<LogId>| id.map(|id| pb::LogId::from(id).encode_to_vec());
+        let lost = self.lost.max(self.purged);
+        self.save_committed(snapshot);
+        self.write(|write| {
+            put(write, KEY_LOST, &encode(lost).unwrap_or_default())?;
+            put(write, KEY_PURGED, &encode(snapshot).unwrap_or_default())
+        })?;
+        (self.lost, self.purged, self.last) = (lost, snapshot, snapshot);
+        Ok(())
+    }
+
+    pub(super) fn lost(&self) -> Option<LogId> {
+        self.lost
     }
 
     pub(crate) fn entries(
@@ -303,6 +336,58 @@ impl LogDb {
             Some((_, bytes)) => Ok(Some(decode_entry(bytes.value())?.log_id)),
             None => Ok(None),
         }
+    }
+}
+
+// === scrubbing ===
+
+impl LogDb {
+    /// Whether the directory is known to hold no fingerprint without a key.
+    pub(crate) fn is_scrubbed(&self) -> Result<bool, LogDbError> {
+        Ok(self.meta(KEY_SCRUBBED)?.is_some())
+    }
+
+    pub(crate) fn mark_unscrubbed(&mut self) -> Result<(), LogDbError> {
+        self.write(|write| {
+            let mut table = write.open_table(META).map_err(redb::Error::from)?;
+            table.remove(KEY_SCRUBBED).map_err(redb::Error::from)?;
+            Ok(())
+        })
+    }
+
+    /// Replaces the file at `path` by a copy, because redb leaves purged entries in its free pages.
+    pub(super) fn scrub(
+        &mut self,
+        path: &Path,
+        open: impl FnOnce(&Path, u64) -> Result<Self, LogDbError>,
+    ) -> Result<(), LogDbError> {
+        self.flush_committed()?;
+        let node = self
+            .number(KEY_NODE)?
+            .ok_or(LogDbError::Missing(KEY_NODE))?;
+        let (file, temporary) = create_temporary(path, |db| Ok(self.copy_to(db)?))?;
+        let mut copy = open(&temporary, node)?;
+        private_file::commit(&file, &temporary, path)?;
+        copy.snapshot = self.snapshot.take();
+        *self = copy;
+        Ok(private_file::sync_directory(path)?)
+    }
+
+    fn copy_to(&self, db: &Database) -> Result<(), redb::Error> {
+        let (read, write) = (self.db.begin_read()?, db.begin_write()?);
+        {
+            let (mut log, mut meta) = (write.open_table(LOG)?, write.open_table(META)?);
+            for record in read.open_table(LOG)?.iter()? {
+                let (index, entry) = record?;
+                log.insert(index.value(), entry.value())?;
+            }
+            for record in read.open_table(META)?.iter()? {
+                let (key, value) = record?;
+                meta.insert(key.value(), value.value())?;
+            }
+            meta.insert(KEY_SCRUBBED, &[][..])?;
+        }
+        Ok(write.commit()?)
     }
 }
 
@@ -532,8 +617,7 @@ impl HighWaterMark {
         let file = private_file::create(&temporary)?;
         let mark = Self { file };
         mark.raise(number)?;
-        mark.file.sync_all()?;
-        fs::rename(&temporary, path)?;
+        private_file::commit(&mark.file, &temporary, path)?;
         private_file::sync_directory(path)?;
         Ok(mark)
     }
@@ -544,6 +628,7 @@ impl HighWaterMark {
         let mut bytes = [0; MARK_LENGTH];
         bytes[..8].copy_from_slice(&number);
         bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_be_bytes());
+        private_file::before_write()?;
         self.file.write_all_at(&bytes, 0)
     }
 }

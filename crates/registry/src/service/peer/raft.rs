@@ -1,7 +1,5 @@
 //! The `Raft` peer service: replication, votes and snapshots.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::time::timeout;
@@ -14,7 +12,9 @@ use crate::cluster::Core;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_server;
 use crate::raft::disk::{SnapshotContent, run_blocking};
-use crate::raft::wire::{LogInconsistency, check_request, check_response, is_consecutive};
+use crate::raft::wire::{
+    LogInconsistency, Permission, check_request, check_response, is_consecutive,
+};
 use crate::raft::{LogEntry, RaftSnapshot, Vote};
 
 /// Validates the Raft calls of peers, and passes them to openraft.
@@ -34,8 +34,6 @@ enum SenderRole {
 
 /// The maximum size of a received snapshot, in bytes.
 const MAX_SNAPSHOT: u64 = 1 << 30;
-/// Maximum wait for the next chunk. The sender has the whole snapshot ready.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftService {
     /// Stops the node. openraft, here and on the leader, sees the call as undelivered.
@@ -60,6 +58,7 @@ impl RaftService {
             return Err(invalid("the vote is not that of the sender"));
         }
         self.gate.check_voter(caller, from).await?;
+        self.core.clearance.until(Permission::Respond).await;
         self.check_removed(from, vote)?;
         self.core.check_disk()?;
         self.core.identity.check_or_adopt(header).await
@@ -92,7 +91,7 @@ impl RaftService {
             return Err(Status::resource_exhausted("the snapshot is too large"));
         }
         let mut bytes = BytesMut::new();
-        while let Some(chunk) = next(&mut chunks).await? {
+        while let Some(chunk) = self.next(&mut chunks).await? {
             check_sender()?;
             if (bytes.len() + chunk.data.len()) as u64 > size {
                 return Err(invalid("the snapshot is longer than announced"));
@@ -113,6 +112,17 @@ impl RaftService {
             meta: content.meta(),
             snapshot: Box::<Bytes>::new(bytes),
         })
+    }
+
+    async fn next(
+        &self,
+        chunks: &mut Streaming<pb::SnapshotChunk>,
+    ) -> Result<Option<pb::SnapshotChunk>, Status> {
+        let timed_out =
+            |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
+        timeout(self.core.config.timings.snapshot, chunks.message())
+            .await
+            .map_err(timed_out)?
     }
 }
 
@@ -141,8 +151,12 @@ impl raft_server::Raft for RaftService {
         check_request(&rpc, applied).map_err(|found| self.refuse(found))?;
         let previous = rpc.prev_log_id;
         let response = self.core.raft.append_entries(rpc).await.map_err(stopped)?;
-        check_response(&response, previous, request.acknowledged)
-            .map_err(|found| self.refuse(found))?;
+        check_response(&response, previous, request.acknowledged).map_err(|found| {
+            match self.core.store.is_excused(request.acknowledged) {
+                true => Status::unavailable("it waits for a snapshot"),
+                false => self.refuse(found),
+            }
+        })?;
         let outcome = match response {
             AppendEntriesResponse::Success => Outcome::Success(Success {}),
             AppendEntriesResponse::PartialSuccess(matching) => Outcome::Partial(PartialSuccess {
@@ -168,6 +182,9 @@ impl raft_server::Raft for RaftService {
             vote: vote(request.vote)?,
             last_log_id: request.last_log_id.map(Into::into),
         };
+        if self.core.store.lacks_lost_entries(rpc.last_log_id) {
+            return Err(Status::unavailable("the candidate lacks committed entries"));
+        }
         let response = self.core.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(pb::VoteResponse {
             vote: Some(response.vote.into()),
@@ -182,7 +199,7 @@ impl raft_server::Raft for RaftService {
     ) -> Result<Response<pb::InstallSnapshotResponse>, Status> {
         let caller = Caller::of(request.extensions());
         let mut chunks = request.into_inner();
-        let first = next(&mut chunks).await?;
+        let first = self.next(&mut chunks).await?;
         let head = first
             .and_then(|chunk| chunk.head)
             .ok_or_else(|| invalid("the first chunk has no head"))?;
@@ -198,15 +215,6 @@ impl raft_server::Raft for RaftService {
             vote: Some(response.map_err(stopped)?.vote.into()),
         }))
     }
-}
-
-async fn next(
-    chunks: &mut Streaming<pb::SnapshotChunk>,
-) -> Result<Option<pb::SnapshotChunk>, Status> {
-    let timed_out = |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
-    timeout(CHUNK_TIMEOUT, chunks.message())
-        .await
-        .map_err(timed_out)?
 }
 
 fn vote(vote: Option<pb::Vote>) -> Result<Vote, Status> {
