@@ -88,7 +88,7 @@ fn contract_n1_a_silent_first_name_server_only_delays_the_start() -> Result<()> 
             Machine::named(cluster[lost].name()).power_on();
             cluster.start_all()?;
             exchange(&cluster[lost], &cluster[(lost + 1) % 3], "returned")?;
-            let status = cli::run(["health", "--api", &host(lost)])?;
+            let status = cli::run(["cluster", "status", "--api", &host(lost)])?;
             ensure!(status.code == 0, "{status:?}");
             Ok(())
         })
