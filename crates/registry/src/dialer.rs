@@ -10,9 +10,9 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::{Service, http};
 
+use crate::keepalive::Heartbeats;
 #[cfg(test)]
 use crate::keepalive::{PEER_SILENCE, Watchdog};
-use crate::keepalive::Heartbeats;
 
 /// A node to connect to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -129,25 +129,39 @@ impl Recovery {
         Ok(ClusterId(self.survivor.begin_cluster(member)?))
     }
 
-    fn others(&self) -> impl Iterator<Item = (&u64, &RaftMember)> {
+    /// The stored address of each other member, and its configured one, to which it may have moved.
+    fn addresses_of_others(&self) -> Vec<PeerAddress> {
         let members = self.survivor.state.membership.nodes();
-        members.filter(|(id, _)| **id != self.survivor.id().0)
+        let mut peers = Vec::new();
+        for (id, member) in members.filter(|(id, _)| **id != self.survivor.id().0) {
+            let row = self.survivor.state.table.node(NodeId(*id));
+            let stored = row.map_or(&*member.address, |row| &*row.address);
+            let configured = self.config.members.iter();
+            let moved = configured.filter(|it| it.name == member.name && it.address != stored);
+            let addresses = moved.map(|it| &*it.address).chain([stored]);
+            peers.extend(addresses.map(|address| PeerAddress {
+                address: address.to_owned(),
+                name: Some(member.name.clone()),
+            }));
+        }
+        peers
     }
 
     fn check_others(&mut self) -> BoxFuture<'_, Result<(), RecoveryError>> {
         Box::pin(async move {
-            try_join_all(
-                self.others()
-                    .map(|(id, member)| self.check_path(*id, member)),
-            )
-            .await?;
-            let responses = join_all(
-                self.others()
-                    .map(|(id, member)| self.send_hello(*id, member)),
-            )
-            .await;
-            let names = self.others().map(|(_, member)| member.name.clone());
-            self.responses = names.zip(responses).collect();
+            let peers = self.addresses_of_others();
+            try_join_all(peers.iter().map(|peer| self.check_path(peer))).await?;
+            let responses = join_all(peers.iter().map(|peer| self.send_hello(peer.clone()))).await;
+            let names = peers.into_iter().filter_map(|peer| peer.name);
+            let mut responses: Vec<_> = names.zip(responses).collect();
+            // A member's last response counts.
+            responses.sort_by_key(|(_, response)| {
+                response
+                    .as_ref()
+                    .ok()
+                    .map(|it| it.cluster_id == self.survivor.cluster)
+            });
+            self.responses = responses.into_iter().collect();
             let mut responses: Vec<_> = self.responses.values().flatten().collect();
             if let Some(first) = responses.iter().find(|response| response.supersedes) {
                 return Err(RecoveryError::Superseded(first.name.clone()));
@@ -168,31 +182,22 @@ impl Recovery {
     }
 
     /// A dead name server looks like a lost majority, and so do certificates that expire together.
-    async fn check_path(&self, id: u64, member: &RaftMember) -> Result<(), RecoveryError> {
-        let (dialer, peer) = (&self.config.dialer, self.peer(id, member));
+    async fn check_path(&self, peer: &PeerAddress) -> Result<(), RecoveryError> {
+        let (dialer, name) = (&self.config.dialer, peer.name.clone().unwrap_or_default());
         if let Err(error) = dialer.resolve(&peer.address).await
             && error.kind() != ErrorKind::NotFound
         {
-            return Err(RecoveryError::NoDns(member.name.clone(), error.to_string()));
+            return Err(RecoveryError::NoDns(name, error.to_string()));
         }
-        match timeout(REQUEST_TIMEOUT, dialer.dial(&peer)).await {
+        match timeout(REQUEST_TIMEOUT, dialer.dial(peer)).await {
             Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
-                Err(RecoveryError::NoTls(member.name.clone(), error.to_string()))
+                Err(RecoveryError::NoTls(name, error.to_string()))
             }
             _ => Ok(()),
         }
     }
 
-    fn peer(&self, id: u64, member: &RaftMember) -> PeerAddress {
-        let row = self.survivor.state.table.node(NodeId(id));
-        PeerAddress {
-            address: row.map_or_else(|| member.address.clone(), |row| row.address.to_string()),
-            name: Some(member.name.clone()),
-        }
-    }
-
-    async fn send_hello(&self, id: u64, member: &RaftMember) -> HelloResult {
-        let peer = self.peer(id, member);
+    async fn send_hello(&self, peer: PeerAddress) -> HelloResult {
         let channels = Channels::new(Arc::clone(&self.config.dialer));
         let mut client =
             MembershipClient::new(channels.unpooled(peer).map_err(|error| error.to_string())?);

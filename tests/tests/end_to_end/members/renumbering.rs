@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Node, PortBlock, TIMEOUT, eventually};
 
 use super::{change, exchange, row, start_three, tls_keys};
+use crate::steering::recover::recover;
 
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.iter().map(|node| node.config().advertise).collect()
@@ -119,5 +120,18 @@ fn a_node_without_a_quorum_logs_the_addresses_that_it_tries() -> Result<()> {
         cluster[0].start()?;
         cluster[0].wait_for_log(&format!("node2 at {}, {}", old[1], new[1]))?;
         cluster[0].wait_for_log(&format!("node3 at {}, {}", old[2], new[2]))
+    })
+}
+
+#[test]
+fn contract_r9_recover_finds_members_that_run_at_their_new_addresses() -> Result<()> {
+    simulate!();
+    Cluster::start(3)?.run(|cluster| {
+        let ports = PortBlock::reserve()?;
+        renumber(cluster, &[0, 1, 2].map(|it| ports.address(it)))?;
+        cluster[1].start()?;
+        cluster[2].start()?;
+        cluster[1].wait_ready()?;
+        recover(&cluster[0], &["--yes"], 1, "the majority is not lost")
     })
 }
