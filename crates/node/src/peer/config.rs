@@ -124,7 +124,7 @@ impl Default for LinkTimings {
 }
 
 /// The client endpoint for `address` (`host:port`), or `None` if the address is invalid.
-pub(super) fn endpoint(address: &str, timings: &LinkTimings) -> Option<Endpoint> {
+pub(super) fn endpoint(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
         .initial_stream_window_size(STREAM_WINDOW)

@@ -7,7 +7,6 @@ use switchyard_listener::internal::system::dial;
 use switchyard_registry::keepalive::PEER_SILENCE;
 use tokio::io::{AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 use tonic::{Status, Streaming};
 

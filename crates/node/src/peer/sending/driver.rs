@@ -223,7 +223,7 @@ impl LinkDriver {
 
     fn endpoint(&self) -> Result<Endpoint, LinkError> {
         let address = self.link.address();
-        config::endpoint(&address, &self.config.timings).ok_or(LinkError::Address(address))
+        config::endpoint(&address).ok_or(LinkError::Address(address))
     }
 
     fn connector(&self, via: Option<Arc<PeerLink>>) -> Connector {

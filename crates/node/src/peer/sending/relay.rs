@@ -39,7 +39,7 @@ pub(super) struct RelayDialer {
 impl RelayDialer {
     async fn connect(self) -> anyhow::Result<DuplexStream> {
         let peer = self.via.peer_address();
-        let endpoint = config::endpoint(&peer.address, &self.config.timings);
+        let endpoint = config::endpoint(&peer.address);
         let endpoint = endpoint.ok_or_else(|| anyhow::anyhow!("not an address"))?;
         let connector = Connector::new(Arc::clone(&self.config.dialer), peer);
         let channel = endpoint.connect_with_connector(connector).await?;
@@ -116,7 +116,7 @@ pub(super) async fn until_direct(config: &PeersConfig, link: &PeerLink, via: &Pe
 
 async fn is_directly_reachable(config: &PeersConfig, link: &PeerLink) -> bool {
     let (peer, timings) = (link.peer_address(), &config.timings);
-    let Some(endpoint) = config::endpoint(&peer.address, timings) else {
+    let Some(endpoint) = config::endpoint(&peer.address) else {
         return false;
     };
     let connector = Connector::new(Arc::clone(&config.dialer), peer);

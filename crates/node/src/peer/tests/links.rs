@@ -520,7 +520,7 @@ async fn hello_status(two: &Node, change: impl FnOnce(&mut Hello)) -> Code {
         (two.id, Incarnation(20)),
     );
     change(&mut hello);
-    let endpoint = endpoint(&two.address.to_string(), &LinkTimings::default()).expect("an address");
+    let endpoint = endpoint(&two.address.to_string()).expect("an address");
     let mut client = LinkClient::new(endpoint.connect().await.expect("it listens"));
     let request = LinkRequest {
         frame: Some(Frame::Hello(hello)),
