@@ -13,7 +13,6 @@ use super::fixture::{
     Node, STANZA, batch, batch_of, destination, local_incarnation, send, until_open,
 };
 use super::proxy::Proxy;
-use crate::peer::config::LinkTimings;
 use crate::peer::config::endpoint;
 use crate::peer::hello::WindowPosition;
 use crate::peer::proto::link_client::LinkClient;
