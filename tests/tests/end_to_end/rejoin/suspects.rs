@@ -370,8 +370,14 @@ fn contract_j2_the_messages_of_an_ended_join_bounce_although_the_next_node_was_d
                 bounce.body() == "hello" && bounce.stanza_error().is_some(),
                 "{bounce:?}"
             );
-            // The identical message after the join's end is a new one.
-            gateway.receive_message("hello").map(drop)
+            // The identical message after the join's end has one outcome. A node that has copied
+            // the record of the first cannot tell the two apart, and bounces both.
+            let arrived = gateway.receive_within(5 * SECOND)?;
+            let bounced = host.receive_within(SECOND);
+            let bounced = bounced.filter(|it| it.stanza_error().is_some());
+            let outcomes = Vec::from_iter(arrived.iter().chain(&bounced).map(|it| it.body()));
+            ensure!(outcomes == ["hello"], "{arrived:?} and {bounced:?}");
+            Ok(())
         })
     })
 }
