@@ -108,7 +108,7 @@ impl LoginNegotiation<'_> {
         })?;
         let first_node = match parsed.is_empty || command == Some(&component.domain) {
             true => None,
-            false => Some(self.find_node(dial_context, header.clone()).await?),
+            false => self.find_node(dial_context, header.clone()).await?,
         };
         let response = self.stream.respond(&parsed, component)?;
         // An empty socket buffer has room for it.
@@ -129,20 +129,23 @@ impl LoginNegotiation<'_> {
     }
 
     /// Searches while the component stays connected. That time does not count towards the deadline.
+    /// `None` if the component has closed its side, which then still gets a header.
     async fn find_node(
         &mut self,
         dial_context: &DialContext,
         header: ComponentHeader,
-    ) -> Result<Box<FirstNode>, CloseFrame> {
+    ) -> Result<Option<Box<FirstNode>>, CloseFrame> {
         let (began, mut finding) = (Instant::now(), pin!(FirstNode::find(dial_context, header)));
         let first_node = loop {
             tokio::select! {
                 found = &mut finding => break found,
-                read = self.read_untimed() => read?,
+                is_open = self.read_untimed() => if !is_open? {
+                    return Ok(None);
+                },
             }
         };
         self.deadline += began.elapsed();
-        Ok(Box::new(first_node))
+        Ok(Some(Box::new(first_node)))
     }
 
     async fn element(&mut self, framer: &mut Framer) -> Result<BytesMut, CloseFrame> {
@@ -164,19 +167,19 @@ impl LoginNegotiation<'_> {
 
     async fn read(&mut self) -> Result<(), CloseFrame> {
         let read = timeout_at(self.deadline, self.read_untimed()).await;
-        read.unwrap_or_else(|_| Err(self.stream.timeout()))
+        let is_open = read.map_err(|_| self.stream.timeout())??;
+        is_open.then_some(()).ok_or_else(|| self.stream.end())
     }
 
-    async fn read_untimed(&mut self) -> Result<(), CloseFrame> {
+    /// Returns false at the end of the input.
+    async fn read_untimed(&mut self) -> Result<bool, CloseFrame> {
         let left = MAX_BYTES - self.received;
         if left == 0 {
             return Err(self.stream.flooded());
         }
         let reading = &mut self.transport.reading;
-        match self.buffer.read_from(reading, left).await {
-            Ok(0) | Err(_) => return Err(self.stream.end()),
-            Ok(read) => self.received += read,
-        }
-        Ok(())
+        let read = self.buffer.read_from(reading, left).await.unwrap_or(0);
+        self.received += read;
+        Ok(read > 0)
     }
 }
