@@ -257,10 +257,15 @@ impl UplinkMachine {
 
     /// The node whose share this is goes first. The others follow in case it cannot.
     fn delay_claim(&mut self, availability: Availability, view: &impl UplinkView, now: Instant) {
-        let jitter = MAX_CLAIM_DELAY.mul_f64(self.random.f64() / 10.0);
+        let longest = match availability {
+            // The nodes' checks of the server have ended at different times anyway.
+            Availability::CutOff(_) => MAX_CLAIM_DELAY / 15,
+            _ => MAX_CLAIM_DELAY,
+        };
+        let jitter = longest.mul_f64(self.random.f64() / 10.0);
         let until = match view.is_in_own_share() {
             true => now,
-            false => now + MAX_CLAIM_DELAY - jitter,
+            false => now + longest - jitter,
         };
         self.command(UplinkCommand::Cancel);
         self.enter(
