@@ -22,6 +22,7 @@ use crate::raft::ReplicaState;
 use crate::raft::type_config::{
     LogEntry, LogId, RaftMember, RaftMembership, RaftSnapshot, StoredMembership, Vote,
 };
+use crate::raft::wire::Permission;
 use crate::registry_test::{config, registration};
 use crate::{ClusterId, Config, Registry};
 
@@ -215,6 +216,8 @@ async fn listen() -> (std::net::TcpListener, String) {
 async fn a_node_that_has_lost_entries_votes_only_for_a_candidate_that_has_them() {
     let (dir, (listener, address)) = (purged_too_early().await, listen().await);
     let (registry, _server) = serve(config(&dir), &listener).await;
+    // Joining would do this, once the node has found no copy of itself.
+    registry.core.clearance.grant(Permission::Respond);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let ask = async |last| {
         let request = pb::VoteRequest {
