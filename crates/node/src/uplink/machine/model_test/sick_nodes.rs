@@ -67,6 +67,10 @@ fn contract_u14_a_holder_that_loses_its_route_is_replaced_unless_that_is_brief()
         assert_eq!(world.connections, old);
         world.paths[holder] = Path::Cut;
         world.run(12 * SECOND);
+        // Such a server turns the successor away if it dials before the holder has closed.
+        if world.server == Server::Refuse {
+            world.run(18 * SECOND);
+        }
         assert!(world.holder().is_some_and(|next| next != holder));
     });
 }
