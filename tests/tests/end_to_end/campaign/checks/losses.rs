@@ -392,8 +392,9 @@ pub(super) fn lost_reply(
                 && Span(run.connected, span.0).contains(outage.span.0)
                 && timeline.end_of_backlog(timeline.read_after(outage)) + TRANSIT >= run.span.1
         });
-    // So does one that was reset when the uplink returned (contract U6).
-    let was_reset = has_ended_with("reset")
+    // So does one that was reset when the uplink returned (contract U6). Its writes can fail
+    // before it reads that error.
+    let was_reset = (has_ended_with("reset") || has_ended_with("Broken pipe"))
         && connections().any(|open| run.connected < open.0 && open.0 <= span.0)
         && timeline.end_of_backlog(span.0) + TRANSIT >= run.span.1;
     vec![
