@@ -55,6 +55,7 @@ mod sockets;
 mod steering;
 mod unwritten;
 mod upgrade;
+mod uplink_acks;
 mod uplink_failover;
 mod uplink_holders;
 mod uplink_outages;

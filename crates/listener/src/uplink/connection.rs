@@ -11,6 +11,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
+use super::acks::{self, InputAcks};
 use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::{HostHandshake, is_switchyard};
 use super::host_router::{HostRouter, UplinkHandler};
@@ -26,8 +27,8 @@ use crate::system::{SocketOption, TcpStream};
 use crate::timers::{FINAL_ACK_TIMEOUT, FLUSH_TIMEOUT, KEEPALIVE, OUTAGE_TIMEOUT, WRITE_TIMEOUT};
 use crate::wire::{
     AckTracker, ClosePolicy, ClosingReader, DialError, FINAL_COUNT_TIMEOUT, Flush, Initiator,
-    LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Shaper, Transport, WriteHalf,
-    Writer, WriterTask, close_stream, with_tcp,
+    LateInput, NegotiationTimeouts, ReadEnd, ReadHalf, Reader, Responder, Shaper, Transport,
+    WriteHalf, Writer, WriterTask, close_stream, with_tcp,
 };
 use crate::xmpp::xml::Limits;
 use crate::xmpp::{CloseFrame, SenderRule};
@@ -49,6 +50,7 @@ pub struct HostDial {
 pub struct HostStream {
     conversation: Initiator,
     server_type: Option<ServerType>,
+    is_acknowledged: bool,
     probes: Option<Arc<Probes>>,
     read_only: ReadOnly,
     silence: Option<watch::Sender<Option<Silence>>>,
@@ -120,7 +122,9 @@ impl HostStream {
         if is_switchyard(&bytes, &header) {
             check.await?;
         }
-        conversation.write(&joining.header(&header)?).await?;
+        let stream_id = header.id.as_deref().unwrap_or_default();
+        let handshake = acks::announce(&joining.header(&header)?, stream_id);
+        conversation.write(&handshake).await?;
         let reply = conversation.element().await;
         let reply = reply.map_err(|error| HostError::new(HostFault::Closed, error))?;
         joining
@@ -128,7 +132,8 @@ impl HostStream {
             .map_err(|error| HostError::new(HostFault::of(&reply), error))?;
         Ok(Self {
             conversation,
-            server_type: ServerType::guess(&header.id.unwrap_or_default()),
+            server_type: ServerType::guess(stream_id),
+            is_acknowledged: acks::is_offer(&reply),
             probes: None,
             read_only: ReadOnly::default(),
             silence: None,
@@ -182,6 +187,13 @@ impl HostStream {
         self.server_type
     }
 
+    /// Whether the server keeps its stanzas until this node acknowledges them.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_acknowledged(&self) -> bool {
+        self.is_acknowledged
+    }
+
     /// Makes [`Self::run`] send `probes`. If the server returns them, it is dropped when it stops
     /// doing so, and the stanzas that it has not confirmed in the end count as unacknowledged.
     #[must_use]
@@ -216,6 +228,11 @@ impl HostStream {
     /// connection replaces this one.
     #[must_use]
     pub fn read_only_after(mut self, trigger: CancellationToken, last: Bytes) -> Self {
+        // No acknowledgement can follow, and the replacement must not make the server bounce anything.
+        let last = match self.is_acknowledged {
+            true => [acks::RELEASE, &last[..]].concat().into(),
+            false => last,
+        };
         self.read_only = ReadOnly { trigger, last };
         self
     }
@@ -259,6 +276,8 @@ impl HostStream {
         } = self.conversation;
         let (probes, mut acks) = (self.probes.as_ref(), AckTracker::dialled(&writing));
         acks.prober = probes.map(Probes::prober);
+        acks.responder = self.is_acknowledged.then(Responder::new);
+        let input_acks = acks.responder.clone().map(InputAcks::new);
         let (keeps_silent, reports) = (self.silence.is_some(), self.silence.unwrap_or_default());
         let tcp = probes.and_then(|_| with_tcp(&writing, |tcp| tcp.duplicate().ok()));
         let writer = Writer {
@@ -280,6 +299,7 @@ impl HostStream {
             session,
             stream_error: None,
             probes: probes.cloned(),
+            acks: input_acks,
         };
         let shaper = Shaper::unlimited();
         let mut reader = Reader::new(
@@ -389,8 +409,11 @@ impl HostStream {
             return reason;
         }
         let is_confirmable = finished.socket.is_some();
+        let last_ack = reader.handler.acks.as_ref().map(InputAcks::last_ack);
         let close_frame = CloseFrame {
-            bytes: CLOSING_TAG.into(),
+            bytes: [last_ack.unwrap_or_default().as_bytes(), CLOSING_TAG]
+                .concat()
+                .into(),
             error: None,
         };
         let late = match end {

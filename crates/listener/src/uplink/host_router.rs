@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::acks::{self, InputAcks};
 use super::fault::{HostEnd, HostFault};
 use super::probes::{ProbeId, Probes};
 use crate::component::RouteSession;
@@ -55,6 +56,8 @@ pub(super) struct UplinkHandler<S> {
     /// The error with which the server has ended the stream.
     pub(super) stream_error: Option<HostEnd>,
     pub(super) probes: Option<Arc<Probes>>,
+    /// `None` unless the server has offered acknowledgements.
+    pub(super) acks: Option<InputAcks>,
 }
 
 impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
@@ -63,10 +66,17 @@ impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
 
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         element.is_stream_error()
+            || self.acks.is_some() && acks::is_request(buffer, element)
             || self
                 .probes
                 .as_ref()
                 .is_some_and(|it| it.recognises(buffer, element))
+    }
+
+    fn note_stanza(&mut self) {
+        if let Some(acks) = &mut self.acks {
+            acks.note_stanza();
+        }
     }
 
     fn handle_element(
@@ -75,9 +85,16 @@ impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
         buffer: &[u8],
         element: &Stanza,
     ) -> ControlFlow<ReadEnd> {
+        if let Some(input) = &self.acks
+            && acks::is_request(buffer, element)
+        {
+            input.respond(&mut self.session);
+            return ControlFlow::Continue(());
+        }
         let mut standalone = BytesMut::new();
         framer.rewrite(buffer, element, &mut standalone);
         if !element.is_stream_error() {
+            self.note_stanza();
             let probe = self.probes.as_ref().zip(ProbeId::of(buffer, element));
             if !probe.is_some_and(|(probes, id)| probes.receive(id))
                 && let Ok(domain) = jid::prepared_domain(element.recipient_in(buffer))

@@ -5,6 +5,7 @@
 //! `wire`, `outbox`, `port`, `meter`, `guard` and `xmpp`. Start at [`HostStream`] in
 //! `connection.rs`.
 
+mod acks;
 mod connection;
 mod fault;
 mod handshake;

@@ -109,6 +109,12 @@ pub trait RouteSession: Send + 'static {
         Weak::new()
     }
 
+    /// Like [`Self::checkpoint`], for a session that may need several markers.
+    #[doc(hidden)]
+    fn checkpoints(&mut self) -> Vec<Weak<Sender>> {
+        vec![self.checkpoint()]
+    }
+
     /// An origin number above those of the stanzas routed so far, and not above any later one.
     #[doc(hidden)]
     fn next_number(&self) -> u64 {

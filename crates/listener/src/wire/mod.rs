@@ -21,7 +21,8 @@ mod writer;
 
 pub use acks::CookieSender;
 pub(crate) use acks::{
-    AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, cookie_element, request_element,
+    AckPolicy, AckTracker, Prober, Responder, SM, StanzaAcks, ack_element, cookie_element,
+    request_element,
 };
 pub(crate) use closing::{
     ClosePolicy, ClosingReader, FINAL_COUNT_TIMEOUT, LateInput, close_stream, read_during,

@@ -241,6 +241,9 @@ impl Writer {
         if let Some(prober) = &mut acks.prober {
             prober.poll_probe(cx, ledger);
         }
+        if let Some(responder) = &acks.responder {
+            responder.poll(cx, ledger, outbox);
+        }
         if !ledger.is_written() {
             acks.note_queued(ledger);
             return Poll::Ready(Ok(true));

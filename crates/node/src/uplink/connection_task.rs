@@ -23,6 +23,7 @@ use crate::task::spawn;
 
 pub(super) struct ConnectionTask {
     pub(super) server: ServerType,
+    pub(super) is_acknowledged: bool,
     pub(super) outbox: Arc<Outbox>,
     /// Identifies the server's stanzas in the router.
     pub(super) origin: Arc<Outbox>,
@@ -55,6 +56,7 @@ impl ConnectionTask {
             true => Bytes::new(),
             false => overlap::marker(uplink),
         };
+        let is_acknowledged = stream.is_acknowledged();
         let (reports, silence) = watch::channel(None);
         let stream = stream
             .accept_stanzas_up_to(uplink.max_stanza_size)
@@ -99,6 +101,7 @@ impl ConnectionTask {
         ]);
         Self {
             server,
+            is_acknowledged,
             outbox,
             origin,
             overlap,

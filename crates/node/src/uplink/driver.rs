@@ -324,8 +324,12 @@ impl UplinkDriver {
                     let (server, domain) = (&uplink.server, Some(&uplink.domain));
                     cx.meters
                         .add(ConnectionKind::Uplink, server, domain, &task.outbox);
-                    self.tracker
-                        .opened(uplink, task.server, Arc::clone(&task.outbox));
+                    self.tracker.opened(
+                        uplink,
+                        task.server,
+                        task.is_acknowledged,
+                        Arc::clone(&task.outbox),
+                    );
                     self.tracker.watch_probes(uplink, &task.probes);
                 }
             }
@@ -336,8 +340,12 @@ impl UplinkDriver {
             }
             UplinkCommand::Notify(StatusChange::Responding) => {
                 if let Some(task) = resources.task.as_ref().filter(|_| !self.tracker.is_open()) {
-                    self.tracker
-                        .opened(uplink, task.server, Arc::clone(&task.outbox));
+                    self.tracker.opened(
+                        uplink,
+                        task.server,
+                        task.is_acknowledged,
+                        Arc::clone(&task.outbox),
+                    );
                     self.tracker.watch_probes(uplink, &task.probes);
                 }
             }

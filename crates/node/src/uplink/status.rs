@@ -42,6 +42,8 @@ struct State {
     failure: Option<String>,
     retry_at: Option<Instant>,
     is_lossy: bool,
+    /// That of the latest connection.
+    is_acknowledged: bool,
     /// Whether the server ignores the open connection's probes, and the task that logs that.
     unprobed: Option<(watch::Receiver<bool>, AbortOnDropHandle<()>)>,
     /// The last failure to connect that was logged, and when.
@@ -58,6 +60,7 @@ impl Default for StatusTracker {
             failure: None,
             retry_at: None,
             is_lossy: false,
+            is_acknowledged: false,
             unprobed: None,
             logged: None,
         }))
@@ -95,12 +98,19 @@ impl StatusTracker {
         }
     }
 
-    pub(super) fn opened(&self, uplink: &Uplink, server_type: ServerType, outbox: Arc<Outbox>) {
+    pub(super) fn opened(
+        &self,
+        uplink: &Uplink,
+        server_type: ServerType,
+        is_acknowledged: bool,
+        outbox: Arc<Outbox>,
+    ) {
         let Uplink { server, domain, .. } = uplink;
         tracing::info!(event = "uplink_connected", %server, %domain, %server_type, "Uplink is open");
         let mut state = self.0.lock();
         state.enter(StreamPhase::Open);
         (state.outbox, state.logged) = (Some(outbox), None);
+        state.is_acknowledged = is_acknowledged;
     }
 
     /// Reports whether the server ignores `probes`, for as long as their connection is open.
@@ -170,6 +180,7 @@ impl StatusTracker {
                 false => state.failure.clone().filter(|_| !is_settled),
             },
             fault: OpenFault::of(state.is_lossy, is_unprobed, state.outbox.as_deref()),
+            is_acknowledged: state.is_acknowledged && state.phase == StreamPhase::Open,
             retry_in: state
                 .retry_at
                 .map(|at| at.saturating_duration_since(Instant::now())),

@@ -1,9 +1,10 @@
 //! The sources that advance a ledger's acknowledged position (contract D1, S11): TCP (`sampler`),
 //! XEP-0198 (`stanza_acks`) and probes (`prober`). [`AckTracker`] combines them while the stream is
-//! open, and [`Outstanding`] while it closes.
+//! open, and [`Outstanding`] while it closes. [`Responder`] acknowledges the input of an uplink.
 
 mod outstanding;
 mod prober;
+mod responder;
 mod sampler;
 mod schedule;
 mod stanza_acks;
@@ -14,6 +15,7 @@ mod tracker;
 
 pub(crate) use outstanding::Outstanding;
 pub(crate) use prober::{Probed, Prober};
+pub(crate) use responder::Responder;
 pub(crate) use schedule::AckPolicy;
 pub use stanza_acks::CookieSender;
 pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, cookie_element, request_element};

@@ -10,6 +10,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::outstanding::{DetachedTcp, Outstanding};
 use super::prober::Prober;
+use super::responder::Responder;
 use super::sampler::{PeerStatus, TcpSampler, TlsRecords};
 use super::stanza_acks::StanzaAcks;
 use crate::meter::BlockReason;
@@ -34,6 +35,7 @@ pub(crate) struct AckTracker {
     /// While this is set, TCP acknowledges nothing.
     counted: Option<Box<CountedAcks>>,
     pub(crate) prober: Option<Box<dyn Prober>>,
+    pub(crate) responder: Option<Responder>,
     is_replaceable: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 

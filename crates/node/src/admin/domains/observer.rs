@@ -17,7 +17,8 @@ use super::report::NodeReport;
 use crate::admin::traffic::slow_reason;
 use crate::admin::verdict::machine_at;
 use crate::admin::verdict::proto::{
-    CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkSymptom,
+    CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkHealth,
+    UplinkSymptom,
 };
 use crate::instances::{Changed, LocalInstance, survey_pause};
 use crate::router::Switch;
@@ -292,8 +293,11 @@ impl Observer {
         }
         for stream in self.uplinks.status_of(scope) {
             let failure = stream.failure.as_deref();
-            let symptom = UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure);
-            if symptom.is_fault() || self.has_stale_row(&stream, &last) {
+            let symptom = UplinkSymptom {
+                is_acknowledged: stream.is_acknowledged,
+                ..UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure)
+            };
+            if symptom.is_fault() || symptom.is_acknowledged || self.has_stale_row(&stream, &last) {
                 let (domain, server) = stream.endpoints.names();
                 symptoms.of(&domain).uplinks.insert(server, symptom);
             }
@@ -310,7 +314,8 @@ impl Observer {
         };
         let (uplinks, node) = (&self.switch.uplinks, self.switch.registry().node_id());
         let had_fault = (last.domains.get(own.as_str()))
-            .is_some_and(|found| found.uplinks.contains_key(server));
+            .and_then(|found| found.uplinks.get(server))
+            .is_some_and(|symptom| symptom.health() != UplinkHealth::Open);
         let group = uplinks.table.group_of(own);
         let mut all = group.iter().flat_map(|group| &group.all);
         (had_fault || stream.duration > HANDOVER)

@@ -51,7 +51,10 @@ impl DomainSummary {
             domain.state.clone(),
             machines(&domain.active),
             machines(&domain.standbys),
-            domain.uplink.clone(),
+            match domain.uplink_acknowledged {
+                true => "acked".to_owned(),
+                false => domain.uplink.clone(),
+            },
             takeover.unwrap_or_default(),
         ];
         Self {

@@ -26,6 +26,7 @@ impl DomainStatus {
             active: with_role(&[Role::Active, Role::Draining]),
             standbys: with_role(&[Role::Standby]),
             uplink: uplink.to_owned(),
+            uplink_acknowledged: facts.is_uplink_acknowledged(),
             last_takeover_ms: facts.history.last_takeover_ms.unwrap_or(0),
             problems: verdict.problems(domain),
         }

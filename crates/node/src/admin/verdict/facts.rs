@@ -58,6 +58,13 @@ impl DomainFacts {
         let uplinks = self.uplinks.iter();
         uplinks.map(|uplink| uplink.symptom.health()).min()
     }
+
+    /// Whether an uplink delivers, and all that do are acknowledged (contract U15).
+    pub(crate) fn is_uplink_acknowledged(&self) -> bool {
+        let symptoms = self.uplinks.iter().map(|uplink| &uplink.symptom);
+        let mut open = symptoms.filter(|it| it.health().delivers()).peekable();
+        open.peek().is_some() && open.all(|it| it.is_acknowledged)
+    }
 }
 
 impl InstanceFacts {

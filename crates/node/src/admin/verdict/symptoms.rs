@@ -21,7 +21,7 @@ impl From<UplinkHealth> for UplinkSymptom {
     fn from(health: UplinkHealth) -> Self {
         Self {
             health: health.into(),
-            failure: String::new(),
+            ..Self::default()
         }
     }
 }

@@ -303,6 +303,14 @@ impl RouteSession for RouterSession {
         self.epochs.end(&mut self.sender)
     }
 
+    fn checkpoints(&mut self) -> Vec<Weak<Sender>> {
+        let next_number = self.next_number();
+        let outstanding = self.outstanding.as_deref_mut();
+        let mut markers = outstanding.map_or_else(Vec::new, |it| it.checkpoint(next_number));
+        markers.push(self.checkpoint());
+        markers
+    }
+
     fn next_number(&self) -> u64 {
         self.sent + Origin::STEP
     }

@@ -25,6 +25,8 @@ pub(super) struct Outstanding {
     pub(super) is_queueing: bool,
     /// The generation of the pending queues at that delivery.
     generation: u64,
+    /// The copies with lower origin numbers belong to earlier checkpoints.
+    marked: u64,
 }
 
 pub(super) struct StanzaCopy {
@@ -98,6 +100,15 @@ impl Outstanding {
             self.bytes = self.copies.iter().map(|copy| copy.bytes.len()).sum();
             self.until_sweep = self.copies.len() / 4;
         }
+    }
+
+    /// The markers of the copies since the previous call. Later deliveries start a new copy.
+    pub(super) fn checkpoint(&mut self, next_number: u64) -> Vec<Weak<Sender>> {
+        self.is_queueing = false;
+        let first = std::mem::replace(&mut self.marked, next_number);
+        let newest = self.copies.iter().rev();
+        let new = newest.take_while(|copy| copy.numbers.start >= first);
+        new.map(|copy| Weak::clone(&copy.sender)).collect()
     }
 
     pub(super) fn has_any(&self) -> bool {

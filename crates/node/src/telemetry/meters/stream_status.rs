@@ -20,6 +20,8 @@ pub(crate) struct StreamStatus {
     /// The last failure.
     pub(crate) failure: Option<String>,
     pub(crate) fault: Option<OpenFault>,
+    /// The server of an open uplink keeps its stanzas until they are acknowledged.
+    pub(crate) is_acknowledged: bool,
     /// Time until the next connection attempt is allowed.
     pub(crate) retry_in: Option<Duration>,
 }
@@ -89,6 +91,7 @@ impl StreamStatus {
             waiting_bytes: outbox.map_or(0, |outbox| outbox.queued_bytes() as u64),
             failure: None,
             fault: None,
+            is_acknowledged: false,
             retry_in: None,
         }
     }

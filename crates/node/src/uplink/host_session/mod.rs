@@ -3,16 +3,16 @@
 
 mod announcer;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
-    Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
-    StanzaBatch, StanzaCondition, StanzaKind, error_reply, may_bounce,
+    Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, Sender, ServerType,
+    Stanza, StanzaBatch, StanzaCondition, StanzaKind, error_reply, may_bounce,
 };
 use switchyard_registry::DomainKey;
 use switchyard_registry::internal::{UplinkRecord, UplinkTopic};
@@ -416,6 +416,10 @@ impl<R: UplinkRouter> RouteSession for HostSession<R> {
 
     async fn flush(&mut self) {
         self.session.flush().await;
+    }
+
+    fn checkpoints(&mut self) -> Vec<Weak<Sender>> {
+        self.session.checkpoints()
     }
 
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
