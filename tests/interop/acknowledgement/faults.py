@@ -120,7 +120,7 @@ async def run(event: str, restarts_gateway: bool, deployment: ProsodyDeployment)
     # The connector starts on the same node.
     nodes = ",".join(f"{deployment.addresses[name]}:{COMPONENT_PORT}" for name in (holder, *others))
     connector = deployment.start_connector(
-        "connector", "--listen", "%s:%d" % CONNECTOR, "--password-file", "secret", "--node", nodes)
+        "connector", "--listen", ":".join(map(str, CONNECTOR)), "--password-file", "secret", "--node", nodes)
     await asyncio.to_thread(servers.wait_for_port, *CONNECTOR, connector)
     traffic = Traffic([await user() for _ in range(USERS)])
     gateway = await traffic.connect_gateway()
