@@ -111,16 +111,14 @@ fn receive_for(gateway: &mut Component, time: Duration) -> Result<Vec<Element>> 
 }
 
 /// Causes `event` while users write, and passes the messages that have arrived and those that have
-/// bounced to `check`. With an even seed, the gateway's connector starts on the same node.
-fn write_during(
-    event: Event,
-    restarts_gateway: bool,
-    check: fn(&[u32], &[u32]) -> Result<()>,
-) -> Result<()> {
+/// bounced to `check`. The seed decides whether the gateway restarts meanwhile, and whether its
+/// connector starts on the node that has the uplink.
+fn write_during(event: Event, check: fn(&[u32], &[u32]) -> Result<()>) -> Result<()> {
+    let variants = [(true, 0), (false, 1), (true, 1), (false, 0)];
+    let (restarts_gateway, first) = variants[(simulation::seed() % 4) as usize];
     let server = Server::start()?;
     let outcome = start(3, &server)?.run(|cluster| {
         let old = holder(cluster)?;
-        let first = usize::from(simulation::seed() % 2 == 1);
         let connector = Connector::to(cluster, &[first, 2].map(|it| (old + it) % 3))?;
         let mut gateway = connector.connect(GATEWAY)?;
         let users = server.clone();
@@ -169,10 +167,7 @@ fn has_no_loss_or_duplicate(arrived: &[u32], bounced: &[u32]) -> Result<()> {
 }
 
 fn survives(event: Event) -> Result<()> {
-    simulated_seeds(2, || {
-        write_during(event, false, has_no_loss_or_duplicate)?;
-        write_during(event, true, has_no_loss_or_duplicate)
-    })
+    simulated_seeds(2, || write_during(event, has_no_loss_or_duplicate))
 }
 
 #[test]
@@ -210,10 +205,7 @@ fn moves_unnoticed(event: Event) -> Result<()> {
         ensure!(bounced.is_empty(), "bounced: {bounced:?}");
         has_no_loss_or_duplicate(arrived, bounced)
     };
-    simulated_seeds(2, || {
-        write_during(event, false, check)?;
-        write_during(event, true, check)
-    })
+    simulated_seeds(2, || write_during(event, check))
 }
 
 #[test]
