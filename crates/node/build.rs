@@ -40,6 +40,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".switchyard.peer.v1.DetourRequest.octets")
         .bytes(".switchyard.peer.v1.DetourResponse.octets")
         .bytes(".switchyard.peer.v1.rooms.Join.presence")
+        .bytes(".switchyard.peer.v1.rooms.MergeRequest.removals")
+        .bytes(".switchyard.peer.v1.rooms.MergeRequest.bounces")
         .bytes(".switchyard.peer.v1.rooms.SavedRecord.removals")
         .bytes(".switchyard.peer.v1.rooms.SavedRecord.bounces")
         .compile_fds(link)?;

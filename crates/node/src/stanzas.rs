@@ -1,6 +1,9 @@
 //! Splits a delivery back into its stanzas.
 
 use bytes::{Bytes, BytesMut};
+use quick_xml::events::Event;
+use quick_xml::name::ResolveResult;
+use quick_xml::reader::NsReader;
 pub(crate) use switchyard_listener::internal::{FramedDelivery, StanzaBuffer, stanzas_in};
 use switchyard_listener::{Delivery, DeliveryPart, Progress, Stanza, StanzaKind, jid};
 
@@ -76,6 +79,37 @@ pub(crate) fn rewrite_addresses(
     }
     out.extend_from_slice(&stanzas[written..]);
     out.freeze()
+}
+
+/// `stanza` without the children that `is_dropped` selects by their name and namespace.
+pub(crate) fn without_children(
+    stanza: &[u8],
+    mut is_dropped: impl FnMut(&str, &str) -> bool,
+) -> Option<Vec<u8>> {
+    let mut reader = NsReader::from_str(std::str::from_utf8(stanza).ok()?);
+    let (mut kept, mut depth, mut is_skipping) = (Vec::with_capacity(stanza.len()), 0_u32, false);
+    loop {
+        let start = usize::try_from(reader.buffer_position()).ok()?;
+        let (namespace, event) = reader.read_resolved_event().ok()?;
+        if let (1, Event::Start(tag) | Event::Empty(tag)) = (depth, &event) {
+            let namespace = match namespace {
+                ResolveResult::Bound(namespace) => namespace.0,
+                _ => "",
+            };
+            is_skipping = is_dropped(tag.local_name().as_ref(), namespace);
+        }
+        match event {
+            Event::Start(_) => depth += 1,
+            Event::End(_) => depth = depth.checked_sub(1)?,
+            Event::Eof => return Some(kept),
+            _ => {}
+        }
+        if !is_skipping {
+            let end = usize::try_from(reader.buffer_position()).ok()?;
+            kept.extend_from_slice(stanza.get(start..end)?);
+        }
+        is_skipping &= depth > 1;
+    }
 }
 
 /// `from` with its domain spelled as `domain`. The bounce of a malformed address comes from the

@@ -26,13 +26,13 @@ mod view;
 
 pub(crate) use changes::Changed;
 pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
-pub(crate) use driver::{Failure, InstanceRouter, Instances};
+pub(crate) use driver::{InstanceRouter, Instances};
 pub(crate) use instance::{ActiveSet, Requester};
 pub(crate) use lifecycle::{lease_name, millis};
 pub(crate) use local_components::{LocalComponent, LocalComponents};
 pub(crate) use local_instance::{InstanceStreamId, LocalInstance, StreamKey};
 pub(crate) use overlap::OpenIds;
-pub(crate) use peers::{may_be_cut_off, may_others_have_quorum, refuses_connections};
+pub(crate) use peers::{may_be_cut_off, refuses_connections};
 pub(crate) use survey::survey_pause;
 pub(crate) use tag::{Tag, hash, mix};
 pub(crate) use view::{ClusterView, RouteGeneration};

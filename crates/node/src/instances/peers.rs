@@ -88,7 +88,7 @@ pub(crate) async fn may_be_cut_off(registry: &Registry) -> bool {
 }
 
 /// False if so many voters refuse a connection within `limit` that the rest need this node.
-pub(crate) async fn may_others_have_quorum(registry: &Registry, limit: Duration) -> bool {
+async fn may_others_have_quorum(registry: &Registry, limit: Duration) -> bool {
     let mut voters = registry.members();
     voters.retain(|member| member.is_voter);
     // One that has left can have started again without this node's knowledge.

@@ -2,14 +2,20 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use switchyard_listener::Domain;
+use switchyard_listener::internal::CommandProgress;
 use switchyard_registry::internal::{Delta, TableChange, TableFeed, TableUpdate};
 use switchyard_registry::{Name, Registration, RegistrationId, Registry};
 
 use super::changes::DomainChanges;
 use super::local_components::LocalComponents;
+use super::local_instance::LocalInstance;
 use crate::topology::Topology;
+
+/// A connector reports within this time that it has started its command, unless it is too old to.
+const START_REPORT: Duration = Duration::from_secs(1);
 
 /// What the router, rooms and uplinks read about instances: those connected here, and the table.
 pub(crate) struct ClusterView {
@@ -54,6 +60,30 @@ impl ClusterView {
             table: self.topology.generation(),
             links: self.topology.link_events().phases.count(),
         }
+    }
+
+    /// Whether the connection of `instance` continues an earlier one (contract C3).
+    pub(crate) fn has_resumed(&self, instance: &LocalInstance) -> bool {
+        let key = (self.topology.own_node(), instance.registration);
+        instance.token.is_some()
+            && self.domains_of(&instance.name).any(|domain| {
+                let listing = self.topology.listing(domain.as_str());
+                listing
+                    .seat(key, false)
+                    .is_some_and(|it| it.seat.resumptions > 0)
+            })
+    }
+
+    /// Whether `instance` is a connector whose command has yet to connect (contract C7).
+    pub(crate) fn awaits_command(&self, instance: &LocalInstance) -> bool {
+        instance.runs_command
+            && match instance.outbox.meter().command_progress() {
+                CommandProgress::Waiting | CommandProgress::Started => true,
+                CommandProgress::Permitted(at) => {
+                    at.elapsed() < START_REPORT && !self.has_resumed(instance)
+                }
+                CommandProgress::Connected => false,
+            }
     }
 
     /// Discards all cached routes and wakes the queue workers.

@@ -1,14 +1,16 @@
-//! The room record of two nodes without routes, for the fuzz target `rooms`.
+//! The rooms of two nodes without routes, for tests and the fuzz target `rooms`.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::{Delivery, Domain, Stanza};
+use switchyard_listener::{Delivery, Stanza};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use super::presence::RoomReport;
-use super::{CrashCount, DomainView, JoinLocation, RoomInstance, RoomNotice, Rooms, UserRequest};
+use super::join::Place;
+use super::machine::Rooms;
+use super::view::{DomainView, RoomInstance};
+use super::xml::{Occupant, UserStanza};
 use crate::instances::InstanceStreamId;
 
 const OWN: NodeId = NodeId(1);
@@ -16,7 +18,7 @@ const HOLD: Duration = Duration::from_secs(5);
 
 /// The node of a room service, and another that gets its changes.
 pub struct RoomsDriver {
-    rooms: Rooms,
+    pub(super) rooms: Rooms,
     copy: Rooms,
     copied: u64,
     /// Counts the service's connections.
@@ -27,116 +29,110 @@ pub struct RoomsDriver {
 
 impl Default for RoomsDriver {
     fn default() -> Self {
+        let now = Instant::now();
         Self {
-            rooms: Rooms::new(OWN),
-            copy: Rooms::new(NodeId(2)),
+            rooms: Rooms::new(OWN, now),
+            copy: Rooms::new(NodeId(2), now),
             copied: 0,
             connection: 1,
             is_connected: true,
-            now: Instant::now(),
+            now,
         }
     }
 }
 
 impl RoomsDriver {
-    /// A valid `stanza` of `buffer` reaches the service.
-    pub fn user_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
-        let Some(request) = UserRequest::parse(buffer, stanza).filter(|_| self.is_connected) else {
-            return;
+    /// A valid `stanza` of `buffer` is for the service. False if it has to wait.
+    pub fn user_sends(&mut self, buffer: &[u8], stanza: &Stanza) -> bool {
+        let (here, bytes) = (self.place(), Bytes::copy_from_slice(buffer));
+        let read = Occupant::sending(&bytes, stanza).zip(UserStanza::read(&bytes, stanza));
+        let read = read.and_then(|(occupant, read)| Some((occupant.domain()?, occupant, read)));
+        let Some((domain, occupant, read)) = read.filter(|_| self.is_connected) else {
+            return true;
         };
-        let member = self.member();
-        if let Some(join) = self
-            .rooms
-            .gate_for(&request.0, &request.1, member.stream)
-            .cloned()
-        {
-            let delivery = Delivery::reply(Bytes::copy_from_slice(stanza.span.of(buffer)), 1);
-            self.rooms.hold(&join, &request.0, delivery, self.now);
+        let wait = self.rooms.admit((&domain, &here), &occupant, &read);
+        if let Some(wait) = wait {
+            let delivery = Delivery::reply(bytes.slice_ref(stanza.span.of(&bytes)), 1);
+            (self.rooms).keep(
+                &(domain, here.stream),
+                Some((occupant.clone(), wait)),
+                delivery,
+            );
         }
-        let location = JoinLocation {
-            moves: 0,
-            stream: member.stream,
-            connection: member.connection,
-            revision: self.connection,
-            hold: HOLD,
-            crashes: CrashCount::default(),
-        };
-        self.rooms.delivered(location, request, (self.now, 0));
+        self.rooms.delivered(&here, occupant, read);
+        self.settle();
+        wait.is_none()
     }
 
-    /// The service sends a valid `stanza` of `buffer`.
-    pub fn room_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
-        let stream = self.member().stream;
-        self.rooms
-            .replays
-            .observe(stream, (buffer, stanza), self.now);
-        if let Some(report) = RoomReport::parse(buffer, stanza) {
-            self.rooms.report(stream, report, self.now);
-        }
-        if let Some(notice) = RoomNotice::parse(buffer, stanza) {
-            self.rooms.notice(stream, notice, self.now);
-        }
+    /// The service sends a valid `stanza` of `buffer`. False if it is withheld.
+    pub fn room_sends(&mut self, buffer: &[u8], stanza: &Stanza) -> bool {
+        let is_routed = self.rooms.sent(Some(&self.place()), false, buffer, stanza);
+        self.settle();
+        is_routed
     }
 
     /// Ends the service's connection. A new copy takes over if `is_replaced`.
-    pub const fn disconnect(&mut self, is_replaced: bool) {
-        self.connection += 1;
-        self.is_connected = is_replaced;
+    pub fn disconnect(&mut self, is_replaced: bool) {
+        (self.connection, self.is_connected) = (self.connection + 1, is_replaced);
+        self.rooms.outdate_views();
+        self.settle();
     }
 
-    /// Lets `time` pass. Returns the stanzas that the record sends, to the service and to users.
+    /// Lets `time` pass. Returns the stanzas that the node has sent to the service and to users.
     pub fn wait(&mut self, time: Duration) -> Vec<Bytes> {
         self.now += time;
-        let view = DomainView {
-            members: Vec::from_iter(self.is_connected.then(|| self.member())),
-            policy: Policy::Standby,
-            serving: &|_| Some(0),
-            revision: self.connection,
-            is_settled: true,
-            is_impaired: false,
-            uplinks: Vec::new(),
-            is_server_silent: false,
-            has_node_survived: &|_| true,
-            node_rank: 0,
-        };
-        let domains: Vec<Domain> = self.rooms.domains().map(|it| it.0.clone()).collect();
-        for domain in domains {
-            self.rooms.reconcile(&domain, &view, self.now);
-        }
-        self.rooms.tell_departures(&mut |_| true, self.now);
-        self.rooms.trim(self.now);
-        for (position, change) in self.rooms.since(self.copied) {
-            self.copy.merge(change, self.now);
-            self.copied = position;
-        }
-        self.copy.trim(self.now);
-        self.rooms.gates.take_released();
-        self.rooms.gates.take_rejected();
-        let to_service = self
-            .rooms
-            .take_for_instances()
-            .into_iter()
-            .map(|it| it.bytes);
-        to_service
-            .chain(self.rooms.take_output().to_users)
+        self.rooms.set_time(self.now, 0);
+        self.rooms.tick(|_, _| true);
+        self.settle();
+        let output = self.rooms.output();
+        let own = output.to_instances.drain(..).map(|(_, stanza)| stanza);
+        let released = output.released.drain(..).map(|(_, it)| it.bytes);
+        own.chain(released)
+            .chain(output.to_users.drain(..))
             .collect()
     }
 
     /// The number of joins on each node.
     #[must_use]
     pub fn joins(&self) -> [usize; 2] {
-        [self.rooms.len(), self.copy.len()]
+        [&self.rooms, &self.copy].map(|rooms| rooms.record().len())
     }
 
-    const fn member(&self) -> RoomInstance {
-        RoomInstance {
-            stream: InstanceStreamId(self.connection, 0),
-            connection: (OWN, RegistrationId(self.connection)),
+    fn settle(&mut self) {
+        let (here, is_connected) = (self.place(), self.is_connected);
+        let member = RoomInstance {
+            stream: here.stream,
+            connection: here.connection,
             is_connected: true,
             is_active: true,
             is_local: true,
-            runs_command: false,
+            is_starting: false,
             rejoin: Some(HOLD),
+        };
+        self.rooms.settle(|_| DomainView {
+            members: Vec::from_iter(is_connected.then_some(member)),
+            policy: Policy::Standby,
+            serving: Some(Box::new(|_, _| 0)),
+            revision: here.revision,
+            is_healthy: true,
+            is_settled: true,
+            ..DomainView::default()
+        });
+        for (position, change) in self.rooms.record().since(self.copied) {
+            self.copy.merge(change);
+            self.copied = position;
+        }
+        self.copy.settle(|_| DomainView::default());
+    }
+
+    const fn place(&self) -> Place {
+        Place {
+            moves: 0,
+            revision: self.connection,
+            stream: InstanceStreamId(OWN.0, self.connection),
+            connection: (OWN, RegistrationId(self.connection)),
+            hold: HOLD,
+            is_confirmed: true,
         }
     }
 }

@@ -1,523 +1,317 @@
-//! Updates the record from the presence between users and rooms (contract J1).
+//! Shows [`Rooms`] the stanzas that it needs: those for an instance with `rejoin`, those that a connection
+//! sends, and those that bounce. Most stanzas take no lock, or one without any parsing.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::{Delivery, Domain};
+use switchyard_listener::{Decision, Delivery, Domain, Outbox, Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
-use super::guards::attempts::TICK;
-use super::guards::crash_count::MAX_DELAY;
-use super::guards::gate_order::GateOrder;
-use super::join::{Exposure, Join, JoinChange, JoinId, JoinLocation, JoinPhase, NO_STREAM};
-use super::presence::{
-    Occupant, Presence, ProtectionReport, RoomError, RoomNotice, RoomNoticeKind, RoomReport,
-    UserRequest,
-};
-use super::state::{InstanceStanza, Rooms};
-use crate::instances::InstanceStreamId;
-use crate::stanzas::stanzas_in;
+use super::driver::{Rejoin, RoomRouter, wall_clock};
+use super::join::Place;
+use super::machine::{Rooms, Wait};
+use super::xml::{Occupant, UserStanza, is_own, is_private_message, may_be_self_presence};
+use crate::instances::LocalInstance;
+use crate::stanzas::{FramedDelivery, split};
+use crate::undeliverable::Undeliverable;
 
-/// A shutdown notice reaches the user only if the stream that sent it is still open after this
-/// time.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
-/// How far apart a room's responses to consecutive stanzas of one user can be.
-const RESPONSE_BACKLOG: Duration = Duration::from_secs(120);
-/// A private message looks at so many of its user's joins. The others move when the table says so.
-const MAX_LOGIN_JOINS: usize = 64;
-const MAX_EARLY_LEAVES: usize = 4096;
+/// For so long after a resumption, a room can confirm a join that reached it through another node.
+const RESUMED_TIME: Duration = Duration::from_secs(30);
 
-impl Rooms {
-    /// Ends the join of a user who has sent `unavailable`. Every node on the stanza's path calls
-    /// this, so that the leave takes effect even while it is queued.
-    pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
-        if let Some(join) = self.record.find(occupant).cloned() {
-            // The leave goes to the instance that has the role.
-            match self.may_miss_leave(&join) {
-                true => self.merge(JoinChange::End(join.id, NO_STREAM), now),
-                false => self.end(&join, now),
-            }
-        }
+/// The result of queueing a delivery for an instance.
+pub(crate) trait PushOutcome {
+    /// Gives `delivery` to `keep` instead of `outbox`, unless its sender can wait for room there.
+    fn divert(
+        delivery: FramedDelivery,
+        outbox: &Arc<Outbox>,
+        keep: impl FnOnce(FramedDelivery),
+    ) -> Self;
+
+    /// Whether the stanzas were accepted.
+    fn is_taken(&self) -> bool;
+}
+
+/// A delivery that has passed the record. The egress takes no other, so no path to an instance can
+/// skip [`Rejoin::deliver_after_joins`].
+pub(crate) struct Recorded(FramedDelivery);
+
+impl Recorded {
+    /// For [`RoomRouter::release`].
+    pub(crate) fn released(delivery: Delivery) -> Self {
+        Self(delivery.into())
     }
 
-    /// Whether the instance of `join` takes no new traffic, or its node is out of reach. A join stays
-    /// there while the one that does is awaited.
-    fn may_miss_leave(&self, join: &Join) -> bool {
-        let domain = self.domains.get(&join.occupant.domain);
-        let mut members = domain.into_iter().flat_map(|state| &state.members);
-        members.any(|member| {
-            member.is_at(&join.location) && (!member.is_active || member.has_lost_its_node())
-        })
+    pub(crate) fn into_framed(self) -> FramedDelivery {
+        self.0
     }
+}
 
-    /// Ends the joins whose users left before this node had filled its record.
-    pub(super) fn apply_early_leaves(&mut self, now: Instant) {
-        for (occupant, time) in self.early_leaves.take().unwrap_or_default() {
-            let id = self.record.find(&occupant).map(|join| join.id);
-            if let Some(id) = id.filter(|id| id.time < time) {
-                self.merge(JoinChange::End(id, NO_STREAM), now);
-            }
-        }
+impl Deref for Recorded {
+    type Target = FramedDelivery;
+
+    fn deref(&self) -> &FramedDelivery {
+        &self.0
     }
+}
 
-    /// Ends a join whose presence has bounced before a room has accepted it. It may also have arrived,
-    /// or have been replayed, so its instance gets `unavailable`.
-    ///
-    /// If the presence `is_fenced`, its user has had the bounce already. This can be the next join, so
-    /// the user is told again.
-    pub(crate) fn join_bounced(&mut self, occupant: &Occupant, is_fenced: bool, now: Instant) {
-        if let Some(join) = self.record.find(occupant).cloned()
-            && (join.phase == JoinPhase::Requested
-                || join.phase == JoinPhase::Replayed && !self.record.is_confirmed(join.id))
-        {
-            self.merge(JoinChange::End(join.id, NO_STREAM), now);
-            if is_fenced {
-                self.join_dropped(join.occupant, &join.presence, now);
-            }
-        }
+impl DerefMut for Recorded {
+    fn deref_mut(&mut self) -> &mut FramedDelivery {
+        &mut self.0
     }
+}
 
-    /// Whether `stream` has accepted or been asked for each join of `domain`, so that no stanza for
-    /// it can move a join or must wait.
-    pub(crate) fn is_steady(&self, domain: &Domain, stream: InstanceStreamId) -> bool {
-        self.record.is_steady(domain, stream)
-    }
+/// A connection whose stanzas are watched.
+#[derive(Default)]
+pub(crate) struct RoomSource {
+    /// Present with `rejoin`. The connection's last input can outlast its registration.
+    instance: Option<Arc<LocalInstance>>,
+    resumed_at: Option<Instant>,
+}
 
-    /// The joins that may have yet to move to `stream`, and for which a private message would then
-    /// wait. Its recipient is the room of `addresses`.
-    pub(crate) fn logins_elsewhere(
+/// One of a user's stanzas in a delivery.
+struct Inbound {
+    start: u32,
+    occupant: Occupant,
+    stanza: UserStanza,
+    wait: Option<Wait>,
+}
+
+impl Rejoin {
+    /// Queues `delivery` for `instance` with `push`, except for the stanzas that must wait for a join.
+    #[inline]
+    pub(crate) fn deliver_after_joins<T: PushOutcome>(
         &self,
-        addresses: &Occupant,
-        stream: InstanceStreamId,
-    ) -> Vec<Arc<Occupant>> {
-        let Some(state) = self.domains.get(&addresses.domain) else {
-            return Vec::new();
-        };
-        let is_active = |stream| {
-            state
-                .members
-                .iter()
-                .any(|member| member.stream == stream && member.is_active)
-        };
-        // A replay can stay behind its share (contract J7), with earlier messages at its gate.
-        let is_in_place = |join: &Join| {
-            join.location.stream == stream
-                || state.is_settled
-                    && join.phase != JoinPhase::Replayed
-                    && is_active(stream)
-                    && is_active(join.location.stream)
-        };
-        let joins = self.record.of_user(addresses).take(MAX_LOGIN_JOINS);
-        joins
-            .filter(|join| join.phase != JoinPhase::Refused && !is_in_place(join))
-            .map(|join| Arc::clone(&join.occupant))
-            .collect()
-    }
-
-    /// Makes `request` wait if its stream has resumed at `location` during a replay. This node
-    /// continues that replay only once its table is settled.
-    pub(crate) fn resume_wait(
-        &mut self,
-        (occupant, request): (&Occupant, &UserRequest),
-        location: &JoinLocation,
-    ) {
-        let logins = matches!(request, UserRequest::Private)
-            .then(|| self.record.of_user(occupant).take(MAX_LOGIN_JOINS));
-        for join in logins
-            .into_iter()
-            .flatten()
-            .chain(self.record.find(occupant))
-        {
-            if (join.phase, join.location.stream) == (JoinPhase::Replayed, location.stream)
-                && join.location.connection != location.connection
-            {
-                self.gates.close(join.id);
-                self.replays.logins.start(join);
-            }
+        router: &dyn RoomRouter,
+        instance: Option<&LocalInstance>,
+        delivery: FramedDelivery,
+        push: impl FnOnce(Recorded) -> T,
+    ) -> T {
+        match instance.filter(|it| it.rejoins() && self.concerns_joins(it, &delivery)) {
+            Some(instance) => self.push_behind_joins(router, instance, delivery, push),
+            None => push(Recorded(delivery)),
         }
     }
 
-    /// The replayed join for which `request` must wait before it goes to `stream`.
-    pub(crate) fn gate_for(
+    fn concerns_joins(&self, instance: &LocalInstance, delivery: &FramedDelivery) -> bool {
+        let (bytes, stanzas) = (&delivery.bytes, delivery.stanzas());
+        let is_steady = |domain: Domain| {
+            let stream = instance.stream().id(self.cluster.topology.own_node());
+            self.read(|rooms| rooms.is_steady(&domain, stream))
+        };
+        stanzas
+            .iter()
+            .any(|it| UserStanza::may_change_join(bytes, it))
+            || self.recorded_joins() > 0
+                && !runs(bytes, stanzas).all(|(domain, _)| is_steady(domain))
+    }
+
+    fn push_behind_joins<T: PushOutcome>(
         &self,
-        occupant: &Occupant,
-        request: &UserRequest,
-        stream: InstanceStreamId,
-    ) -> Option<&Join> {
-        let join = match (self.record.find(occupant), request) {
-            (None, UserRequest::Private) => self
-                .record
-                .get(self.replays.logins.gate_for(occupant, stream)?),
-            (own, _) => own,
+        router: &dyn RoomRouter,
+        instance: &LocalInstance,
+        delivery: FramedDelivery,
+        push: impl FnOnce(Recorded) -> T,
+    ) -> T {
+        let (here, outbox) = (self.place_of(instance), &instance.outbox);
+        let (bytes, access) = (delivery.bytes.clone(), outbox.access());
+        let is_denied = |stanza: &Stanza| {
+            (access.as_ref())
+                .is_some_and(|it| it.decide(stanza.sender_in(&bytes)) == Decision::Deny)
         };
-        join.filter(|join| join.location.stream == stream && self.gates.is_closed(join.id))
-    }
-
-    /// Whether `stanza` has left a closed gate, so that the next one puts it ahead of newer stanzas.
-    pub(super) fn knows_order(&self, occupant: &Occupant, stanza: &[u8]) -> bool {
-        let logins = self.record.of_user(occupant).take(MAX_LOGIN_JOINS);
-        let joins = self.record.find(occupant).into_iter().chain(logins);
-        let mut orders = joins.filter_map(|join| self.gates.orders.get(&join.id));
-        orders.any(|order| order.contains(stanza))
-    }
-
-    /// Another node reports which stanzas have waited for a join.
-    pub(super) fn merge_order(&mut self, id: JoinId, order: GateOrder) {
-        if let Some(join) = self.record.get(id)
-            && order.applies_to(join)
-            && self.gates.orders.get(&id) < Some(&order)
-        {
-            let logins = self.record.of_user(&join.occupant).take(MAX_LOGIN_JOINS);
-            for other in logins.filter(|other| other.id != id) {
-                self.gates.inherit_order(other, &order);
-            }
-            self.gates.orders.insert(id, order);
-        }
-    }
-
-    /// Whether the private `message` has waited for a join that has just moved away from `stream`.
-    pub(super) fn has_returned_without_join(
-        &self,
-        addresses: &Occupant,
-        message: &[u8],
-        stream: InstanceStreamId,
-    ) -> bool {
-        let mut logins = self.record.of_user(addresses).take(MAX_LOGIN_JOINS);
-        logins.any(|join| {
-            let order = self.gates.orders.get(&join.id);
-            order.is_some_and(|order| order.contains(message))
-                && self.has_moved_from(&join.occupant, stream)
-        })
-    }
-
-    /// Tells all nodes to put `stanzas`, which are routed again, ahead of newer ones at the next gates.
-    pub(super) fn note_rerouted(&mut self, stanzas: &Bytes) {
-        for stanza in stanzas_in(stanzas) {
-            if let Some((occupant, request)) = UserRequest::parse(stanzas, &stanza)
-                && let Some(join) = self.next_gate(&occupant, &request).cloned()
-                && (join.phase == JoinPhase::Replayed || join.location.connection.0 == self.own)
-                && self.gates.expect(&join, stanza.span.of(stanzas))
-            {
-                self.record.announce(join.id);
-            }
-        }
-    }
-
-    /// The join for which `request` will wait at the next instance. That gets the oldest one first.
-    fn next_gate(&self, occupant: &Occupant, request: &UserRequest) -> Option<&Join> {
-        let is_in_force = |join: &&Join| join.phase != JoinPhase::Refused;
-        match (self.record.find(occupant), request) {
-            (None, UserRequest::Private) => {
-                let joins = self.record.of_user(occupant).take(MAX_LOGIN_JOINS);
-                let joins = joins.filter(is_in_force);
-                joins.min_by_key(|join| (join.occupant.network() != occupant.network(), join.id))
-            }
-            (own, _) => own.filter(is_in_force),
-        }
-    }
-
-    /// Keeps a stanza of `occupant` at the [gate](Self::gate_for) of `join`.
-    pub(crate) fn hold(
-        &mut self,
-        join: &Join,
-        occupant: &Occupant,
-        delivery: Delivery,
-        now: Instant,
-    ) {
-        let is_private = *join.occupant != *occupant;
-        // It can have waited for another join of its user before.
-        if is_private && self.knows_order(occupant, &delivery.bytes) {
-            self.gates.expect(join, &delivery.bytes);
-        }
-        self.gates.hold(join, delivery, is_private, now);
-        self.note_waiting_user(join, now);
-        // The checks of the join also expire its stanzas.
-        if self.update_progress(join.id, |it| it.due > Some(now + TICK)) {
-            self.check_soon(join, now);
-        }
-    }
-
-    /// The instance at `location` has received `request`. `time` is the wall clock in microseconds.
-    pub(crate) fn delivered(
-        &mut self,
-        location: JoinLocation,
-        (occupant, request): (Arc<Occupant>, UserRequest),
-        (now, time): (Instant, u64),
-    ) {
-        let known = self.record.find(&occupant).cloned();
-        let known = known
-            .filter(|it| it.location.stream == location.stream && it.phase != JoinPhase::Refused);
-        match (request, known) {
-            (UserRequest::Leave, _) => {
-                self.leave(&occupant, now);
-                self.note_queued_leave(&occupant, location, now);
-                self.notices.left(&occupant, Some(location.stream));
-                if let Some(leaves) = &mut self.early_leaves
-                    && leaves.len() < MAX_EARLY_LEAVES
-                {
-                    leaves.push((occupant, time));
-                }
-            }
-            (UserRequest::Gone, Some(join)) => self.end_session(&join, location, now),
-            // The attempts continue, with the new nickname and password.
-            (UserRequest::Join(presence), Some(join)) if join.phase == JoinPhase::Replayed => {
-                self.update_progress(join.id, |it| it.withheld = None);
-                self.set(join, JoinPhase::Replayed, Some(presence), now);
-            }
-            (UserRequest::Join(presence), Some(join)) => {
-                let was_out = self.update_progress(join.id, |it| it.withheld.take().is_some());
-                if join.phase == JoinPhase::Joined && !was_out {
-                    self.update_progress(join.id, |it| it.update = Some(presence));
-                } else {
-                    self.set(join, JoinPhase::Requested, Some(presence), now);
-                }
-            }
-            (UserRequest::Join(presence), None) => {
-                let join = Join {
-                    id: self.record.next_id(self.own, time),
-                    occupant,
-                    edit: (0, self.own),
-                    phase: JoinPhase::Requested,
-                    exposure: Exposure::Sent,
-                    presence,
-                    location,
+        // The lock is held throughout, so that the instance's response finds the user's request.
+        self.with_steps(router, |rooms, flush| {
+            let (mut inbound, mut busy) = (Vec::new(), None);
+            for (domain, run) in runs(&bytes, delivery.stanzas()) {
+                let is_steady = rooms.is_steady(&domain, here.stream);
+                let is_wanted = |it: &&Stanza| {
+                    (!is_steady || UserStanza::may_change_join(&bytes, it)) && !is_denied(it)
                 };
-                self.put(join, now);
+                let wanted = run.iter().filter(is_wanted);
+                inbound.extend(wanted.filter_map(|it| admit(rooms, (&domain, &here), &bytes, it)));
+                busy = busy.or((!is_steady).then_some(domain));
             }
-            (UserRequest::Update(presence), Some(join)) => {
-                self.update_progress(join.id, |it| it.update = presence.rejoining(&join.presence));
-            }
-            (UserRequest::Configure(form), _) => {
-                self.learn_from_form(&occupant.room, location.stream, form, now)
-            }
-            (
-                UserRequest::Gone
-                | UserRequest::Update(_)
-                | UserRequest::Private
-                | UserRequest::Other,
-                _,
-            ) => {}
-        }
-    }
-
-    /// The instance with `stream` has sent `report`.
-    pub(crate) fn report(
-        &mut self,
-        stream: InstanceStreamId,
-        (occupant, report): (Arc<Occupant>, RoomReport),
-        now: Instant,
-    ) {
-        let Occupant { room, user, .. } = &*occupant;
-        match report {
-            RoomReport::Ping(error) => self.ping_response(stream, (&occupant, error), now),
-            RoomReport::Features(features) => self.learn_from_features(room, stream, features, now),
-            RoomReport::Reconfigured(change) => {
-                self.learn_from_announcement((room, user), stream, change)
-            }
-        }
-    }
-
-    /// The instance with `stream` has sent `notice`. False if the user must not get it.
-    pub(crate) fn notice(
-        &mut self,
-        stream: InstanceStreamId,
-        (occupant, notice): (Arc<Occupant>, RoomNotice),
-        now: Instant,
-    ) -> bool {
-        self.expire_injected_leaves(now);
-        if notice.protection != ProtectionReport::default() {
-            self.learn_from_refusal(&occupant, stream, notice.protection, now);
-        }
-        self.confirm_leave(stream, (&occupant, &notice), now);
-        let join = self.record.find(&occupant).cloned();
-        if let (None, RoomNoticeKind::Error(error)) = (&join, &notice.kind)
-            && *occupant.user == *occupant.bare_user()
-        {
-            return self.refused_to_bare_jid(stream, &occupant, *error, now);
-        }
-        let is_self = notice.is_about_user(join.as_ref().map(|it| &it.presence));
-        if join.is_none() && notice.is_exit() {
-            self.notices.announced(&occupant);
-        }
-        let is_leave = is_self
-            && matches!(
-                notice.kind,
-                RoomNoticeKind::Absent | RoomNoticeKind::Fault | RoomNoticeKind::Shutdown
-            );
-        if is_self && notice.kind == RoomNoticeKind::Removed {
-            if let Some(join) = join {
-                self.update_progress(join.id, |it| it.withheld = None);
-                self.merge(JoinChange::End(join.id, stream), now);
-            }
-            return true;
-        }
-        let is_current = join.as_ref().is_some_and(|it| it.location.stream == stream);
-        if let Some(join) = &join
-            && is_self
-            && !is_current
-            && notice.kind == RoomNoticeKind::Present
-        {
-            self.update_progress(join.id, |it| it.former_instances.accepted(stream, now));
-        }
-        let key = (stream, occupant);
-        let mut injected = self.injected_leaves.get_mut(&key);
-        if let (None, Some(injected)) = (&join, &mut injected)
-            && is_self
-            && notice.kind == RoomNoticeKind::Present
-            && let Some(leave) = injected.repetition.take()
-        {
-            injected.is_pending = true;
-            self.to_instances.push(InstanceStanza {
-                domain: key.1.domain.clone(),
-                stream,
-                bytes: leave,
-                leave: None,
-            });
-        }
-        // The old instance's response to the injected leave would tell the client that it has left
-        // the room.
-        if let Some(injected) = injected.filter(|it| it.is_pending) {
-            injected.is_pending = !(is_leave || is_current && is_self);
-            if is_leave || !is_current {
-                return false;
-            }
-        }
-        match join {
-            Some(join) if is_current => self.on_current_notice(join, notice, is_self, now),
-            Some(join) => !is_leave || join.phase == JoinPhase::Refused,
-            None => true,
-        }
-    }
-
-    pub(super) fn on_current_notice(
-        &mut self,
-        join: Join,
-        notice: RoomNotice,
-        is_self: bool,
-        now: Instant,
-    ) -> bool {
-        match notice.kind {
-            _ if join.is_unsent_leave() || join.is_published_leave() => {}
-            RoomNoticeKind::Error(error) => return self.refused(join, &notice, error, now),
-            RoomNoticeKind::Present if !is_self => {
-                if let Some(replay) = self.replays.joins.get_mut(&join.id) {
-                    replay.has_company = true;
+            flush(rooms);
+            // Questions and replays can fill the outbox, which must not make other stanzas bounce.
+            let is_diverted =
+                inbound.iter().any(|it| it.wait.is_some()) || outbox.is_at_hard_limit();
+            let result = match busy.filter(|_| is_diverted && outbox.close_reason().is_none()) {
+                Some(domain) => T::divert(delivery, outbox, |delivery| {
+                    for (wait, part) in take_over(router, delivery, &inbound) {
+                        let own = wait.as_ref().and_then(|(occupant, _)| occupant.domain());
+                        rooms.keep(
+                            &(own.unwrap_or_else(|| domain.clone()), here.stream),
+                            wait,
+                            part,
+                        );
+                    }
+                }),
+                None => push(Recorded(delivery)),
+            };
+            if result.is_taken() {
+                for Inbound {
+                    occupant, stanza, ..
+                } in inbound
+                {
+                    rooms.delivered(&here, occupant, stanza);
                 }
             }
-            _ if !is_self => {}
-            RoomNoticeKind::Present if !self.is_admitted(&join, &notice, now) => return false,
-            RoomNoticeKind::Present => {
-                let update = self.update_progress(join.id, |it| {
-                    it.withheld = None;
-                    it.update.take()
-                });
-                let mut presence = update.unwrap_or_else(|| join.presence.clone());
-                if let Some(nick) = notice.nick.filter(|it| presence.nick.as_ref() != Some(it)) {
-                    presence = presence.renamed(&nick).unwrap_or(presence);
-                }
-                self.set(join, JoinPhase::Joined, Some(presence), now);
-            }
-            RoomNoticeKind::Renamed(nick) => {
-                let (phase, presence) = (join.phase, join.presence.renamed(&nick));
-                self.set(join, phase, presence, now);
-            }
-            RoomNoticeKind::Shutdown if join.phase != JoinPhase::Refused => {
-                let withheld = (now + SHUTDOWN_GRACE, Some(notice.stanza));
-                self.update_progress(join.id, |it| {
-                    it.withheld.get_or_insert(withheld);
-                });
-                // An orderly restart is not the fault of the latest joins.
-                if join.phase == JoinPhase::Joined && self.age_of_phase(&join, now) <= MAX_DELAY {
-                    self.set_exposure(&join, Exposure::Answered, now);
-                }
-                self.check_soon(&join, now);
-                return false;
-            }
-            // A message has overtaken the join, whose own response is still to come.
-            RoomNoticeKind::Fault if join.phase == JoinPhase::Replayed => return false,
-            // A second notice waits with the first.
-            _ if self.update_progress(join.id, |it| it.withheld.is_some()) => return false,
-            // A slow room can still be responding to an earlier join and leave, which this node
-            // need not have seen. Its acceptance of this join then follows.
-            RoomNoticeKind::Absent if self.age_of_phase(&join, now) <= RESPONSE_BACKLOG => {
-                self.set(join, JoinPhase::Refused, None, now);
-            }
-            _ if join.phase == JoinPhase::Joined => self.end(&join, now),
-            // It can be the response to a leave that came just before this join.
-            _ => self.set(join, JoinPhase::Refused, None, now),
-        }
-        true
+            result
+        })
     }
 
-    fn refused(&mut self, join: Join, notice: &RoomNotice, error: RoomError, now: Instant) -> bool {
-        let is_replayed = join.phase == JoinPhase::Replayed;
-        let is_nick_change =
-            |it: &Presence| it.nick == notice.nick && it.nick != join.presence.nick;
-        let update = self.update_progress(join.id, |it| {
-            it.update.take_if(|it| !is_replayed || is_nick_change(it))
+    /// `outbox` is that of a component.
+    pub(crate) fn source(&self, outbox: &Outbox) -> RoomSource {
+        let instance = outbox
+            .instance_options()
+            .rejoin
+            .then(|| self.cluster.locals.owner_of(outbox));
+        let instance = instance.flatten();
+        let has_resumed = instance
+            .as_ref()
+            .is_some_and(|it| self.cluster.has_resumed(it));
+        RoomSource {
+            instance,
+            resumed_at: has_resumed.then(Instant::now),
+        }
+    }
+
+    /// Updates the record from the stanzas that `source` sends. If any are withheld, returns the
+    /// remaining ones to route.
+    #[inline]
+    pub(crate) fn watch(
+        &self,
+        router: &dyn RoomRouter,
+        source: &RoomSource,
+        bytes: &Bytes,
+        stanzas: &[Stanza],
+    ) -> Option<Vec<Stanza>> {
+        let rejoins = source.instance.is_some();
+        let has_joins = rejoins && self.recorded_joins() > 0;
+        let is_watched = |it: &Stanza| {
+            is_own(bytes, it)
+                || rejoins && it.kind == StanzaKind::Presence
+                || has_joins && is_private_message(bytes, it)
+        };
+        if !stanzas.iter().any(is_watched) {
+            return None;
+        }
+        let here = source.instance.as_deref().map(|it| self.place_of(it));
+        let has_resumed = source
+            .resumed_at
+            .is_some_and(|at| at.elapsed() < RESUMED_TIME);
+        let (routed, withheld): (Vec<Stanza>, Vec<Stanza>) = self.with_rooms(router, |rooms| {
+            let stanzas = stanzas.iter().copied();
+            stanzas.partition(|it| {
+                !is_watched(it) || rooms.sent(here.as_ref(), has_resumed, bytes, it)
+            })
         });
-        if update.as_ref().is_some_and(is_nick_change)
-            || matches!(join.phase, JoinPhase::Joined | JoinPhase::Refused)
-        {
-            return true;
+        for stanza in &withheld {
+            let stanza = Delivery::reply(bytes.slice_ref(stanza.span.of(bytes)), 1);
+            router.discard(&stanza, "it concerns a replayed room join");
         }
-        if is_replayed && notice.is_unread {
-            let replay = self.replays.joins.get(&join.id);
-            if replay.is_some_and(|replay| !replay.is_repeated) {
-                self.set_exposure(&join, Exposure::Unsent, now);
-            }
-            return false;
-        }
-        // This is how a locked room refuses others.
-        if let (RoomError::NotFound, Some(creator)) = (error, self.creator_of(&join)) {
-            self.withdraw(&creator, now);
-        } else if is_replayed {
-            return self.replay_failed(&join, error, now);
-        }
-        if !is_replayed {
-            self.set(join, JoinPhase::Refused, None, now);
-        }
-        !is_replayed
+        (!withheld.is_empty()).then_some(routed)
     }
 
-    /// biboumi addresses some errors to the user, and not to the clients that are joining.
-    fn refused_to_bare_jid(
-        &mut self,
-        stream: InstanceStreamId,
-        user: &Occupant,
-        error: RoomError,
-        now: Instant,
-    ) -> bool {
-        let joins = self.record.unanswered_of(user);
-        let joins = joins.filter(|join| join.location.stream == stream);
-        let mut is_passed = true;
-        for join in Vec::from_iter(joins.cloned()) {
-            match join.phase {
-                JoinPhase::Replayed => is_passed &= self.replay_failed(&join, error, now),
-                _ => self.set(join, JoinPhase::Refused, None, now),
-            }
-        }
-        is_passed
-    }
-
-    pub(super) fn set(
-        &mut self,
-        mut join: Join,
-        phase: JoinPhase,
-        presence: Option<Presence>,
-        now: Instant,
+    /// The `stanzas` of `delivery` are about to bounce or be dropped. A user and a room would then
+    /// disagree on a leave, or on a self-presence.
+    pub(crate) fn watch_bounces(
+        &self,
+        delivery: &Delivery,
+        stanzas: &[Stanza],
+        why: Undeliverable,
     ) {
-        if (join.phase, phase) == (JoinPhase::Replayed, JoinPhase::Refused)
-            && self.record.is_confirmed(join.id)
-            && let Some(nick) = &join.presence.nick
-        {
-            self.notices.departures.add(&join.occupant.room, nick);
+        use Undeliverable::{PeerGone, PeerUnreachable, Unacknowledged, Uncertain, UplinkDown};
+        let (bytes, origin) = (&delivery.bytes, delivery.origin.as_ref());
+        let rejoins = origin.is_some_and(|it| it.sender.outbox.instance_options().rejoin);
+        let is_fault = matches!(
+            why,
+            PeerGone | PeerUnreachable | Unacknowledged | Uncertain | UplinkDown
+        );
+        for stanza in stanzas.iter().filter(|it| it.kind == StanzaKind::Presence) {
+            let is_from_room = is_fault
+                && (rejoins || is_own(bytes, stanza))
+                && may_be_self_presence(bytes, stanza);
+            if is_from_room || self.recorded_joins() > 0 && stanza.type_in(bytes) == "unavailable" {
+                let rooms = &mut self.state.lock().0;
+                rooms.set_time(Instant::now(), wall_clock());
+                match is_from_room {
+                    true => drop(rooms.repeat_presence(bytes, stanza)),
+                    false => rooms.end_join_of(bytes, stanza),
+                }
+                self.changes.raise();
+                self.timers.raise();
+            }
         }
-        if join.phase != phase {
-            (join.phase, join.exposure) = (phase, Exposure::Sent);
-        }
-        join.presence = presence.unwrap_or(join.presence);
-        self.edit(join, now);
     }
+
+    /// Whether a room's presence or groupchat message must be dropped, because its bounce could
+    /// make the room remove an occupant (contract C6). `is_outage` is true if an uplink has failed
+    /// to take it.
+    pub(crate) fn spares(&self, bytes: &[u8], stanza: &Stanza, is_outage: bool) -> bool {
+        let is_recorded = |it: Occupant| self.read(|rooms| rooms.record().find(&it).is_some());
+        is_own(bytes, stanza)
+            || is_outage && Occupant::receiving(bytes, stanza).is_some_and(is_recorded)
+    }
+
+    /// The place of a join that `instance` confirms now.
+    fn place_of(&self, instance: &LocalInstance) -> Place {
+        let topology = &self.cluster.topology;
+        Place {
+            moves: 0,
+            revision: topology.revision(),
+            stream: instance.stream().id(topology.own_node()),
+            connection: (topology.own_node(), instance.registration),
+            hold: instance.hold,
+            is_confirmed: true,
+        }
+    }
+}
+
+/// The runs of `stanzas` for one domain: usually one.
+fn runs<'a>(
+    bytes: &'a [u8],
+    stanzas: &'a [Stanza],
+) -> impl Iterator<Item = (Domain, &'a [Stanza])> {
+    let spelling = |stanza: &Stanza| jid::domain_of(stanza.recipient_in(bytes));
+    let runs = stanzas.chunk_by(move |a, b| spelling(a) == spelling(b));
+    runs.filter_map(move |run| Some((jid::prepared_domain(spelling(&run[0])).ok()?, run)))
+}
+
+fn admit(
+    rooms: &mut Rooms,
+    at: (&Domain, &Place),
+    bytes: &Bytes,
+    stanza: &Stanza,
+) -> Option<Inbound> {
+    let read = UserStanza::read(bytes, stanza)?;
+    if matches!(read, UserStanza::Bounce) && rooms.bounces_private_message(bytes, stanza) {
+        return None;
+    }
+    let occupant = Occupant::sending(bytes, stanza)?;
+    Some(Inbound {
+        start: stanza.span.start,
+        wait: rooms.admit(at, &occupant, &read),
+        occupant,
+        stanza: read,
+    })
+}
+
+/// Makes this node responsible for `delivery`, and splits it by what its stanzas wait for.
+fn take_over(
+    router: &dyn RoomRouter,
+    mut delivery: FramedDelivery,
+    inbound: &[Inbound],
+) -> Vec<(Option<(Occupant, Wait)>, Delivery)> {
+    // A link cannot report on stanzas that are written out of order.
+    if let Some(receipt) = delivery.take_receipt() {
+        receipt.written();
+        router.adopt(delivery.unframed());
+    }
+    split(delivery, |stanza| {
+        let index = inbound.binary_search_by_key(&stanza.span.start, |it| it.start);
+        let found = &inbound[index.ok()?];
+        Some((found.occupant.clone(), found.wait?))
+    })
 }

@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 
 use switchyard_listener::internal::system::{HashMap, RandomState};
-use switchyard_registry::NodeId;
 
 use super::join::JoinId;
-use super::presence::Occupant;
+use super::xml::Occupant;
 
 /// A keyed hash of the addresses that the members of a group have in common.
 type GroupKey = u64;
@@ -53,8 +52,12 @@ impl GroupKeys {
     }
 }
 
+fn domain_of(bare: &str) -> Option<&str> {
+    bare.rsplit('@').next()
+}
+
 fn user_in_domain(hasher: &RandomState, occupant: &Occupant) -> GroupKey {
-    hasher.hash_one((3, occupant.domain.as_str(), occupant.bare_user()))
+    hasher.hash_one((3, domain_of(occupant.room()), occupant.bare_user()))
 }
 
 impl JoinUsage {
@@ -62,15 +65,11 @@ impl JoinUsage {
         self.bytes
     }
 
-    pub(super) fn contains(&self, id: JoinId) -> bool {
-        self.joins.contains_key(&id)
-    }
-
     /// Charges `bytes` more to the join.
     pub(super) fn add(&mut self, id: JoinId, occupant: &Occupant, bytes: usize) {
         let (groups, size) = self.joins.entry(id).or_insert_with(|| {
-            let (domain, user) = (occupant.domain.as_str(), occupant.bare_user());
-            let server = user.rsplit('@').next();
+            let (domain, user) = (domain_of(occupant.room()), occupant.bare_user());
+            let server = domain_of(user);
             let groups = GroupKeys {
                 user: self.hasher.hash_one((0, user)),
                 domain: self.hasher.hash_one((1, domain)),
@@ -138,11 +137,8 @@ impl JoinUsage {
     }
 
     fn members_of(&self, group: GroupKey) -> impl DoubleEndedIterator<Item = JoinId> {
-        let [first, last] = [0, u64::MAX].map(|time| {
-            let node = NodeId(time);
-            (group, JoinId { time, node })
-        });
-        self.members.range(first..=last).map(|(_, id)| *id)
+        let all = (group, JoinId::MIN)..=(group, JoinId::MAX);
+        self.members.range(all).map(|(_, id)| *id)
     }
 
     fn change_total(
@@ -164,7 +160,7 @@ impl JoinUsage {
 mod tests {
     use std::collections::BTreeMap;
 
-    use switchyard_listener::Domain;
+    use switchyard_registry::NodeId;
 
     use super::*;
 
@@ -210,11 +206,10 @@ mod tests {
             let (servers, users, mut victims) = (rng.u8(1..30), rng.u8(1..=u8::MAX), 0);
             for time in 0..200 {
                 let (node, owner) = (NodeId(1), [rng.u8(..3), rng.u8(..servers), rng.u8(..users)]);
-                let occupant = Occupant {
-                    domain: Domain::prepare(&format!("d{}.test", owner[0])).unwrap(),
-                    room: "room".into(),
-                    user: format!("{}@s{}.test/{time}", owner[2], owner[1]).into(),
-                };
+                let occupant = Occupant::new(
+                    &format!("room@d{}.test", owner[0]),
+                    &format!("{}@s{}.test/{time}", owner[2], owner[1]),
+                );
                 let size = rng.usize(1..120);
                 usage.add(JoinId { time, node }, &occupant, size);
                 model.insert(JoinId { time, node }, (owner, size));

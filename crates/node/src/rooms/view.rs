@@ -4,30 +4,30 @@ use std::time::Duration;
 
 use switchyard_registry::{ConnectionKey, NodeId, Policy};
 
-use super::join::{JoinLocation, is_plain};
-use super::presence::Occupant;
+use super::xml::Occupant;
 use crate::instances::InstanceStreamId;
 
-/// The router's snapshot of a domain's instances, against which joins are checked.
-pub(crate) struct DomainView<'a> {
+/// The index of the member that takes a user's traffic to a room.
+type Serving = Box<dyn Fn(&str, &str) -> usize + Send>;
+
+/// The router's snapshot of a domain.
+#[derive(Default)]
+pub(crate) struct DomainView {
     pub(crate) members: Vec<RoomInstance>,
     pub(crate) policy: Policy,
-    /// The index of the member that takes an occupant's traffic. All nodes with the same table
-    /// agree on it.
-    pub(crate) serving: &'a dyn Fn(&Occupant) -> Option<usize>,
+    /// All nodes with the same table agree on it.
+    pub(crate) serving: Option<Serving>,
     pub(crate) revision: u64,
+    /// This node has a lease and no fault, and its file has the domain if the others declare it.
+    /// Otherwise they may be serving the joins, so its timers must end none.
+    pub(crate) is_healthy: bool,
     /// This node has a lease, and its table lists exactly its connections. Otherwise only traffic
     /// moves a join.
     pub(crate) is_settled: bool,
-    /// This node has a fault or no lease, or its file lacks the domain that the others declare. They
-    /// may be serving the joins, so its timers must end none.
-    pub(crate) is_impaired: bool,
     /// The domain's uplinks, each `None` unless it is open on a node that this one reaches.
     pub(crate) uplinks: Vec<Option<OpenUplink>>,
     /// The domain has uplinks, and each is open to a server that has stopped responding (contract U7).
     pub(crate) is_server_silent: bool,
-    /// Whether the node that received a join is reachable, and has had its lease ever since.
-    pub(crate) has_node_survived: &'a dyn Fn(&JoinLocation) -> bool,
     /// The number of live nodes with a lower id than this one.
     pub(crate) node_rank: u32,
 }
@@ -40,6 +40,21 @@ pub(crate) struct OpenUplink {
     pub(crate) epoch: u32,
 }
 
+/// A connected or awaited instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RoomInstance {
+    pub(crate) stream: InstanceStreamId,
+    pub(crate) connection: ConnectionKey,
+    pub(crate) is_connected: bool,
+    pub(crate) is_active: bool,
+    pub(crate) is_local: bool,
+    /// It is on this node, and its component reads nothing yet: its login is unfinished, or its
+    /// connector is starting the command.
+    pub(crate) is_starting: bool,
+    /// The `hold` of an instance on this node whose listener has `rejoin`.
+    pub(crate) rejoin: Option<Duration>,
+}
+
 impl OpenUplink {
     /// Whether the server had a working connection ever since `earlier`. A holder that reconnects
     /// can keep its epoch despite a gap.
@@ -49,77 +64,25 @@ impl OpenUplink {
     }
 }
 
-/// A connected or awaited instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RoomInstance {
-    pub(crate) stream: InstanceStreamId,
-    pub(crate) connection: ConnectionKey,
-    pub(crate) is_connected: bool,
-    pub(crate) is_active: bool,
-    pub(crate) is_local: bool,
-    /// An instance on this node whose connector runs its component, which may still be starting.
-    pub(crate) runs_command: bool,
-    /// The `hold` of an instance on this node whose listener has `rejoin`.
-    pub(crate) rejoin: Option<Duration>,
-}
-
-impl RoomInstance {
-    /// Whether its node has ended its stream or is out of reach. The table awaits a plain connection
-    /// for no other reason (contract C1), whereas a resumable one may have died.
-    pub(super) fn has_lost_its_node(&self) -> bool {
-        self.is_plain() && !self.is_connected && !self.is_local
-    }
-
-    pub(super) fn is_plain(&self) -> bool {
-        is_plain(self.stream, self.connection)
-    }
-
-    /// Below cluster version 4, other nodes know a resumable stream only by its connection.
-    pub(super) fn is_at(&self, location: &JoinLocation) -> bool {
-        self.stream == location.stream || self.connection == location.connection
-    }
-}
-
-impl DomainView<'_> {
-    /// Whether the domain has uplinks, and none is open.
-    pub(super) fn is_cut_off(&self) -> bool {
-        !self.uplinks.is_empty() && self.uplinks.iter().all(Option::is_none)
-    }
-
-    /// The node that should end a lost join at `location`. The holder of an uplink writes the notice
-    /// itself. Any other could pass on the end, and crash while the notice waits for its link.
-    pub(super) fn reporter(&self, location: &JoinLocation) -> NodeId {
-        self.holder().unwrap_or(location.connection.0)
-    }
-
+impl DomainView {
     /// The node of the first open uplink.
     pub(super) fn holder(&self) -> Option<NodeId> {
         let uplink = self.uplinks.iter().flatten().next();
         uplink.map(|it| it.connection.0)
     }
 
-    pub(super) fn current_instance(&self, location: &JoinLocation) -> Option<&RoomInstance> {
-        self.members.iter().find(|it| it.is_at(location))
+    /// Whether the domain has uplinks, and none works.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_server_silent || !self.uplinks.is_empty() && self.holder().is_none()
     }
 
-    /// Whether the stream at `location`, which is not listed, can return with its rooms. A plain one
-    /// does with a node that was cut off, and a resumable one for its share (contract C3).
-    pub(super) fn may_return(&self, location: &JoinLocation) -> bool {
-        match location.is_plain() {
-            true => !(self.has_node_survived)(location),
-            false => self.policy != Policy::Standby,
-        }
+    pub(super) fn member(&self, stream: InstanceStreamId) -> Option<RoomInstance> {
+        self.members.iter().find(|it| it.stream == stream).copied()
     }
 
-    /// Whether the stream at `location` has no connection. The table of an impaired node may not show that.
-    pub(super) fn may_be_away(&self, location: &JoinLocation) -> bool {
-        self.is_impaired
-            || self
-                .current_instance(location)
-                .is_none_or(|it| !it.is_connected)
-    }
-
-    pub(super) fn target_instance(&self, occupant: &Occupant) -> Option<&RoomInstance> {
-        self.members.get((self.serving)(occupant)?)
+    /// The member that takes the traffic of `occupant`.
+    pub(super) fn target(&self, occupant: &Occupant) -> Option<RoomInstance> {
+        let index = self.serving.as_ref()?(occupant.bare_user(), occupant.room());
+        self.members.get(index).filter(|it| it.is_active).copied()
     }
 }

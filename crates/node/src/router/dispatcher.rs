@@ -44,6 +44,8 @@ pub(crate) struct Dispatcher {
     pub(crate) meters: Arc<Meters>,
     /// The node is about to exit, so queued stanzas are bounced.
     pub(super) is_closing: AtomicBool,
+    /// It has taken its last bounces out of the queues, and takes none from other nodes.
+    pub(super) is_exiting: AtomicBool,
     /// The tasks that bounce what links have returned.
     pub(super) bouncing: TaskTracker,
     pub(crate) rejoin: Arc<Rejoin>,
@@ -83,8 +85,8 @@ impl Dispatcher {
             pending,
             meters,
             is_closing: AtomicBool::new(false),
+            is_exiting: AtomicBool::new(false),
             bouncing: TaskTracker::new(),
-
             departed: Sender::server(Arc::default(), false),
             departed_batches: AtomicU64::new(0),
         }
@@ -358,16 +360,13 @@ impl Dispatcher {
             } else if locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery) {
                 self.bounce(&batch.delivery, ReturnReason::Lost.into());
             } else {
-                if self.is_adopted(&batch.delivery) {
-                    self.rejoin.note_returned(self, &batch.delivery);
-                }
                 self.take_back(batch, None);
             }
         }
     }
 
     /// An instance with `rejoin` can also have newer stanzas of these conversations that this node has
-    /// [adopted](Self::adopt), because they came in one batch with a stanza for a gate.
+    /// [adopted](Self::adopt), because they came in one batch with a stanza that waited.
     fn note_handed_back(&self, delivery: &Delivery, outbox: Option<&Outbox>) {
         let Some(outbox) = outbox.filter(|it| it.instance_options().rejoin) else {
             return;
@@ -457,12 +456,11 @@ impl Dispatcher {
         let is_remote = |address: &[u8]| {
             jid::prepared_domain(address).is_ok_and(|it| !self.resolver.domains.contains(&it))
         };
-        let removals = self.rejoin.watch_bounces(delivery, stanzas, why, is_remote);
-        replies.extend(removals.map(|it| (None, it)));
         if delivery.is_fenced() {
             let why = "the sender's connection broke before the stanza was acknowledged";
             return self.egress.discard(delivery, why);
         }
+        self.rejoin.watch_bounces(delivery, stanzas, why);
         let to = stanzas
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());

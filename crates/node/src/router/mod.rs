@@ -12,6 +12,7 @@
 //!
 //! `dispatcher` joins the last three steps, and returns rejected stanzas with errors from `bounce`.
 //! `subsystems` implements the traits through which `instances`, `rooms` and `uplink` call back.
+//! `handover` passes on the bounces that a stopping node still has.
 
 mod admission;
 mod balance;
@@ -19,6 +20,7 @@ mod batch;
 mod bounce;
 mod dispatcher;
 mod egress;
+mod handover;
 mod inbound;
 mod ingress;
 #[cfg(test)]

@@ -18,11 +18,9 @@ use super::route::{ComponentTarget, Route, RouteSink, RouteTarget, Wait};
 use super::session::RouterSession;
 use super::switch::Switch;
 use crate::events::EventKind;
-use crate::instances::{Failure, InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
+use crate::instances::{ClusterView, InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
 use crate::peer::DeliveryOutcome;
-use crate::rooms::{
-    DomainView, Occupant, OpenUplink, PushOutcome, ReleasedDelivery, RoomInstance, RoomRouter,
-};
+use crate::rooms::{DomainView, OpenUplink, PushOutcome, Recorded, RoomInstance, RoomRouter};
 use crate::stanzas::FramedDelivery;
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::{Uplink, UplinkRouter};
@@ -64,16 +62,6 @@ impl InstanceRouter for Switch {
         self.dispatcher.rejoin.await_record().boxed()
     }
 
-    fn refused(&self, name: &Name, outbox: &Outbox) {
-        self.dispatcher.rejoin.note_refusal(name, outbox);
-    }
-
-    fn ended(&self, instance: &LocalInstance, failure: Option<Failure>) {
-        self.dispatcher
-            .rejoin
-            .count_end(&self.dispatcher, instance, failure);
-    }
-
     fn report_open_requests(&self, instance: &LocalInstance) {
         self.dispatcher.report_open_requests(instance);
     }
@@ -86,10 +74,6 @@ impl InstanceRouter for Switch {
 impl UplinkRouter for Switch {
     fn server_session(&self, meter: Arc<Meter>) -> RouterSession {
         self.open_session(Sender::server(meter, false)).tracked()
-    }
-
-    fn mark_replaced(&self, session: &mut RouterSession) {
-        session.mark_replaced();
     }
 
     fn has_outstanding(&self, session: &RouterSession) -> bool {
@@ -146,12 +130,6 @@ impl UplinkRouter for Switch {
                 Dispatcher::bounce(&self.dispatcher, &batch.delivery, Undeliverable::Away);
             }
         }
-    }
-
-    fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery> {
-        self.dispatcher
-            .rejoin
-            .end_uncopied(&self.dispatcher, domain)
     }
 
     fn is_local(&self, domain: &Domain) -> bool {
@@ -228,11 +206,14 @@ impl UplinkRouter for Switch {
 }
 
 impl RoomRouter for Arc<Dispatcher> {
-    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&DomainView<'_>)) {
+    fn view(&self, domain: &Domain) -> DomainView {
         let topology = &self.cluster.topology;
         let revision = topology.revision();
         let targets = self.resolver.instances_for_any_node(domain);
-        let members: Vec<_> = targets.components().map(member).collect();
+        let members: Vec<_> = targets
+            .components()
+            .map(|it| member(&self.cluster, it))
+            .collect();
         let rows = topology.lookup(domain.as_str()).unwrap_or_default();
         let listed = rows.iter().filter(|it| it.node == topology.own_node());
         let mut listed: Vec<_> = listed.map(|it| it.id).collect();
@@ -242,10 +223,9 @@ impl RoomRouter for Arc<Dispatcher> {
         connected.sort_unstable();
         // The components of the last node lose their connections, but not their rooms.
         let is_closing = self.is_closing.load(Ordering::Relaxed);
-        let serving = |it: &Occupant| {
-            let found = targets.serving(domain, it.bare_user().as_bytes(), it.room.as_bytes())?;
-            targets.components().position(|it| std::ptr::eq(it, found))
-        };
+        let (policy, selector, own) = (targets.selector.policy, targets.selector, domain.clone());
+        let serving =
+            move |user: &str, room: &str| selector.for_pair(&own, user.as_bytes(), room.as_bytes());
         let open_row = |uplink: &Arc<Uplink>| {
             let rows = topology.lookup(uplink.name.domain.as_str())?;
             rows.iter()
@@ -266,19 +246,18 @@ impl RoomRouter for Arc<Dispatcher> {
         let is_server_silent = uplinks
             .as_ref()
             .is_some_and(|group| group.all.iter().all(is_silent));
-        read(&DomainView {
+        DomainView {
             members,
-            policy: targets.selector.policy,
-            serving: &serving,
+            policy,
+            serving: Some(Box::new(serving)),
             revision,
+            is_healthy: !topology.is_impaired(domain),
             is_settled: topology.has_lease() && listed == connected && !is_closing,
-            is_impaired: topology.is_impaired(domain),
             uplinks: uplinks
                 .map_or_else(Vec::new, |group| group.all.iter().map(open_row).collect()),
             is_server_silent,
-            has_node_survived: &|place| topology.has_survived(place.connection.0, place.revision),
             node_rank: topology.node_rank(),
-        });
+        }
     }
 
     fn announce(
@@ -296,38 +275,32 @@ impl RoomRouter for Arc<Dispatcher> {
         }
     }
 
-    fn release(&self, released: ReleasedDelivery, rejected: &mut Rejections) -> Option<Delivery> {
-        // Its copy has bounced, so the pending queue drops it.
-        if released.delivery.is_fenced() {
-            return Some(released.delivery);
-        }
-        let (domain, stream) = (released.domain.clone(), released.stream);
-        let targets = self.resolver.instances(&domain);
-        let is_meant =
-            |it: &ComponentTarget| it.local.is_some() && Some(it.stream.id(it.node)) == stream;
+    fn release(
+        &self,
+        domain: &Domain,
+        stream: InstanceStreamId,
+        delivery: Delivery,
+        rejected: &mut Rejections,
+    ) {
+        let targets = self.resolver.instances(domain);
+        let is_meant = |it: &ComponentTarget| it.local.is_some() && it.stream.id(it.node) == stream;
         let mut all = targets.all.iter();
-        let Some(target) = all.find(|it| it.component().is_some_and(is_meant)) else {
-            return Some(released.delivery);
+        let target = all.find(|it| it.component().is_some_and(is_meant));
+        // The copy of a fenced stanza has bounced, so it is dropped.
+        let Some(target) = target.filter(|_| !delivery.is_fenced()) else {
+            return rejected.push((delivery, Undeliverable::Away));
         };
         let envelope = Envelope {
             needs_inspection: true,
             is_released: true,
-            ..Envelope::new(domain, 0)
+            ..Envelope::new(domain.clone(), 0)
         };
-        let sent = self.egress.try_send(
-            (&targets, target),
-            &envelope,
-            released.into(),
-            self,
-            rejected,
+        let delivery = Recorded::released(delivery);
+        let sent = (self.egress).try_send((&targets, target), &envelope, delivery, self, rejected);
+        rejected.extend(
+            sent.err()
+                .map(|(delivery, _)| (delivery, Undeliverable::Away)),
         );
-        sent.err().map(|(delivery, _)| delivery)
-    }
-
-    fn reroute(&self, delivery: Delivery) {
-        for batch in self.recover(delivery) {
-            self.take_back(batch, None);
-        }
     }
 
     fn send(&self, delivery: Delivery) {
@@ -353,7 +326,9 @@ impl RoomRouter for Arc<Dispatcher> {
         };
         match self.route(&envelope, None) {
             Route::Send(targets) => targets.all.iter().all(is_clear),
-            route => !matches!(route, Route::Queue(Wait::Backlog)),
+            Route::Queue(Wait::Backlog | Wait::Absent(_))
+            | Route::Bounce(Undeliverable::UplinkDown) => false,
+            _ => true,
         }
     }
 
@@ -375,8 +350,8 @@ impl RoomRouter for Arc<Dispatcher> {
         Dispatcher::adopt(self, delivery);
     }
 
-    fn is_adopted(&self, delivery: &Delivery) -> bool {
-        Dispatcher::is_adopted(self, delivery)
+    fn take_bounces(&self, bounces: Vec<Bytes>) -> bool {
+        Dispatcher::take_bounces(self, bounces)
     }
 }
 
@@ -419,7 +394,7 @@ impl PushOutcome for DeliveryOutcome {
     }
 }
 
-fn member(target: &ComponentTarget) -> RoomInstance {
+fn member(cluster: &ClusterView, target: &ComponentTarget) -> RoomInstance {
     let local = target.local.as_ref();
     RoomInstance {
         stream: target.stream.id(target.node),
@@ -431,7 +406,8 @@ fn member(target: &ComponentTarget) -> RoomInstance {
         },
         is_active: target.is_active,
         is_local: local.is_some(),
-        runs_command: local.is_some_and(|it| it.runs_command),
+        is_starting: local
+            .is_some_and(|it| it.outbox.meter().is_logging_in() || cluster.awaits_command(it)),
         rejoin: local.filter(|it| it.rejoins()).map(|it| it.hold),
     }
 }

@@ -220,7 +220,7 @@ impl Switch {
 
     /// Gives up the replies that still wait, because the node is about to exit. The rooms keep the
     /// removals among them. Returns the bounces, which another node can deliver.
-    pub(crate) fn abandon_replies(&self) -> Vec<Bytes> {
+    pub(super) fn abandon_replies(&self) -> Vec<Bytes> {
         let mut bounces = Vec::new();
         for batch in self.dispatcher.pending.recall_replies(|_| true) {
             let bytes = &batch.delivery.bytes;

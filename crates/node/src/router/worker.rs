@@ -121,17 +121,11 @@ impl Worker {
     fn step(
         &mut self,
         envelope: &Envelope,
-        mut delivery: Delivery,
+        delivery: Delivery,
         seen: DispatchGeneration,
     ) -> StepResult {
         if delivery.is_fenced() {
             self.dispatcher.bounce(&delivery, Undeliverable::Uncertain);
-            return Ok(());
-        }
-        let rejoin = &self.dispatcher.rejoin;
-        rejoin.remove_overtaken(&self.dispatcher, &envelope.to, &mut delivery);
-        rejoin.bounce_stranded(&self.dispatcher, &envelope.to, &mut delivery);
-        if delivery.count == 0 {
             return Ok(());
         }
         let now = Instant::now();

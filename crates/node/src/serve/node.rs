@@ -177,7 +177,7 @@ impl RunningNode {
         let mut node = Self {
             event_file: EventFile::open(events.clone(), data_dir),
             state: ServiceState::new(registry.clone()),
-            record: RecordKeeper::open(joins.clone(), registry.clone(), data_dir).await,
+            record: RecordKeeper::open(joins.clone(), data_dir).await,
             joins,
             instances,
             registry,
@@ -453,12 +453,13 @@ impl RunningNode {
         let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         // Without a quorum, the table does not learn that the node has stopped gracefully.
         (self.switch.meters().events()).record_node(EventKind::NodeLeft, "it was stopped");
-        self.joins.refuse_bounces();
-        let bounces = self.switch.abandon_replies();
-        let _ = tokio::join!(
-            self.record.save(bounces),
-            timeout(SAVE_TIMEOUT, self.event_file.save())
-        );
+        let deadline = Instant::now() + SAVE_TIMEOUT;
+        let saving = async {
+            let unsent = self.record.take_bounces();
+            let bounces = self.switch.hand_over_bounces(unsent).await;
+            self.record.save(bounces, deadline).await;
+        };
+        let _ = tokio::join!(saving, timeout(SAVE_TIMEOUT, self.event_file.save()));
         if self.registry.has_joined_majority() {
             // It may have been elected meanwhile.
             self.registry.transfer_leadership().await;

@@ -31,9 +31,6 @@ pub(crate) trait UplinkRouter: Router {
     /// Starts routing for a server's connection.
     fn server_session(&self, meter: Arc<Meter>) -> Self::Session;
 
-    /// The stanzas of a newer connection may have overtaken the remaining input of `session`.
-    fn mark_replaced(&self, session: &mut Self::Session);
-
     /// Whether any stanza of `session` has neither arrived nor bounced.
     fn has_outstanding(&self, session: &Self::Session) -> bool;
 
@@ -51,9 +48,6 @@ pub(crate) trait UplinkRouter: Router {
     /// Like [`Self::bounce_unreachable`], and also those in the queue of `domain`, unless they only wait
     /// for a full instance.
     fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain);
-
-    /// Ends the room joins of `domain` that no other node has, and returns their users' notices.
-    fn end_uncopied_joins(&self, domain: &Domain) -> Vec<Delivery>;
 
     /// Whether `domain` is a served host, or a component has it or is expected to.
     fn is_local(&self, domain: &Domain) -> bool;

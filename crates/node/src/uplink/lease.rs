@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::FutureExt;
 use switchyard_registry::Incarnation;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
@@ -13,7 +12,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
 use super::rows::UplinkRows;
-use crate::instances::may_others_have_quorum;
 use crate::task::spawn;
 use crate::timers::uplink_lease_margin;
 
@@ -40,8 +38,7 @@ impl UplinkContext {
 }
 
 /// Keeps bouncing the stanzas that need another node, on a connection that outlasts the lease (contract
-/// U1). The server can end that without notice when another node connects. For the same reason, it
-/// ends the room joins that no other node has, while it can still tell their users (contract J4).
+/// U1). The server can end that without notice when another node connects.
 ///
 /// A quorum elsewhere does so within the time of one more lease. After that, stanzas wait as usual.
 pub(super) fn expect_takeover(
@@ -52,21 +49,14 @@ pub(super) fn expect_takeover(
     let (origin, probes) = (Arc::clone(&task.origin), Arc::clone(&task.probes));
     let lease = cx.registry.view(|view| view.timings.lease);
     let until = Instant::now() + lease;
-    let (registry, domain) = (cx.registry.clone(), uplink.domain.clone());
+    let domain = uplink.domain.clone();
     AbortOnDropHandle::new(spawn(async move {
-        let may_have_successor =
-            may_others_have_quorum(&registry, uplink_lease_margin(lease) / 2).shared();
         while Instant::now() < until {
             // A node that was frozen may find the end of the stream meanwhile.
             sleep(BOUNCE_INTERVAL).await;
             // A dead connection would lose the bounces, whereas the stanzas last until the node is back.
             if probes.is_responsive() {
                 router.bounce_unreachable(&origin, &domain);
-                if may_have_successor.clone().now_or_never() == Some(true) {
-                    for removal in router.end_uncopied_joins(&domain) {
-                        router.reply(removal);
-                    }
-                }
             }
         }
     }))

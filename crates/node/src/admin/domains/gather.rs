@@ -3,7 +3,6 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::{self, HashMap, HashSet};
@@ -49,9 +48,7 @@ impl<'a> FactSource<'a> {
             node_names: nodes.chain([own]).collect(),
             events,
             // Their users have already waited for the takeover.
-            waiting_joins: HashMap::from_iter(
-                switch.dispatcher.rejoin.overdue_replays(Duration::ZERO),
-            ),
+            waiting_joins: HashMap::from_iter(switch.dispatcher.rejoin.unconfirmed_joins()),
             at_join_limit: HashSet::from_iter(switch.dispatcher.rejoin.domains_at_limit()),
         }
     }

@@ -28,8 +28,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval during a takeover, whose end should show promptly.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
-/// A connector reports within this time that it has started its command, unless it is too old to.
-const START_REPORT: Duration = Duration::from_secs(1);
 /// How long users may wait before that is a symptom. All nodes then know within 20 seconds.
 const MAX_WAIT: Duration = Duration::from_secs(15);
 /// An instance keeps its symptoms for this long after its end, because tables may still list it.
@@ -61,9 +59,6 @@ struct Quiet {
     since: Instant,
     stanzas_in: u64,
     stanzas_out: u64,
-    /// When it last owed the response to a join. Its silence counts for a while after that join
-    /// has timed out, because the user will try again.
-    had_join_at: Option<Instant>,
 }
 
 impl Observer {
@@ -182,11 +177,6 @@ impl Observer {
     }
 
     pub(super) fn command_state(&self, instance: &LocalInstance) -> CommandState {
-        let has_resumed = || {
-            let registry = self.switch.registry();
-            let record = registry.instance_record(&instance.name, instance.registration);
-            record.is_some_and(|record| record.resumptions > 0)
-        };
         if !instance.runs_command {
             return CommandState::Connected;
         }
@@ -197,11 +187,8 @@ impl Observer {
         }
         match meter.command_progress() {
             CommandProgress::Waiting => CommandState::Idle,
-            CommandProgress::Permitted(at) if at.elapsed() < START_REPORT && !has_resumed() => {
-                CommandState::Starting
-            }
-            CommandProgress::Started => CommandState::Starting,
-            CommandProgress::Permitted(_) | CommandProgress::Connected => CommandState::Connected,
+            _ if self.switch.dispatcher.cluster.awaits_command(instance) => CommandState::Starting,
+            _ => CommandState::Connected,
         }
     }
 
@@ -224,16 +211,13 @@ impl Observer {
             }
             now - *seen < LINGER
         });
-        let owes_join = LazyCell::new(|| self.switch.dispatcher.rejoin.owes_join_response());
         for instance in instances {
             let (id, meter) = (instance.registration, instance.outbox.meter());
             if instance.token.is_some() {
                 memory.newest_resumable = memory.newest_resumable.max(id.0);
             }
             let quiet = match (meter.ping_standing(), memory.quiet.remove(&id)) {
-                (PingStanding::Unknown, earlier) => {
-                    Quiet::of(instance, earlier, (*owes_join)(instance), now)
-                }
+                (PingStanding::Unknown, earlier) => Quiet::of(instance, earlier, now),
                 _ => None,
             };
             memory.quiet.extend(quiet.map(|quiet| (id, quiet)));
@@ -338,22 +322,14 @@ impl Observer {
 }
 
 impl Quiet {
-    fn of(
-        instance: &LocalInstance,
-        earlier: Option<Self>,
-        owes_join: bool,
-        now: Instant,
-    ) -> Option<Self> {
+    fn of(instance: &LocalInstance, earlier: Option<Self>, now: Instant) -> Option<Self> {
         let counts = LazyCell::new(|| instance.outbox.meter().counts());
         let lasting = earlier.filter(|quiet| quiet.stanzas_in == counts.stanzas_in);
-        let had_join_at = owes_join.then_some(now).or_else(|| lasting?.had_join_at);
-        let is_watched = had_join_at.is_some_and(|at| now - at < MAX_WAIT)
-            || instance.state.lock().owes_responses(now);
+        let is_watched = instance.state.lock().owes_responses(now);
         is_watched.then(|| Self {
             since: lasting.map_or(now, |quiet| quiet.since),
             stanzas_in: counts.stanzas_in,
             stanzas_out: lasting.map_or(counts.stanzas_out, |quiet| quiet.stanzas_out),
-            had_join_at,
         })
     }
 }

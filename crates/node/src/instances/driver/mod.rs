@@ -20,7 +20,6 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-pub(crate) use self::registrar::Failure;
 use super::changes::Changed;
 use super::lifecycle::{Action, Context, Lifecycle, QUERY_TIMEOUT, best_standing, millis, restart};
 use super::local_instance::LocalInstance;
@@ -53,14 +52,8 @@ pub(crate) trait InstanceRouter: Send + Sync {
     /// Waits for such an uplink, at most for its hold.
     fn await_uplink<'a>(&'a self, name: &'a Name, is_resuming: bool) -> BoxFuture<'a, ()>;
 
-    /// Waits briefly if the node has yet to restore its room joins (contract J4).
+    /// Waits briefly if the node has yet to restore its room joins.
     fn await_room_joins(&self) -> BoxFuture<'_, ()>;
-
-    /// Reports that `instance` has ended for good, before another instance can take over.
-    fn ended(&self, instance: &LocalInstance, failure: Option<Failure>);
-
-    /// Reports a login that ends before its `<handshake/>`, and has received nothing from `outbox`.
-    fn refused(&self, name: &Name, outbox: &Outbox);
 
     /// Tells the remaining instances which requests `instance` has left open (contract B2).
     fn report_open_requests(&self, instance: &LocalInstance);

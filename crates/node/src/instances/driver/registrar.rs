@@ -4,60 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use switchyard_listener::internal::{
-    COMPONENT_DROPPED, CommandExit, ConnectorReport, PingStanding,
-};
+use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_listener::{
-    Admission, Arrival, CloseReason, Component, ConnectionId, Permit, RegisterError,
-    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
+    Admission, Arrival, Component, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
+    Resumption, Supervision, Suspension,
 };
 use switchyard_registry::RegistrationError;
 use tokio::time::timeout;
 
 use super::{Driver, Instances};
-use crate::instances::LocalInstance;
 use crate::instances::lifecycle::{Application, Intent, name_of};
 use crate::timers::UPLINK_PATIENCE;
 
-/// The evidence that an instance has crashed (contract J7).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// Its connector has seen the exit status of its command.
-    Reported,
-    /// It has ended by itself, and nobody knows why.
-    Presumed,
-}
-
-impl Failure {
-    fn of(instance: &LocalInstance, suspension: Option<Suspension>) -> Option<Self> {
-        if let Some(cause) = instance.outbox.explanation()
-            && cause != COMPONENT_DROPPED
-        {
-            return match CommandExit::parse(&cause)? {
-                CommandExit::Failed => Some(Self::Reported),
-                CommandExit::Unexplained => Some(Self::Presumed),
-                CommandExit::Stopped => None,
-            };
-        }
-        let has_left = suspension.is_none()
-            && matches!(
-                instance.outbox.close_reason(),
-                None | Some(CloseReason::Ended)
-            );
-        (has_left && !instance.runs_command).then_some(Self::Presumed)
-    }
-}
-
 impl Instances {
     async fn close(&self, id: ConnectionId, why: Option<Suspension>) {
-        if let Some(instance) = self.0.cluster.locals.by_connection(id) {
-            let failure = Failure::of(&instance, why);
-            if instance.outbox.meter().is_logging_in() {
-                self.0.router.refused(&instance.name, &instance.outbox);
-            } else if failure.is_some() || why.is_none() {
-                self.0.router.ended(&instance, failure);
-            }
-        }
         let _departed = self.0.call(id, |it, cx| it.closed(id, why, cx)).await;
     }
 
@@ -102,12 +62,10 @@ impl Instances {
         };
         let outcome = this.call(connection, |it, cx| it.arrived(application, cx));
         let stopped = || RegisterError::Unavailable(RegistrationError::Stopped.to_string());
-        let admission = outcome.await.map_err(|_| stopped())?;
-        let admission = admission.inspect_err(|_| this.router.refused(&name, &outbox))?;
+        let admission = outcome.await.map_err(|_| stopped())??;
         if matches!(admission, Admission::Plain | Admission::Resumable) {
             // Only now does this node's table have all that preceded the registration.
             if let Some(conflict) = this.reservation(&name) {
-                this.router.refused(&name, &outbox);
                 let closed = this.call(connection, |it, cx| it.closed(connection, None, cx));
                 let _departed = closed.await;
                 return Err(conflict);

@@ -66,10 +66,7 @@ impl Egress {
         };
         // The replay task retries those that do not fit.
         let _blocked = self.announce(targets, component);
-        let announcement = Delivery {
-            receipt: stanzas.receipt,
-            ..self.announcement(stanzas.bytes, stanzas.count)
-        };
+        let announcement = self.announcement(stanzas.bytes, stanzas.count);
         let (mut delivery, mut rejected) = (announcement.into(), Vec::new());
         self.apply_rules(outbox, &mut delivery, &mut rejected);
         if delivery.count > 0 {

@@ -137,7 +137,7 @@ async fn contract_d4_a_large_burst_gets_backpressure_although_its_sender_has_oth
 }
 
 #[tokio::test(start_paused = true)]
-async fn contract_j5_departures_wait_until_a_slow_receiver_has_caught_up() {
+async fn notices_of_rooms_wait_until_a_slow_receiver_has_caught_up() {
     let mut world = World::new();
     let slow = connect_stalled(&mut world, "slow.test");
     while world.cluster.apply() {}

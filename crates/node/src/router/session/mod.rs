@@ -22,7 +22,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use switchyard_listener::internal::CookieSender;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, OpenConnection, Origin, Outbox, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
@@ -36,7 +35,7 @@ use self::outstanding::Outstanding;
 use self::read::{ReadCursor, RoutedRun};
 use self::source::IqSource;
 use super::route::Route;
-use crate::rooms::{PresenceSource, is_join};
+use crate::rooms::{RoomSource, is_join};
 use crate::stanzas::FramedDelivery;
 use crate::undeliverable::Undeliverable;
 
@@ -50,7 +49,7 @@ pub(crate) struct RouterSession {
     /// False for a server, which has no open outbox.
     is_component: bool,
     iq_source: Option<Box<IqSource>>,
-    presence: PresenceSource,
+    rooms: RoomSource,
     epochs: Epochs,
     /// Only for an uplink.
     outstanding: Option<Box<Outstanding>>,
@@ -72,13 +71,12 @@ pub(crate) struct RouterSession {
 impl RouterSession {
     pub(super) fn new(context: Arc<SessionContext>, sender: Arc<Sender>) -> Self {
         let is_component = sender.outbox.close_reason().is_none();
-        let outbox = is_component.then(|| Arc::clone(&sender.outbox));
         Self {
             _open: context.dispatcher.pending.outboxes.open(),
             cache: RouteCache::new(Arc::clone(&context.cached)),
             is_component,
             iq_source: None,
-            presence: context.dispatcher.rejoin.source(outbox),
+            rooms: context.dispatcher.rejoin.source(&sender.outbox),
             epochs: Epochs::default(),
             outstanding: None,
             context,
@@ -103,10 +101,6 @@ impl RouterSession {
     /// The outbox that identifies its stanzas.
     pub(super) fn origin(&self) -> Arc<Outbox> {
         Arc::clone(&self.sender.outbox)
-    }
-
-    pub(super) const fn mark_replaced(&mut self) {
-        self.presence.is_replaced = true;
     }
 
     /// Like [`Self::has_outstanding`], for a session that is not tracked and has no checkpoints.
@@ -146,12 +140,10 @@ impl RouterSession {
         sent.chain(queued).collect()
     }
 
-    /// Shows the rooms their presence. Returns the remaining stanzas, if they keep any back.
-    fn watch_presence(&self, bytes: &Bytes, stanzas: &[Stanza]) -> Option<Vec<Stanza>> {
+    /// Shows the rooms their stanzas. Returns the remaining ones, if they keep any back.
+    fn watch_rooms(&self, bytes: &Bytes, stanzas: &[Stanza]) -> Option<Vec<Stanza>> {
         let dispatcher = &self.context.dispatcher;
-        dispatcher
-            .rejoin
-            .watch_presence(dispatcher, &self.presence, bytes, stanzas)
+        (dispatcher.rejoin).watch(dispatcher, &self.rooms, bytes, stanzas)
     }
 
     /// Notes if a component joins a room behind an uplink, which a gap can remove it from (contract U6).
@@ -238,7 +230,7 @@ impl RouteSession for RouterSession {
 
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
         self.watch_joins(bytes, stanzas);
-        let kept = self.watch_presence(bytes, stanzas);
+        let kept = self.watch_rooms(bytes, stanzas);
         let stanzas = kept.as_deref().unwrap_or(stanzas);
         let tagged = self.tag_iqs(bytes, stanzas);
         let mut read = match &tagged {
@@ -308,10 +300,8 @@ impl RouteSession for RouterSession {
     }
 
     fn bounce_uncertain(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
-        let dispatcher = &self.context.dispatcher;
-        dispatcher
-            .rejoin
-            .watch_uncertain(dispatcher, &mut self.presence, bytes, stanzas);
+        let kept = self.watch_rooms(bytes, stanzas);
+        let stanzas = kept.as_deref().unwrap_or(stanzas);
         let xml = stanzas
             .iter()
             .map(|stanza| stanza.span.of(bytes))
@@ -323,26 +313,9 @@ impl RouteSession for RouterSession {
             .bounce(&delivery, Undeliverable::Uncertain);
     }
 
-    fn end_uncertain(&mut self) {
-        let dispatcher = &self.context.dispatcher;
-        dispatcher
-            .rejoin
-            .end_uncertain(dispatcher, &mut self.presence);
-    }
-
-    fn exchange_cookies(&mut self, last: &str, sender: CookieSender) {
-        let dispatcher = &self.context.dispatcher;
-        (dispatcher.rejoin).exchange_cookies(dispatcher, &self.presence, last, sender);
-    }
-
     async fn recall(&mut self) -> Vec<Delivery> {
         let dispatcher = &self.context.dispatcher;
         let recalled = self.epochs.recall(dispatcher, &self.sender).await;
-        for Delivery { bytes, .. } in &recalled {
-            dispatcher
-                .rejoin
-                .watch_recalled(dispatcher, &self.presence, bytes);
-        }
         let untagged = recalled.into_iter().map(|delivery| {
             let mut delivery = FramedDelivery::from(delivery);
             if let Some(source) = &self.iq_source {
@@ -365,7 +338,6 @@ impl RouteSession for RouterSession {
 
 impl Drop for RouterSession {
     fn drop(&mut self) {
-        self.end_uncertain();
         if let Some(source) = &self.iq_source {
             self.context
                 .dispatcher

@@ -450,9 +450,6 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
         let mut bounces = self
             .router
             .take_bounces(&mut self.session, &self.uplink.domain);
-        if self.cx.may_be_cut_off() {
-            bounces.extend(self.router.end_uncopied_joins(&self.uplink.domain));
-        }
         for bounce in &mut bounces {
             bounce.bytes = self.with_accepted_senders(&bounce.bytes);
             if let Some(oversized) = bounce.take_longer(self.uplink.max_stanza_size) {
@@ -464,7 +461,6 @@ impl<R: UplinkRouter> HostRouter for HostSession<R> {
 
     fn replaced(&mut self) {
         self.is_replaced = true;
-        self.router.mark_replaced(&mut self.session);
         self.announced.values().for_each(|it| it.close());
     }
 }

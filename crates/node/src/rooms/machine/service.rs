@@ -1,0 +1,257 @@
+//! Moves the joins of one domain to the instances that take their traffic, and ends those that no
+//! instance takes (contract J2, J4).
+//!
+//! Only the node of the new instance moves a join, because only it can put its questions ahead of other
+//! stanzas.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use switchyard_listener::Domain;
+use switchyard_registry::Policy;
+use tokio::time::Instant;
+
+use super::context::{Context, TICK};
+use super::doubt::SessionChecks;
+use super::stream::LocalStream;
+use crate::instances::InstanceStreamId;
+use crate::rooms::join::{Join, JoinId, NO_STREAM, Place};
+use crate::rooms::view::{DomainView, RoomInstance};
+
+/// How often the view is renewed while it could change without a change of the routes.
+const SLOW_TICK: Duration = Duration::from_millis(250);
+/// One node ends the joins that no instance takes, so that each user gets one notice. The others wait
+/// for multiples of this, in case it does not.
+const STAGGER: Duration = Duration::from_secs(10);
+/// An instance can resume for this long after its hold (contract C3).
+const RESUMPTION_TIME: Duration = Duration::from_secs(3600);
+const MAX_OWED_LEAVES: usize = 32 * 1024;
+
+pub(super) struct Service {
+    domain: Domain,
+    pub(super) view: DomainView,
+    /// Only those at which something is under way.
+    pub(super) streams: BTreeMap<InstanceStreamId, LocalStream>,
+    /// The joins that would move here if this node's table were newer.
+    deferred: Vec<JoinId>,
+    /// The joins that have left a resumable stream while it was away, each with the end of its time to
+    /// resume. Every node keeps them, because it can resume on any.
+    owed_leaves: VecDeque<(Instant, Join)>,
+    /// Since when an instance could have connected, and none has.
+    vacant_since: Option<Instant>,
+    pub(super) sessions: SessionChecks,
+    /// When it next needs a view.
+    pub(super) due: Option<Instant>,
+}
+
+impl Service {
+    pub(super) fn new(domain: Domain) -> Self {
+        Self {
+            domain,
+            view: DomainView::default(),
+            streams: BTreeMap::new(),
+            deferred: Vec::new(),
+            owed_leaves: VecDeque::new(),
+            vacant_since: None,
+            sessions: SessionChecks::default(),
+            due: None,
+        }
+    }
+
+    /// `None` unless `stream` is connected to this node.
+    pub(super) fn stream(
+        &mut self,
+        stream: InstanceStreamId,
+        now: Instant,
+    ) -> Option<&mut LocalStream> {
+        if !self.streams.contains_key(&stream) {
+            let member = self.view.member(stream).filter(|it| it.is_local)?;
+            let new = LocalStream::new(&self.domain, member, now);
+            self.streams.insert(stream, new);
+        }
+        self.streams.get_mut(&stream)
+    }
+
+    /// Takes a new view, and runs the timers.
+    pub(super) fn observe(&mut self, cx: &mut Context, view: DomainView) {
+        let old = std::mem::replace(&mut self.view, view);
+        let view = &self.view;
+        for (id, mut stream) in std::mem::take(&mut self.streams) {
+            match view
+                .member(id)
+                .filter(|it| it.is_local && it.connection == stream.connection)
+            {
+                Some(member) => {
+                    stream.tick(cx, view, member);
+                    self.streams.insert(id, stream);
+                }
+                None => stream.close(cx),
+            }
+        }
+        self.sessions.tick(cx, &self.domain, view);
+        let mut ids = std::mem::take(&mut self.deferred);
+        if (&old.members, old.is_settled) != (&view.members, view.is_settled) {
+            self.send_owed_leaves(cx);
+            if self.view.members.iter().any(|it| it.is_local) {
+                let joins = cx.record.of_domain(&self.domain, JoinId::MIN);
+                ids = joins.map(|join| join.id).collect();
+            }
+        }
+        for id in ids {
+            self.place(cx, id);
+        }
+        while self
+            .owed_leaves
+            .pop_front_if(|(at, _)| *at <= cx.now)
+            .is_some()
+        {}
+        self.end_orphans(cx);
+    }
+
+    /// Moves a join here if the table says so.
+    pub(super) fn place(&mut self, cx: &mut Context, id: JoinId) {
+        let (view, Some(join)) = (&self.view, cx.record.get(id)) else {
+            return;
+        };
+        let is_here = |member: &RoomInstance| member.is_local && member.is_connected;
+        let current = view.member(join.place.stream);
+        // Under `local`, the route depends on the sender's node, so a join follows its traffic.
+        let stays =
+            |it: &RoomInstance| view.policy == Policy::Local && (it.is_active || !it.is_connected);
+        let wanted = current
+            .filter(stays)
+            .or_else(|| view.target(&join.occupant));
+        let moving = wanted.filter(|it| is_here(it) && Some(*it) != current && view.is_settled);
+        // Nodes that do not reach each other can make different choices from the same table.
+        let is_newer = view.revision > join.place.revision
+            || view.revision == join.place.revision && current.is_some_and(|it| it.is_connected);
+        // A stream can resume here in the middle of a takeover.
+        let is_interrupted = |member: &RoomInstance| {
+            member.connection != join.place.connection
+                && (!join.place.is_confirmed || member.rejoin.is_none())
+        };
+        match moving.or_else(|| current.filter(|it| is_here(it) && is_interrupted(it))) {
+            Some(_) if moving.is_some() && !is_newer => self.deferred.push(id),
+            Some(member) => self.take(cx, join.clone(), member, view.revision),
+            None => {}
+        }
+    }
+
+    /// Moves `join` to the stream at `here`, which is about to receive one of its stanzas, if that is
+    /// where its traffic belongs.
+    pub(super) fn follow_traffic(&mut self, cx: &mut Context, join: Join, here: &Place) {
+        let view = &self.view;
+        let member = match view.policy {
+            Policy::Local => view.member(here.stream).filter(|it| it.is_active),
+            _ => view.target(&join.occupant),
+        };
+        if let Some(member) = member.filter(|it| it.stream == here.stream && it.is_connected)
+            && here.revision >= join.place.revision
+        {
+            self.take(cx, join, member, here.revision);
+        }
+    }
+
+    fn take(&mut self, cx: &mut Context, mut join: Join, member: RoomInstance, revision: u64) {
+        let Some(hold) = member.rejoin else {
+            // Without `rejoin`, the instance's traffic would not update the record.
+            return match join.place.stream == member.stream && join.place.is_confirmed {
+                _ if !self.view.is_healthy => {}
+                true => cx.record.end(join.id, member.stream),
+                false => cx.end(&join),
+            };
+        };
+        join.place = Place {
+            moves: join.place.moves.saturating_add(1),
+            revision,
+            stream: member.stream,
+            connection: member.connection,
+            hold,
+            is_confirmed: false,
+        };
+        cx.record.put(join.clone());
+        cx.leaves.remove(member.stream, &join.occupant);
+        if let Some(stream) = self.stream(member.stream, cx.now) {
+            stream.takeover.begin(cx, &join);
+        }
+    }
+
+    /// `join` has ended, or moved away from its stream. `exempt` needs no leave.
+    pub(super) fn left(&mut self, cx: &mut Context, join: Join, exempt: InstanceStreamId) {
+        let (place, view) = (join.place, &self.view);
+        let current = cx.record.find(&join.occupant);
+        let is_back = current.is_some_and(|it| it.place.stream == place.stream);
+        if let Some(stream) = self.streams.get_mut(&place.stream)
+            && !(is_back && current.is_some_and(|it| it.id == join.id))
+        {
+            stream.takeover.finish(&join, cx.now);
+            stream.shutdowns.remove(&join.id);
+        }
+        match view.member(place.stream).filter(|it| it.is_connected) {
+            _ if exempt == place.stream || is_back => {}
+            Some(member) if member.is_local => cx.send_leave(&join),
+            // Under `standby`, a stream cannot resume once another has taken its role.
+            None if !place.is_plain()
+                && (exempt == NO_STREAM || view.policy != Policy::Standby) =>
+            {
+                if self.owed_leaves.len() == MAX_OWED_LEAVES {
+                    self.owed_leaves.pop_front();
+                }
+                self.owed_leaves.push_back((cx.now + RESUMPTION_TIME, join));
+            }
+            _ => {}
+        }
+    }
+
+    fn send_owed_leaves(&mut self, cx: &mut Context) {
+        self.owed_leaves.retain(|(_, join)| {
+            let stream = join.place.stream;
+            let Some(member) = self.view.member(stream).filter(|it| it.is_connected) else {
+                return true;
+            };
+            let current = cx.record.find(&join.occupant);
+            if member.is_local && current.is_none_or(|it| it.place.stream != stream) {
+                cx.send_leave(join);
+            }
+            false
+        });
+    }
+
+    /// No instance can connect without a quorum or a required uplink, so that time does not count.
+    fn end_orphans(&mut self, cx: &mut Context) {
+        let view = &self.view;
+        let counts = view.is_settled && view.is_healthy && !view.is_cut_off();
+        let is_vacant = counts && !view.members.iter().any(|it| it.is_connected);
+        self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(cx.now));
+        // An instance that is awaited keeps the joins in force.
+        let Some(since) = self.vacant_since.filter(|_| view.members.is_empty()) else {
+            return;
+        };
+        let turn = match view.holder() {
+            Some(holder) => (view.node_rank + 1) * u32::from(holder != cx.own),
+            None => view.node_rank,
+        };
+        let is_over = |join: &&Join| since + join.place.hold + STAGGER * turn <= cx.now;
+        let joins = cx.record.of_domain(&self.domain, JoinId::MIN);
+        for join in Vec::from_iter(joins.filter(is_over).cloned()) {
+            cx.end(&join);
+        }
+    }
+
+    /// Forgets the idle streams, and sets [`Self::due`]. False if nothing is left of the domain.
+    pub(super) fn schedule(&mut self, cx: &Context) -> bool {
+        self.streams.retain(|_, stream| !stream.is_idle());
+        let has_joins = cx.record.has_domain(&self.domain);
+        let is_waiting =
+            self.vacant_since.is_some() || !self.view.is_settled || !self.view.is_healthy;
+        let due = if !self.streams.is_empty() || self.sessions.is_running() {
+            Some(cx.now + TICK)
+        } else if has_joins && (is_waiting || !self.deferred.is_empty()) {
+            Some(cx.now + SLOW_TICK)
+        } else {
+            self.owed_leaves.back().map(|(at, _)| *at)
+        };
+        self.due = self.due.into_iter().chain(due).min();
+        has_joins || due.is_some()
+    }
+}

@@ -1,0 +1,1 @@
+//! The rules, against a scripted room service.
