@@ -6,13 +6,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_listener::{
-    Admission, Arrival, Component, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
-    Resumption, Supervision, Suspension,
+    Admission, Arrival, CloseReason, Component, ConnectionId, Permit, RegisterError,
+    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::RegistrationError;
 use tokio::time::timeout;
 
 use super::{Driver, Instances};
+use crate::instances::LocalInstance;
 use crate::instances::lifecycle::{Application, Intent, name_of};
 use crate::timers::UPLINK_PATIENCE;
 

@@ -149,7 +149,7 @@ impl Rooms {
 
     /// Runs the timers. `is_clear` tells whether the route between two domains can take notices.
     pub(in crate::rooms) fn tick(&mut self, is_clear: impl Fn(&Domain, &Domain) -> bool) {
-        let (cx, now) = (&mut self.cx, self.cx.now);
+        let (now, cx) = (self.cx.now, &mut self.cx);
         if self.due.take_if(|due| *due <= now).is_none() {
             return;
         }
