@@ -122,9 +122,10 @@ impl Service {
             .filter(stays)
             .or_else(|| view.target(&join.occupant));
         let moving = wanted.filter(|it| is_here(it) && Some(*it) != current && view.is_settled);
-        // Nodes that do not reach each other can make different choices from the same table.
-        let is_newer = view.revision > join.place.revision
-            || view.revision == join.place.revision && current.is_some_and(|it| it.is_connected);
+        // Nodes that do not reach each other can make different choices from the same table, and must
+        // not pass a join back and forth.
+        let is_undisputed = join.place.moves == 0 || current.is_some_and(|it| it.is_connected);
+        let is_newer = (view.revision, is_undisputed) > (join.place.revision, false);
         // A stream can resume here in the middle of a takeover.
         let is_interrupted = |member: &RoomInstance| {
             member.connection != join.place.connection

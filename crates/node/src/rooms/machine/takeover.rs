@@ -381,14 +381,15 @@ impl Takeover {
             return;
         }
         let ids = self.replays.iter().map(|(_, id)| *id);
-        let mut blamed = Vec::from_iter(ids.filter(|id| self.is_replayed(*id)));
-        if blamed.is_empty() {
-            let recent = self
-                .confirmed
-                .iter()
-                .filter(|(at, _)| cx.now < *at + CRASH_TIME);
-            blamed.extend(recent.map(|(_, id)| *id));
-        }
+        let mut blamed = BTreeSet::from_iter(ids.filter(|id| self.is_replayed(*id)));
+        // A crash right after a confirmation leaves the later replays unanswered too.
+        let count = if blamed.is_empty() { usize::MAX } else { 1 };
+        let recent = self.confirmed.iter().rev().take(count);
+        blamed.extend(
+            recent
+                .filter(|(at, _)| cx.now < *at + CRASH_TIME)
+                .map(|(_, id)| *id),
+        );
         // A question can crash a component too.
         if blamed.is_empty() {
             blamed.extend(self.asking.iter().chain(&self.pinging));
