@@ -3,8 +3,11 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
+use switchyard_listener::Stanza;
+
 use crate::config;
-pub use crate::rooms::RoomsDriver;
+use crate::rooms::{Element, Occupant, Presence};
 
 /// The result of checking a configuration, as an operator would see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,4 +37,23 @@ pub fn check_configuration(file: &Path, text: &str) -> ConfigCheck {
                 .collect(),
         },
     }
+}
+
+/// Reads a valid `stanza` of `buffer` as the room code does. Returns the stanzas that a node can build from
+/// it, if it is a presence for an occupant address, with the nickname changed to `nick`.
+#[must_use]
+pub fn room_stanzas(buffer: &[u8], stanza: &Stanza, nick: &str) -> Option<[Bytes; 6]> {
+    let element = Element(buffer, stanza);
+    let _read = (element.user_stanza(), element.room_presence());
+    let occupant = Occupant::prepare(element.to(), element.from())?;
+    let (mut presence, _) = Presence::read(element.xml()).filter(|_| element.is_presence())?;
+    presence.rename(nick);
+    Some([
+        presence.bytes().clone(),
+        occupant.leave(&presence.nick),
+        occupant.notice(&presence.nick),
+        occupant.ping("id", &presence.nick),
+        occupant.disco_info("id"),
+        occupant.session_check(),
+    ])
 }

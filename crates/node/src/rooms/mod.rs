@@ -2,26 +2,25 @@
 //! (XEP-0045, contract J).
 //!
 //! `machine/` has the rules and no I/O; start at its [`machine::Rooms`]. [`Rejoin`] is its driver, which
-//! shows it the router's stanzas and sends its output. `storage/` copies the `record` to the other nodes
-//! and keeps it across a restart.
+//! shows it the router's stanzas (`watch`) and sends its output. `storage/` copies the `record` to the
+//! other nodes and keeps it across a restart.
 //!
 //! Calls `instances`, the registry and `telemetry`, and the router only through [`RoomRouter`].
 
 mod driver;
-mod fuzzing;
 mod join;
 mod machine;
 pub(crate) mod proto;
 mod record;
 mod storage;
-mod traffic;
 mod usage;
 mod view;
+mod watch;
 mod xml;
 
 pub(crate) use driver::{Rejoin, RoomRouter};
-pub use fuzzing::RoomsDriver;
+pub(crate) use machine::Recipient;
 pub(crate) use storage::{REQUEST_BYTES, RecordKeeper, Replication};
-pub(crate) use traffic::{PushOutcome, Recorded, RoomSource};
 pub(crate) use view::{DomainView, OpenUplink, RoomInstance};
-pub(crate) use xml::is_join;
+pub(crate) use watch::{Keep, RoomSource};
+pub(crate) use xml::{Element, Occupant, Presence};

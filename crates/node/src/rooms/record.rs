@@ -2,13 +2,11 @@
 //! order they got them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::NodeId;
 
-use super::join::{Join, JoinChange, JoinId, size_of_join};
+use super::join::{Join, JoinChange, JoinId};
 use super::usage::JoinUsage;
 use super::xml::Occupant;
 use crate::instances::InstanceStreamId;
@@ -17,20 +15,13 @@ use crate::instances::InstanceStreamId;
 /// back.
 const MIN_ENDED: usize = 64 * 1024;
 
-/// What a change means for the instances.
-pub(super) enum RecordEvent {
-    /// The join has ended or moved away from its place. The given stream needs no leave.
-    Left(Join, InstanceStreamId),
-    /// The join is new, or its place has changed.
-    Placed(JoinId),
-}
-
 #[derive(Default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
     by_occupant: BTreeMap<Occupant, JoinId>,
-    by_domain: HashMap<Domain, DomainJoins>,
+    /// The joins of each domain, and how many each of its streams has.
+    by_domain: HashMap<Domain, (BTreeSet<JoinId>, BTreeMap<InstanceStreamId, usize>)>,
     /// Each with the stream that needs no leave.
     ended: HashMap<JoinId, InstanceStreamId>,
     /// The positions of the ends in `log`, oldest first.
@@ -41,81 +32,57 @@ pub(super) struct Record {
     most_joins: usize,
     /// The latest change of each join.
     log: BTreeMap<u64, JoinId>,
-    head: u64,
-    /// The highest [`JoinId::time`] so far.
-    latest: u64,
-    pub(super) usage: JoinUsage,
-    pub(super) events: VecDeque<RecordEvent>,
-}
-
-#[derive(Default)]
-struct DomainJoins {
-    ids: BTreeSet<JoinId>,
-    /// How many each stream has.
-    streams: BTreeMap<InstanceStreamId, usize>,
-    unconfirmed: usize,
+    /// The position of the latest change.
+    pub(crate) head: u64,
+    /// The highest time in an id so far.
+    pub(crate) latest: u64,
+    pub(crate) usage: JoinUsage,
+    /// The joins that are new at their place, and those that have left it. The latter name the stream
+    /// that needs no leave.
+    pub(crate) events: VecDeque<(Join, Option<InstanceStreamId>)>,
 }
 
 impl Record {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.joins.len()
     }
 
-    pub(super) fn get(&self, id: JoinId) -> Option<&Join> {
+    pub(crate) fn get(&self, id: JoinId) -> Option<&Join> {
         self.joins.get(&id).map(|(join, _)| join)
     }
 
-    pub(super) fn find(&self, occupant: &Occupant) -> Option<&Join> {
+    pub(crate) fn find(&self, occupant: &Occupant) -> Option<&Join> {
         self.get(*self.by_occupant.get(occupant)?)
     }
 
     /// The joins of a room, or those of a user's clients in it if `scope` is `ROOM/BARE-JID`.
-    pub(super) fn within(&self, scope: &str) -> impl Iterator<Item = &Join> {
-        // `0` is the character after `/`.
-        let (first, end) = (format!("{scope}/"), format!("{scope}0"));
-        let range = (Bound::Included(&*first), Bound::Excluded(&*end));
-        let ids = self.by_occupant.range::<str, _>(range);
+    pub(crate) fn within(&self, scope: &str) -> impl Iterator<Item = &Join> {
+        let first = Occupant::new(scope, "");
+        let ids = self.by_occupant.range(&first..);
+        let ids = ids.take_while(move |(it, _)| it.as_str().starts_with(first.as_str()));
         ids.filter_map(|(_, id)| self.get(*id))
     }
 
     /// The joins of `domain` from `first` on, oldest first.
-    pub(super) fn of_domain(&self, domain: &Domain, first: JoinId) -> impl Iterator<Item = &Join> {
+    pub(crate) fn of_domain(&self, domain: &Domain, first: JoinId) -> impl Iterator<Item = &Join> {
         let joins = self.by_domain.get(domain).into_iter();
-        let ids = joins.flat_map(move |joins| joins.ids.range(first..));
+        let ids = joins.flat_map(move |(ids, _)| ids.range(first..));
         ids.filter_map(|id| self.get(*id))
     }
 
-    pub(super) fn has_domain(&self, domain: &Domain) -> bool {
-        self.by_domain.contains_key(domain)
+    /// The streams that have joins of `domain`.
+    pub(crate) fn streams(&self, domain: &Domain) -> impl Iterator<Item = &InstanceStreamId> {
+        let joins = self.by_domain.get(domain).into_iter();
+        joins.flat_map(|(_, streams)| streams.keys())
     }
 
-    /// Whether no other stream has a join of `domain`.
-    pub(super) fn is_all_at(&self, domain: &Domain, stream: InstanceStreamId) -> bool {
-        let joins = self.by_domain.get(domain);
-        joins.is_none_or(|joins| joins.streams.keys().all(|it| *it == stream))
-    }
-
-    /// Each domain that has joins, with the number that its rooms have yet to confirm after a move.
-    pub(super) fn domains(&self) -> impl Iterator<Item = (&Domain, usize)> {
-        self.by_domain
-            .iter()
-            .map(|(it, joins)| (it, joins.unconfirmed))
-    }
-
-    /// The id for a join at wall-clock `time`.
-    pub(super) fn next_id(&self, node: NodeId, time: u64) -> JoinId {
-        let time = time.max(self.latest.saturating_add(1));
-        JoinId { time, node }
-    }
-
-    /// The position of the latest change.
-    pub(super) const fn head(&self) -> u64 {
-        self.head
+    pub(crate) fn domains(&self) -> impl Iterator<Item = &Domain> {
+        self.by_domain.keys()
     }
 
     /// The changes after position `seen`, each with its position.
-    pub(super) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
-        let later = self.log.range((Bound::Excluded(seen), Bound::Unbounded));
+    pub(crate) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
+        let later = self.log.range(seen.saturating_add(1)..);
         later.filter_map(|(position, id)| {
             let ended = || Some(JoinChange::End(*id, *self.ended.get(id)?));
             let put = self.get(*id).cloned().map(JoinChange::Put);
@@ -123,74 +90,60 @@ impl Record {
         })
     }
 
-    pub(super) fn merge(&mut self, change: JoinChange) {
-        match change {
-            JoinChange::Put(join) => self.put(join),
-            JoinChange::End(id, stream) => self.end(id, stream),
-        }
-    }
-
-    pub(super) fn put(&mut self, mut join: Join) {
-        self.latest = self.latest.max(join.id.time);
-        let place = join.place;
-        let Some(known) = self.get(join.id).cloned() else {
+    pub(crate) fn put(&mut self, mut join: Join) {
+        let (id, place, known) = (join.id, join.place, self.get(join.id).cloned());
+        self.latest = self.latest.max(id.0);
+        if let Some(known) = &known {
+            // A node that lacks the last two fields passes a version on without them.
+            let rank = |it: &Join| (it.edit, it.had_password, it.affiliation);
+            if rank(&join) <= rank(known) || join.occupant != known.occupant {
+                join = known.clone();
+            }
+            // A move on one node must not undo a change of nickname on another.
+            join.place = place.max(known.place);
+            if join == *known {
+                return;
+            } else if join.place.stream != known.place.stream {
+                self.events.push_back((known.clone(), Some(place.stream)));
+            }
+            self.count(known, -1);
+        } else {
             // The older of a client's two joins ends. Only the stream of the newer one needs no leave.
             match self.find(&join.occupant).map(|it| (it.id, it.place.stream)) {
-                _ if self.ended.contains_key(&join.id) => return,
-                Some((other, stream)) if other > join.id => return self.end(join.id, stream),
+                _ if self.ended.contains_key(&id) => return,
+                Some((other, stream)) if other > id => return self.end(id, stream),
                 Some((other, _)) => self.end(other, place.stream),
                 None => {}
             }
-            self.by_occupant.insert(join.occupant.clone(), join.id);
-            let joins = self.by_domain.entry(join.domain.clone()).or_default();
-            joins.ids.insert(join.id);
-            self.charge(&join);
-            self.events.push_back(RecordEvent::Placed(join.id));
-            return self.store(join);
-        };
-        if join.rank() <= known.rank() || join.occupant != known.occupant {
-            join = known.clone();
+            self.by_occupant.insert(join.occupant.clone(), id);
         }
-        // A move on one node must not undo a change of nickname on another.
-        join.place = place.max(known.place);
-        if join == known {
-            return;
+        if known.as_ref().map(Join::size) != Some(join.size()) {
+            self.usage.remove(id);
+            self.usage.add(id, &join.occupant, join.size());
         }
-        if join.presence != known.presence {
-            self.usage.remove(join.id);
-            self.charge(&join);
+        if known.is_none_or(|known| known.place != join.place) {
+            self.events.push_back((join.clone(), None));
         }
-        self.count(&known, -1);
-        if join.place != known.place {
-            if join.place.stream != known.place.stream {
-                self.events
-                    .push_back(RecordEvent::Left(known, place.stream));
-            }
-            self.events.push_back(RecordEvent::Placed(join.id));
+        self.count(&join, 1);
+        let position = self.append(id);
+        if let Some((_, outdated)) = self.joins.insert(id, (join, position)) {
+            self.log.remove(&outdated);
         }
-        self.store(join);
+        self.most_joins = self.most_joins.max(self.joins.len());
     }
 
     /// Ends a join. `stream` needs no leave.
-    pub(super) fn end(&mut self, id: JoinId, stream: InstanceStreamId) {
-        self.latest = self.latest.max(id.time);
-        match self.joins.remove(&id) {
-            Some((join, position)) => {
-                self.log.remove(&position);
-                self.by_occupant.remove(&join.occupant);
-                self.usage.remove(id);
-                self.count(&join, -1);
-                if let Some(joins) = self.by_domain.get_mut(&join.domain)
-                    && joins.ids.remove(&id)
-                    && joins.ids.is_empty()
-                {
-                    self.by_domain.remove(&join.domain);
-                }
-                self.events.push_back(RecordEvent::Left(join, stream));
-            }
+    pub(crate) fn end(&mut self, id: JoinId, stream: InstanceStreamId) {
+        self.latest = self.latest.max(id.0);
+        if let Some((join, position)) = self.joins.remove(&id) {
+            self.log.remove(&position);
+            self.by_occupant.remove(&join.occupant);
+            self.usage.remove(id);
+            self.count(&join, -1);
+            self.events.push_back((join, Some(stream)));
+        } else if self.ended.contains_key(&id) || Some(id) <= self.forgotten {
             // An end that this node may have forgotten would circulate for ever.
-            None if self.ended.contains_key(&id) || Some(id) <= self.forgotten => return,
-            None => {}
+            return;
         }
         self.ended.insert(id, stream);
         let position = self.append(id);
@@ -203,31 +156,17 @@ impl Record {
         }
     }
 
-    fn store(&mut self, join: Join) {
-        self.count(&join, 1);
-        let position = self.append(join.id);
-        if let Some((_, outdated)) = self.joins.insert(join.id, (join, position)) {
-            self.log.remove(&outdated);
-        }
-        self.most_joins = self.most_joins.max(self.joins.len());
-    }
-
-    fn charge(&mut self, join: &Join) {
-        let size = size_of_join(&join.occupant, &join.presence);
-        self.usage.add(join.id, &join.occupant, size);
-    }
-
+    /// Adds `join` to its domain, or takes it out.
     fn count(&mut self, join: &Join, change: isize) {
-        let Some(joins) = self.by_domain.get_mut(&join.domain) else {
-            return;
+        let (ids, streams) = self.by_domain.entry(join.domain.clone()).or_default();
+        match change > 0 {
+            true => ids.insert(join.id),
+            false => ids.remove(&join.id),
         };
-        if !join.place.is_confirmed {
-            joins.unconfirmed = joins.unconfirmed.saturating_add_signed(change);
-        }
-        let count = joins.streams.entry(join.place.stream).or_default();
+        let count = streams.entry(join.place.stream).or_default();
         *count = count.saturating_add_signed(change);
-        if *count == 0 {
-            joins.streams.remove(&join.place.stream);
+        if *count == 0 && streams.remove(&join.place.stream).is_some() && streams.is_empty() {
+            self.by_domain.remove(&join.domain);
         }
     }
 

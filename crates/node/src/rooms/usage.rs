@@ -23,117 +23,75 @@ const LARGE_PART: usize = 32;
 
 /// The bytes that each join and each group of joins uses in one store.
 #[derive(Default)]
-pub(super) struct JoinUsage {
+pub(crate) struct JoinUsage {
     hasher: RandomState,
-    joins: BTreeMap<JoinId, (GroupKeys, usize)>,
+    joins: BTreeMap<JoinId, ([GroupKey; 4], usize)>,
     members: BTreeSet<(GroupKey, JoinId)>,
     totals: HashMap<GroupKey, usize>,
     /// `(parent, total, group)`, which sorts each parent's children by size.
     ranking: BTreeSet<(GroupKey, usize, GroupKey)>,
-    bytes: usize,
-}
-
-#[derive(Clone, Copy)]
-struct GroupKeys {
-    user: GroupKey,
-    domain: GroupKey,
-    server_in_domain: GroupKey,
-    user_in_domain: GroupKey,
-}
-
-impl GroupKeys {
-    const fn with_parents(self) -> [(GroupKey, GroupKey); 4] {
-        [
-            (USERS, self.user),
-            (DOMAINS, self.domain),
-            (self.domain, self.server_in_domain),
-            (self.server_in_domain, self.user_in_domain),
-        ]
-    }
-}
-
-fn domain_of(bare: &str) -> Option<&str> {
-    bare.rsplit('@').next()
-}
-
-fn user_in_domain(hasher: &RandomState, occupant: &Occupant) -> GroupKey {
-    hasher.hash_one((3, domain_of(occupant.room()), occupant.bare_user()))
+    pub(crate) bytes: usize,
 }
 
 impl JoinUsage {
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Charges `bytes` more to the join.
-    pub(super) fn add(&mut self, id: JoinId, occupant: &Occupant, bytes: usize) {
-        let (groups, size) = self.joins.entry(id).or_insert_with(|| {
-            let (domain, user) = (domain_of(occupant.room()), occupant.bare_user());
-            let server = domain_of(user);
-            let groups = GroupKeys {
-                user: self.hasher.hash_one((0, user)),
-                domain: self.hasher.hash_one((1, domain)),
-                server_in_domain: self.hasher.hash_one((2, domain, server)),
-                user_in_domain: user_in_domain(&self.hasher, occupant),
-            };
-            (groups, 0)
-        });
-        *size += bytes;
+    pub(crate) fn add(&mut self, id: JoinId, occupant: &Occupant, bytes: usize) {
+        let groups = self.groups_of(occupant);
+        self.joins.insert(id, (groups, bytes));
+        self.members.extend(groups.map(|group| (group, id)));
         self.bytes += bytes;
-        for (parent, group) in groups.with_parents() {
-            self.members.insert((group, id));
-            self.change_total(parent, group, |it| it + bytes);
-        }
+        self.change_totals(groups, |total| total + bytes);
     }
 
-    pub(super) fn remove(&mut self, id: JoinId) {
-        let Some((groups, bytes)) = self.joins.remove(&id) else {
-            return;
-        };
-        self.bytes -= bytes;
-        for (parent, group) in groups.with_parents() {
-            self.members.remove(&(group, id));
-            self.change_total(parent, group, |it| it - bytes);
+    pub(crate) fn remove(&mut self, id: JoinId) {
+        if let Some((groups, bytes)) = self.joins.remove(&id) {
+            let _ = groups.map(|group| self.members.remove(&(group, id)));
+            self.bytes -= bytes;
+            self.change_totals(groups, |total| total - bytes);
         }
     }
 
     /// If usage exceeds `limit`: the newest join of the largest user, on the largest server of the
     /// largest domain.
-    pub(super) fn newest_over(&self, limit: usize) -> Option<JoinId> {
-        self.largest_over(limit, 0)?.next_back()
+    pub(crate) fn newest_over(&self, limit: usize) -> Option<JoinId> {
+        self.members_of(self.largest_over(limit, 0)?).next_back()
     }
 
     /// If usage exceeds `limit`: the oldest join of the largest domain, or of a large group in it.
     /// Small groups are not compared, because among many small senders a new one would be the
     /// largest.
-    pub(super) fn oldest_over(&self, limit: usize) -> Option<JoinId> {
-        self.largest_over(limit, limit / LARGE_PART)?.next()
+    pub(crate) fn oldest_over(&self, limit: usize) -> Option<JoinId> {
+        let group = self.largest_over(limit, limit / LARGE_PART)?;
+        self.members_of(group).next()
     }
 
-    /// The joins of the group to evict from, oldest first. Within a domain, only groups above
-    /// `floor` are considered.
-    fn largest_over(
-        &self,
-        limit: usize,
-        floor: usize,
-    ) -> Option<impl DoubleEndedIterator<Item = JoinId>> {
-        if self.bytes <= limit {
-            return None;
-        }
+    /// The joins of all clients of the user of `occupant` at its domain, oldest first.
+    pub(crate) fn of_user(&self, occupant: &Occupant) -> impl Iterator<Item = JoinId> {
+        self.members_of(self.groups_of(occupant)[3])
+    }
+
+    /// The user, the room's domain, and within that the user's server and the user.
+    fn groups_of(&self, occupant: &Occupant) -> [GroupKey; 4] {
+        let user = Some(occupant.bare_user());
+        let addresses = [occupant.room(), occupant.bare_user()];
+        let [domain, server] = addresses.map(|bare| bare.rsplit('@').next());
+        let keys = [
+            (0, None, user),
+            (1, domain, None),
+            (2, domain, server),
+            (3, domain, user),
+        ];
+        keys.map(|key| self.hasher.hash_one(key))
+    }
+
+    /// The group to evict from. Within a domain, only groups above `floor` are considered.
+    fn largest_over(&self, limit: usize, floor: usize) -> Option<GroupKey> {
         let largest = |parent, floor: usize| {
             let children = (parent, floor + 1, 0)..=(parent, usize::MAX, GroupKey::MAX);
             Some(self.ranking.range(children).next_back()?.2)
         };
-        let mut group = largest(USERS, limit / LARGE_PART).or_else(|| largest(DOMAINS, 0))?;
-        while let Some(child) = largest(group, floor) {
-            group = child;
-        }
-        Some(self.members_of(group))
-    }
-
-    /// The joins of all clients of the user of `occupant` at its domain, oldest first.
-    pub(super) fn of_user(&self, occupant: &Occupant) -> impl Iterator<Item = JoinId> {
-        self.members_of(user_in_domain(&self.hasher, occupant))
+        let root = || largest(USERS, limit / LARGE_PART).or_else(|| largest(DOMAINS, 0));
+        let root = (self.bytes > limit).then(root)?;
+        std::iter::successors(root, |group| largest(*group, floor)).last()
     }
 
     fn members_of(&self, group: GroupKey) -> impl DoubleEndedIterator<Item = JoinId> {
@@ -141,17 +99,15 @@ impl JoinUsage {
         self.members.range(all).map(|(_, id)| *id)
     }
 
-    fn change_total(
-        &mut self,
-        parent: GroupKey,
-        group: GroupKey,
-        change: impl FnOnce(usize) -> usize,
-    ) {
-        let before = self.totals.remove(&group).unwrap_or(0);
-        self.ranking.remove(&(parent, before, group));
-        if let total @ 1.. = change(before) {
-            self.totals.insert(group, total);
-            self.ranking.insert((parent, total, group));
+    fn change_totals(&mut self, groups: [GroupKey; 4], change: impl Fn(usize) -> usize) {
+        let parents = [USERS, DOMAINS, groups[1], groups[2]];
+        for (parent, group) in parents.into_iter().zip(groups) {
+            let before = self.totals.remove(&group).unwrap_or(0);
+            self.ranking.remove(&(parent, before, group));
+            if let total @ 1.. = change(before) {
+                self.totals.insert(group, total);
+                self.ranking.insert((parent, total, group));
+            }
         }
     }
 }
@@ -211,8 +167,8 @@ mod tests {
                     &format!("{}@s{}.test/{time}", owner[2], owner[1]),
                 );
                 let size = rng.usize(1..120);
-                usage.add(JoinId { time, node }, &occupant, size);
-                model.insert(JoinId { time, node }, (owner, size));
+                usage.add(JoinId(time, node), &occupant, size);
+                model.insert(JoinId(time, node), (owner, size));
                 loop {
                     let (victim, floor) = match seed % 2 {
                         0 => (usage.newest_over(LIMIT), 0),
@@ -229,7 +185,7 @@ mod tests {
             assert!(victims > 10, "seed {seed}");
             model.keys().for_each(|it| usage.remove(*it));
             assert!(usage.members.is_empty() && usage.totals.is_empty());
-            assert!(usage.ranking.is_empty() && usage.bytes() == 0);
+            assert!(usage.ranking.is_empty() && usage.bytes == 0);
         }
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct RoomInstance {
 impl OpenUplink {
     /// Whether the server had a working connection ever since `earlier`. A holder that reconnects
     /// can keep its epoch despite a gap.
-    pub(super) fn continues(self, earlier: Self) -> bool {
+    pub(crate) fn continues(self, earlier: Self) -> bool {
         let is_handover = self.connection.0 != earlier.connection.0;
         self == earlier || is_handover && self.epoch != 0 && self.epoch == earlier.epoch
     }
@@ -66,22 +66,22 @@ impl OpenUplink {
 
 impl DomainView {
     /// The node of the first open uplink.
-    pub(super) fn holder(&self) -> Option<NodeId> {
+    pub(crate) fn holder(&self) -> Option<NodeId> {
         let uplink = self.uplinks.iter().flatten().next();
         uplink.map(|it| it.connection.0)
     }
 
     /// Whether the domain has uplinks, and none works.
-    pub(super) fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         self.is_server_silent || !self.uplinks.is_empty() && self.holder().is_none()
     }
 
-    pub(super) fn member(&self, stream: InstanceStreamId) -> Option<RoomInstance> {
+    pub(crate) fn member(&self, stream: InstanceStreamId) -> Option<RoomInstance> {
         self.members.iter().find(|it| it.stream == stream).copied()
     }
 
     /// The member that takes the traffic of `occupant`.
-    pub(super) fn target(&self, occupant: &Occupant) -> Option<RoomInstance> {
+    pub(crate) fn target(&self, occupant: &Occupant) -> Option<RoomInstance> {
         let index = self.serving.as_ref()?(occupant.bare_user(), occupant.room());
         self.members.get(index).filter(|it| it.is_active).copied()
     }

@@ -25,7 +25,7 @@ use super::route::{Route, RouteSink, RouteTarget, Targets, Wait};
 use crate::federation::{BounceSink, S2sFailureKind};
 use crate::instances::{ClusterView, InstanceStreamId, LocalInstance, RouteGeneration};
 use crate::peer::{ConnectionRef, LinkBatch, ReturnReason};
-use crate::rooms::Rejoin;
+use crate::rooms::{Element, Rejoin};
 use crate::stanzas::{FramedDelivery, rewrite_addresses, stanzas_in};
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
@@ -236,10 +236,7 @@ impl Dispatcher {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
         };
-        match self
-            .rejoin
-            .deliver_after_joins(self, instance, delivery, send)
-        {
+        match self.deliver_after_joins(instance, delivery, send) {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone))
                 if !is_active && !is_held && envelope.stream.is_none() =>
@@ -460,7 +457,7 @@ impl Dispatcher {
             let why = "the sender's connection broke before the stanza was acknowledged";
             return self.egress.discard(delivery, why);
         }
-        self.rejoin.watch_bounces(delivery, stanzas, why);
+        self.rejoin.watch_bounce(delivery, stanzas, why);
         let to = stanzas
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());
@@ -470,7 +467,7 @@ impl Dispatcher {
             let is_outage = why.is_temporary()
                 && is_remote(stanza.recipient_in(&delivery.bytes))
                 && from.is_ok_and(|it| self.resolver.uplinks.group_of(&it).is_some());
-            self.rejoin.spares(&delivery.bytes, stanza, is_outage)
+            (self.rejoin).spares(Element(&delivery.bytes, stanza), is_outage)
         };
         let BounceErrors {
             mut bounces,

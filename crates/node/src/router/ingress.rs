@@ -23,7 +23,7 @@ use crate::instances::{
 use crate::peer::{
     DeliveryOutcome, Destination, LinkBatch, LinkPeer, LocalDelivery, ReturnReason, ReturnSink,
 };
-use crate::rooms::Recorded;
+use crate::stanzas::FramedDelivery;
 use crate::task::spawn;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::timers::REPLY_HOLD;
@@ -140,12 +140,7 @@ impl LocalDelivery for Switch {
             true => accept_from_version_1(&self.dispatcher, &instance, it),
             false => self.dispatcher.egress.accept_from_peer(&instance, it),
         };
-        self.dispatcher.rejoin.deliver_after_joins(
-            &self.dispatcher,
-            Some(&instance),
-            delivery.into(),
-            accept,
-        )
+        (self.dispatcher).deliver_after_joins(Some(&instance), delivery.into(), accept)
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {
@@ -185,7 +180,7 @@ fn accept_open_ids(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
 fn accept_from_version_1(
     dispatcher: &Arc<Dispatcher>,
     instance: &LocalInstance,
-    mut delivery: Recorded,
+    mut delivery: FramedDelivery,
 ) -> DeliveryOutcome {
     let mut rejected = Vec::new();
     dispatcher
@@ -194,7 +189,7 @@ fn accept_from_version_1(
     match rejected[..] {
         [] => return dispatcher.egress.accept_from_peer(instance, delivery),
         [(_, Undeliverable::Denied)] if delivery.count == 0 => {
-            delivery.into_framed().into_delivery().refuse();
+            delivery.into_delivery().refuse();
             return DeliveryOutcome::Denied;
         }
         _ => {}

@@ -11,8 +11,8 @@
 //! 5. `pending` holds batches that cannot be sent yet, and a `worker` drains each queue.
 //!
 //! `dispatcher` joins the last three steps, and returns rejected stanzas with errors from `bounce`.
-//! `subsystems` implements the traits through which `instances`, `rooms` and `uplink` call back.
-//! `handover` passes on the bounces that a stopping node still has.
+//! `subsystems` implements the traits through which `instances` and `uplink` call back, and `joins`
+//! that of `rooms`. `handover` passes on the bounces that a stopping node still has.
 
 mod admission;
 mod balance;
@@ -23,6 +23,7 @@ mod egress;
 mod handover;
 mod inbound;
 mod ingress;
+mod joins;
 #[cfg(test)]
 mod model_test;
 mod pending;

@@ -1,29 +1,23 @@
-//! Implements the traits through which `instances`, `rooms` and `uplink` call the router.
+//! Implements the traits through which `instances` and `uplink` call the router.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender, Timestamp};
+use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender};
 use switchyard_registry::Name;
-use switchyard_registry::internal::{Epoch, UplinkRecord, UplinkTopic};
 
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
-use super::egress::{Blocked, Sent};
+use super::egress::Blocked;
 use super::pending::{QueueKey, QueueKind};
-use super::route::{ComponentTarget, Route, RouteSink, RouteTarget, Wait};
+use super::route::{ComponentTarget, RouteSink};
 use super::session::RouterSession;
 use super::switch::Switch;
-use crate::events::EventKind;
-use crate::instances::{ClusterView, InstanceRouter, InstanceStreamId, LocalInstance, StreamKey};
-use crate::peer::DeliveryOutcome;
-use crate::rooms::{DomainView, OpenUplink, PushOutcome, Recorded, RoomInstance, RoomRouter};
-use crate::stanzas::FramedDelivery;
-use crate::undeliverable::{Rejections, Undeliverable};
-use crate::uplink::{Uplink, UplinkRouter};
+use crate::instances::{InstanceRouter, LocalInstance, StreamKey};
+use crate::undeliverable::Undeliverable;
+use crate::uplink::UplinkRouter;
 
 impl InstanceRouter for Switch {
     fn reservation(&self, domain: &str) -> Option<&'static str> {
@@ -202,212 +196,5 @@ impl UplinkRouter for Switch {
             Some(why) => self.metrics().bounced(why, 1),
             None => self.metrics().dropped.add(1),
         }
-    }
-}
-
-impl RoomRouter for Arc<Dispatcher> {
-    fn view(&self, domain: &Domain) -> DomainView {
-        let topology = &self.cluster.topology;
-        let revision = topology.revision();
-        let targets = self.resolver.instances_for_any_node(domain);
-        let members: Vec<_> = targets
-            .components()
-            .map(|it| member(&self.cluster, it))
-            .collect();
-        let rows = topology.lookup(domain.as_str()).unwrap_or_default();
-        let listed = rows.iter().filter(|it| it.node == topology.own_node());
-        let mut listed: Vec<_> = listed.map(|it| it.id).collect();
-        let connected = members.iter().filter(|it| it.is_local);
-        let mut connected: Vec<_> = connected.map(|it| it.connection.1).collect();
-        listed.sort_unstable();
-        connected.sort_unstable();
-        // The components of the last node lose their connections, but not their rooms.
-        let is_closing = self.is_closing.load(Ordering::Relaxed);
-        let (policy, selector, own) = (targets.selector.policy, targets.selector, domain.clone());
-        let serving =
-            move |user: &str, room: &str| selector.for_pair(&own, user.as_bytes(), room.as_bytes());
-        let open_row = |uplink: &Arc<Uplink>| {
-            let rows = topology.lookup(uplink.name.domain.as_str())?;
-            rows.iter()
-                .find(|row| UplinkRecord::is_open(row))
-                // After an election, a dead holder's row stays for another lease.
-                .filter(|row| topology.link(row).is_none_or(|link| !link.is_down()))
-                .map(|row| OpenUplink {
-                    connection: (row.node, row.id),
-                    epoch: UplinkRecord::epoch_of(row).map_or(0, Epoch::get),
-                })
-        };
-        let is_silent = |uplink: &Arc<Uplink>| {
-            let rows = topology.lookup(uplink.row_name(UplinkTopic::Silent).domain.as_str());
-            let open = open_row(uplink).zip(rows);
-            open.is_some_and(|(open, rows)| rows.iter().any(|row| row.node == open.connection.0))
-        };
-        let uplinks = self.resolver.uplinks.group_of(domain);
-        let is_server_silent = uplinks
-            .as_ref()
-            .is_some_and(|group| group.all.iter().all(is_silent));
-        DomainView {
-            members,
-            policy,
-            serving: Some(Box::new(serving)),
-            revision,
-            is_healthy: !topology.is_impaired(domain),
-            is_settled: topology.has_lease() && listed == connected && !is_closing,
-            uplinks: uplinks
-                .map_or_else(Vec::new, |group| group.all.iter().map(open_row).collect()),
-            is_server_silent,
-            node_rank: topology.node_rank(),
-        }
-    }
-
-    fn announce(
-        &self,
-        domain: &Domain,
-        stream: InstanceStreamId,
-        batches: &mut dyn Iterator<Item = Delivery>,
-    ) {
-        let targets = self.resolver.instances(domain);
-        let mut components = targets.components();
-        if let Some(component) = components.find(|it| it.stream.id(it.node) == stream) {
-            for batch in batches {
-                self.egress.announce_now(&targets, component, batch);
-            }
-        }
-    }
-
-    fn release(
-        &self,
-        domain: &Domain,
-        stream: InstanceStreamId,
-        delivery: Delivery,
-        rejected: &mut Rejections,
-    ) {
-        let targets = self.resolver.instances(domain);
-        let is_meant = |it: &ComponentTarget| it.local.is_some() && it.stream.id(it.node) == stream;
-        let mut all = targets.all.iter();
-        let target = all.find(|it| it.component().is_some_and(is_meant));
-        // The copy of a fenced stanza has bounced, so it is dropped.
-        let Some(target) = target.filter(|_| !delivery.is_fenced()) else {
-            return rejected.push((delivery, Undeliverable::Away));
-        };
-        let envelope = Envelope {
-            needs_inspection: true,
-            is_released: true,
-            ..Envelope::new(domain.clone(), 0)
-        };
-        let delivery = Recorded::released(delivery);
-        let sent = (self.egress).try_send((&targets, target), &envelope, delivery, self, rejected);
-        rejected.extend(
-            sent.err()
-                .map(|(delivery, _)| (delivery, Undeliverable::Away)),
-        );
-    }
-
-    fn send(&self, delivery: Delivery) {
-        self.reply(None, delivery);
-    }
-
-    fn is_clear(&self, from: &Domain, to: &Domain) -> bool {
-        let envelope = Envelope {
-            from: (!self.resolver.domains.contains(to)).then(|| from.clone()),
-            ..Envelope::new(to.clone(), self.resolver.ticket())
-        };
-        let is_clear = |target: &RouteTarget| match target {
-            RouteTarget::Component(ComponentTarget {
-                is_active: false, ..
-            })
-            | RouteTarget::Server(_) => true,
-            RouteTarget::Component(ComponentTarget { sink, .. })
-            | RouteTarget::Uplink { sink, .. } => match sink {
-                Some(RouteSink::Outbox(outbox)) => outbox.is_clear(),
-                Some(RouteSink::Link(link, _)) => !link.has_replies_until(Timestamp::now()),
-                None => false,
-            },
-        };
-        match self.route(&envelope, None) {
-            Route::Send(targets) => targets.all.iter().all(is_clear),
-            Route::Queue(Wait::Backlog | Wait::Absent(_))
-            | Route::Bounce(Undeliverable::UplinkDown) => false,
-            _ => true,
-        }
-    }
-
-    fn report_dropped_join(&self, domain: &Domain, cause: &str) {
-        self.meters
-            .events()
-            .record_domain(EventKind::JoinDropped, domain.as_str(), cause);
-    }
-
-    fn bounce(&self, delivery: &Delivery, why: Undeliverable) {
-        Dispatcher::bounce(self, delivery, why);
-    }
-
-    fn discard(&self, delivery: &Delivery, why: &str) {
-        self.egress.discard(delivery, why);
-    }
-
-    fn adopt(&self, delivery: &mut Delivery) {
-        Dispatcher::adopt(self, delivery);
-    }
-
-    fn take_bounces(&self, bounces: Vec<Bytes>) -> bool {
-        Dispatcher::take_bounces(self, bounces)
-    }
-}
-
-/// A sender on this node waits while the outbox is congested.
-impl PushOutcome for Sent {
-    fn divert(
-        delivery: FramedDelivery,
-        outbox: &Arc<Outbox>,
-        keep: impl FnOnce(FramedDelivery),
-    ) -> Self {
-        if outbox.is_congested() {
-            let sink = RouteSink::Outbox(Arc::clone(outbox));
-            return Err((delivery.into_delivery(), Blocked::Full(Box::new(sink))));
-        }
-        keep(delivery);
-        Ok(())
-    }
-
-    fn is_taken(&self) -> bool {
-        self.is_ok()
-    }
-}
-
-/// Another node would bounce what is refused, so it is only asked to pause.
-impl PushOutcome for DeliveryOutcome {
-    fn divert(
-        delivery: FramedDelivery,
-        outbox: &Arc<Outbox>,
-        keep: impl FnOnce(FramedDelivery),
-    ) -> Self {
-        keep(delivery);
-        match outbox.is_congested() {
-            true => Self::Congested,
-            false => Self::Accepted,
-        }
-    }
-
-    fn is_taken(&self) -> bool {
-        matches!(self, Self::Accepted | Self::Congested)
-    }
-}
-
-fn member(cluster: &ClusterView, target: &ComponentTarget) -> RoomInstance {
-    let local = target.local.as_ref();
-    RoomInstance {
-        stream: target.stream.id(target.node),
-        connection: (target.node, target.connection.1),
-        is_connected: match &target.sink {
-            Some(RouteSink::Outbox(outbox)) => outbox.close_reason().is_none(),
-            Some(RouteSink::Link(link, _)) => !link.is_down(),
-            None => false,
-        },
-        is_active: target.is_active,
-        is_local: local.is_some(),
-        is_starting: local
-            .is_some_and(|it| it.outbox.meter().is_logging_in() || cluster.awaits_command(it)),
-        rejoin: local.filter(|it| it.rejoins()).map(|it| it.hold),
     }
 }

@@ -142,12 +142,13 @@ pub(super) fn router((switch, instances): &(Switch, Arc<Instances>), scrape: &mu
     let help = "Unknown domains confirmed with the registry";
     scrape.counter("route_confirmations", help, counts.confirmations.get());
 
+    let [replayed, lost, unrecorded] = &rejoin.counts;
     let help = "Room joins replayed to instances of this node";
-    scrape.counter("room_joins_replayed", help, rejoin.replayed.get());
+    scrape.counter("room_joins_replayed", help, replayed.get());
     let help = "Room joins that no instance took; their users were told";
-    scrape.counter("room_joins_lost", help, rejoin.lost.get());
+    scrape.counter("room_joins_lost", help, lost.get());
     let help = "Room joins that did not fit into the record";
-    scrape.counter("room_joins_unrecorded", help, rejoin.unrecorded.get());
+    scrape.counter("room_joins_unrecorded", help, unrecorded.get());
     let help = "Room joins of the whole cluster in this node's record";
     let joins = rejoin.recorded_joins();
     scrape.gauge("room_joins", help, joins as u64);

@@ -41,15 +41,19 @@ impl<'a> FactSource<'a> {
         let nodes = registry.routes().nodes().into_iter();
         let nodes = nodes.map(|(id, node)| (id, node.name.to_string()));
         let own = (registry.node_id(), registry.name().to_owned());
+        let rejoin = &switch.dispatcher.rejoin;
+        let (joins, (_, is_full)) = (rejoin.domains(), rejoin.usage());
         Self {
             switch,
             observer: &exchange.observer,
             reports: exchange.reports(),
             node_names: nodes.chain([own]).collect(),
             events,
+            at_join_limit: HashSet::from_iter(
+                joins.iter().filter(|_| is_full).map(|it| it.0.clone()),
+            ),
             // Their users have already waited for the takeover.
-            waiting_joins: HashMap::from_iter(switch.dispatcher.rejoin.unconfirmed_joins()),
-            at_join_limit: HashSet::from_iter(switch.dispatcher.rejoin.domains_at_limit()),
+            waiting_joins: HashMap::from_iter(joins.into_iter().filter(|(_, count)| *count > 0)),
         }
     }
 

@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use tokio::time::Instant;
 
-use super::context::Context;
+use super::context::{Context, Time};
 use crate::rooms::join::JoinId;
 use crate::rooms::view::{DomainView, OpenUplink};
 
@@ -26,14 +25,10 @@ pub(super) struct SessionChecks {
     /// This node has read the joins from its file.
     pub(super) is_restored: bool,
     /// The time of the next step and its first join, and the newest join to check.
-    pass: Option<(Instant, JoinId, JoinId)>,
+    pub(super) pass: Option<(Time, JoinId, JoinId)>,
 }
 
 impl SessionChecks {
-    pub(super) const fn is_running(&self) -> bool {
-        self.pass.is_some()
-    }
-
     pub(super) fn tick(&mut self, cx: &mut Context, domain: &Domain, view: &DomainView) {
         if !view.is_healthy {
             return;
@@ -50,7 +45,7 @@ impl SessionChecks {
             return;
         }
         let is_due = match view.holder() {
-            Some(holder) => self.has_gap && holder == cx.own,
+            Some(holder) => self.has_gap && holder.0 == cx.own,
             None => self.is_restored,
         };
         (self.has_gap, self.is_restored) = (false, false);

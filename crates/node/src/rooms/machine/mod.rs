@@ -4,15 +4,13 @@
 //! | Rule | File |
 //! |---|---|
 //! | J1, the record follows the traffic | `traffic.rs`, `requests.rs` |
-//! | J2, which stream gets a join | `service.rs`, `leaves.rs` |
+//! | J2, which stream gets a join | `service.rs` |
 //! | J2, J3 and J5, questions, replays and crashes | `takeover.rs` |
-//! | J4, waiting stanzas | `waiting.rs`, `stream.rs` |
+//! | J4, waiting stanzas | `stream.rs`, `waiting.rs` |
 //! | J6, session checks | `doubt.rs` |
 
 mod context;
 mod doubt;
-mod leaves;
-mod notices;
 mod requests;
 mod service;
 mod state;
@@ -23,6 +21,6 @@ mod tests;
 mod traffic;
 mod waiting;
 
-pub(super) use self::context::{Output, Recipient};
-pub(super) use self::state::Rooms;
-pub(super) use self::waiting::Wait;
+pub(crate) use self::context::{Output, Recipient};
+pub(crate) use self::state::Rooms;
+pub(crate) use self::waiting::Wait;

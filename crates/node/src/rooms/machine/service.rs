@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_registry::Policy;
-use tokio::time::Instant;
 
-use super::context::{Context, TICK};
+use super::context::{Context, TICK, Time};
 use super::doubt::SessionChecks;
 use super::stream::LocalStream;
 use crate::instances::InstanceStreamId;
@@ -19,7 +18,7 @@ use crate::rooms::join::{Join, JoinId, NO_STREAM, Place};
 use crate::rooms::view::{DomainView, RoomInstance};
 
 /// How often the view is renewed while it could change without a change of the routes.
-const SLOW_TICK: Duration = Duration::from_millis(250);
+pub(super) const SLOW_TICK: Duration = Duration::from_millis(250);
 /// One node ends the joins that no instance takes, so that each user gets one notice. The others wait
 /// for multiples of this, in case it does not.
 const STAGGER: Duration = Duration::from_secs(10);
@@ -36,12 +35,10 @@ pub(super) struct Service {
     deferred: Vec<JoinId>,
     /// The joins that have left a resumable stream while it was away, each with the end of its time to
     /// resume. Every node keeps them, because it can resume on any.
-    owed_leaves: VecDeque<(Instant, Join)>,
+    owed_leaves: VecDeque<(Time, Join)>,
     /// Since when an instance could have connected, and none has.
-    vacant_since: Option<Instant>,
+    vacant_since: Option<Time>,
     pub(super) sessions: SessionChecks,
-    /// When it next needs a view.
-    pub(super) due: Option<Instant>,
 }
 
 impl Service {
@@ -54,19 +51,21 @@ impl Service {
             owed_leaves: VecDeque::new(),
             vacant_since: None,
             sessions: SessionChecks::default(),
-            due: None,
         }
     }
 
     /// `None` unless `stream` is connected to this node.
-    pub(super) fn stream(
-        &mut self,
-        stream: InstanceStreamId,
-        now: Instant,
-    ) -> Option<&mut LocalStream> {
+    pub(super) fn stream(&mut self, stream: InstanceStreamId) -> Option<&mut LocalStream> {
         if !self.streams.contains_key(&stream) {
             let member = self.view.member(stream).filter(|it| it.is_local)?;
-            let new = LocalStream::new(&self.domain, member, now);
+            let mut new = LocalStream {
+                recipient: (self.domain.clone(), stream),
+                connection: member.connection,
+                takeover: Default::default(),
+                waiting: Default::default(),
+                shutdowns: BTreeMap::new(),
+            };
+            new.takeover.is_starting = member.is_starting;
             self.streams.insert(stream, new);
         }
         self.streams.get_mut(&stream)
@@ -77,15 +76,12 @@ impl Service {
         let old = std::mem::replace(&mut self.view, view);
         let view = &self.view;
         for (id, mut stream) in std::mem::take(&mut self.streams) {
-            match view
-                .member(id)
-                .filter(|it| it.is_local && it.connection == stream.connection)
-            {
-                Some(member) => {
-                    stream.tick(cx, view, member);
-                    self.streams.insert(id, stream);
-                }
-                None => stream.close(cx),
+            let is_same = |it: &RoomInstance| it.is_local && it.connection == stream.connection;
+            if let Some(member) = view.member(id).filter(is_same) {
+                stream.tick(cx, view, member);
+                self.streams.insert(id, stream);
+            } else {
+                stream.close(cx);
             }
         }
         self.sessions.tick(cx, &self.domain, view);
@@ -97,14 +93,9 @@ impl Service {
                 ids = joins.map(|join| join.id).collect();
             }
         }
-        for id in ids {
-            self.place(cx, id);
-        }
-        while self
-            .owed_leaves
-            .pop_front_if(|(at, _)| *at <= cx.now)
-            .is_some()
-        {}
+        ids.into_iter().for_each(|id| self.place(cx, id));
+        let expired = self.owed_leaves.partition_point(|(at, _)| *at <= cx.now);
+        self.owed_leaves.drain(..expired);
         self.end_orphans(cx);
     }
 
@@ -171,8 +162,8 @@ impl Service {
             is_confirmed: false,
         };
         cx.record.put(join.clone());
-        cx.leaves.remove(member.stream, &join.occupant);
-        if let Some(stream) = self.stream(member.stream, cx.now) {
+        cx.leaves.remove(&(member.stream, join.occupant.clone()));
+        if let Some(stream) = self.stream(member.stream) {
             stream.takeover.begin(cx, &join);
         }
     }
@@ -185,7 +176,7 @@ impl Service {
         if let Some(stream) = self.streams.get_mut(&place.stream)
             && !(is_back && current.is_some_and(|it| it.id == join.id))
         {
-            stream.takeover.finish(&join, cx.now);
+            stream.takeover.finish(join.id, cx.now);
             stream.shutdowns.remove(&join.id);
         }
         match view.member(place.stream).filter(|it| it.is_connected) {
@@ -222,37 +213,44 @@ impl Service {
     fn end_orphans(&mut self, cx: &mut Context) {
         let view = &self.view;
         let counts = view.is_settled && view.is_healthy && !view.is_cut_off();
-        let is_vacant = counts && !view.members.iter().any(|it| it.is_connected);
+        let has_joins = cx.record.streams(&self.domain).next().is_some();
+        let is_vacant = counts && has_joins && !view.members.iter().any(|it| it.is_connected);
         self.vacant_since = is_vacant.then(|| self.vacant_since.unwrap_or(cx.now));
         // An instance that is awaited keeps the joins in force.
         let Some(since) = self.vacant_since.filter(|_| view.members.is_empty()) else {
             return;
         };
         let turn = match view.holder() {
-            Some(holder) => (view.node_rank + 1) * u32::from(holder != cx.own),
+            Some(holder) => (view.node_rank + 1) * u32::from(holder.0 != cx.own),
             None => view.node_rank,
         };
         let is_over = |join: &&Join| since + join.place.hold + STAGGER * turn <= cx.now;
         let joins = cx.record.of_domain(&self.domain, JoinId::MIN);
-        for join in Vec::from_iter(joins.filter(is_over).cloned()) {
-            cx.end(&join);
+        let joins = Vec::from_iter(joins.filter(is_over).cloned());
+        joins.iter().for_each(|join| cx.end(join));
+    }
+
+    /// Lets the takeovers continue, and forgets the streams at which nothing is left to do.
+    pub(super) fn advance(&mut self, cx: &mut Context) {
+        self.streams.retain(|_, stream| {
+            stream.takeover.advance(cx);
+            !(stream.is_steady() && stream.takeover.is_idle() && stream.shutdowns.is_empty())
+        });
+    }
+
+    /// How soon it needs another view, even if no route changes.
+    pub(super) fn interval(&self) -> Option<Duration> {
+        let is_waiting = self.vacant_since.is_some() || !self.deferred.is_empty();
+        match !self.streams.is_empty() || self.sessions.pass.is_some() {
+            true => Some(TICK),
+            false => {
+                (is_waiting || !self.view.is_settled || !self.view.is_healthy).then_some(SLOW_TICK)
+            }
         }
     }
 
-    /// Forgets the idle streams, and sets [`Self::due`]. False if nothing is left of the domain.
-    pub(super) fn schedule(&mut self, cx: &Context) -> bool {
-        self.streams.retain(|_, stream| !stream.is_idle());
-        let has_joins = cx.record.has_domain(&self.domain);
-        let is_waiting =
-            self.vacant_since.is_some() || !self.view.is_settled || !self.view.is_healthy;
-        let due = if !self.streams.is_empty() || self.sessions.is_running() {
-            Some(cx.now + TICK)
-        } else if has_joins && (is_waiting || !self.deferred.is_empty()) {
-            Some(cx.now + SLOW_TICK)
-        } else {
-            self.owed_leaves.back().map(|(at, _)| *at)
-        };
-        self.due = self.due.into_iter().chain(due).min();
-        has_joins || due.is_some()
+    pub(super) fn is_unused(&self, cx: &Context) -> bool {
+        let has_joins = cx.record.streams(&self.domain).next().is_some();
+        !has_joins && self.streams.is_empty() && self.owed_leaves.is_empty()
     }
 }

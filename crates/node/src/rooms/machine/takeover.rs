@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use switchyard_listener::internal::system::HashMap;
-use tokio::time::Instant;
 
-use super::context::{Context, Question};
-use crate::instances::InstanceStreamId;
+use super::context::{Context, Question, TICK, Time};
 use crate::rooms::join::{Join, JoinId};
-use crate::rooms::xml::{Affiliation, Occupant, Response};
+use crate::rooms::proto::join::Affiliation;
+use crate::rooms::xml::Response;
 
 /// After this time without a response to any question, the joins are replayed without one.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -30,22 +29,19 @@ const FULL_TURNS: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// It waits for its turn, or for a retry.
-    Delayed,
-    Asking,
+    /// It waits in `counted` or `asking`.
+    Queued,
+    /// It starts again at that time, after an error of type `wait`.
+    Paused(Time),
     /// Its self-ping or [`Question::NickControl`] is open.
     Pinged,
     /// Its self-ping has a result, which may mean nothing.
     Answered,
     Inside,
     Outside,
-    /// With the time of the replay.
-    Replayed(Instant),
-}
-
-struct Attempt {
-    stage: Stage,
-    retries_until: Option<Instant>,
+    /// It waits for the response to an admin's replay.
+    BehindAdmin,
+    Replayed(Time),
 }
 
 /// A question that is asked once for a room.
@@ -59,135 +55,82 @@ enum Asked {
     Useless,
 }
 
-#[derive(Default)]
-struct RoomState {
+#[derive(Clone, Copy, Default)]
+struct Room {
     disco: Asked,
     control: Asked,
-    /// The replay of an admin that has no response, and the joins behind it. biboumi opens a connection for
-    /// each user, and whoever reaches an emptied IRC channel first becomes its admin.
-    admin: Option<(JoinId, Vec<JoinId>)>,
+    /// The first admin that was replayed. biboumi opens a connection for each user, and whoever reaches an
+    /// emptied IRC channel first becomes its admin.
+    admin: Option<JoinId>,
 }
 
+#[derive(Default)]
 pub(super) struct Takeover {
-    stream: InstanceStreamId,
-    attempts: BTreeMap<JoinId, Attempt>,
-    rooms: HashMap<Box<str>, RoomState>,
+    stages: BTreeMap<JoinId, Stage>,
+    /// When the retries of a join end.
+    retries: BTreeMap<JoinId, Time>,
+    rooms: HashMap<Box<str>, Room>,
     asking: BTreeSet<JoinId>,
     pinging: BTreeSet<JoinId>,
-    /// Each with the time of its retry.
-    retries: VecDeque<(Instant, JoinId)>,
-    replays: VecDeque<(Instant, JoinId)>,
-    /// The admins' replays, each with the time at which the joins behind it go on.
-    admins: VecDeque<(Instant, Join)>,
     /// The replays that were confirmed within [`CRASH_TIME`].
-    confirmed: VecDeque<(Instant, JoinId)>,
+    confirmed: VecDeque<(Time, JoinId)>,
     counted: BTreeSet<JoinId>,
     /// The counted join whose turn it is.
     turn: Option<JoinId>,
-    next_turn: Instant,
+    next_turn: Time,
     /// When the instance last responded to a question, or had none open.
-    heard_at: Instant,
+    heard_at: Time,
     /// When it last confirmed a replay.
-    confirmed_at: Instant,
-    /// The number of joins of each bare JID, until one of its replays has a response (contract J4).
-    users: HashMap<Box<str>, usize>,
+    confirmed_at: Time,
     /// Its component reads nothing yet, so no time counts.
     pub(super) is_starting: bool,
 }
 
 impl Takeover {
-    pub(super) fn new(stream: InstanceStreamId, is_starting: bool, now: Instant) -> Self {
-        Self {
-            stream,
-            attempts: BTreeMap::new(),
-            rooms: HashMap::default(),
-            asking: BTreeSet::new(),
-            pinging: BTreeSet::new(),
-            retries: VecDeque::new(),
-            replays: VecDeque::new(),
-            admins: VecDeque::new(),
-            confirmed: VecDeque::new(),
-            counted: BTreeSet::new(),
-            turn: None,
-            next_turn: now,
-            heard_at: now,
-            confirmed_at: now,
-            users: HashMap::default(),
-            is_starting,
-        }
-    }
-
-    pub(super) const fn stream(&self) -> InstanceStreamId {
-        self.stream
-    }
-
     pub(super) fn is_finished(&self) -> bool {
-        self.attempts.is_empty()
+        self.stages.is_empty()
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.is_finished() && self.confirmed.is_empty()
     }
 
-    /// Whether `join` is at another stream, or on its way into the room at this one.
-    pub(super) fn lacks(&self, join: &Join) -> bool {
-        join.place.stream != self.stream || self.attempts.contains_key(&join.id)
-    }
-
-    /// Whether no replay of this bare JID has had a response.
-    pub(super) fn is_connecting(&self, user: &str) -> bool {
-        self.users.contains_key(user)
+    /// Whether the join is on its way into its room.
+    pub(super) fn has(&self, id: JoinId) -> bool {
+        self.stages.contains_key(&id)
     }
 
     /// `join` has moved here.
     pub(super) fn begin(&mut self, cx: &mut Context, join: &Join) {
-        let attempt = Attempt {
-            stage: Stage::Delayed,
-            retries_until: None,
-        };
-        self.attempts.insert(join.id, attempt);
-        *self
-            .users
-            .entry(join.occupant.bare_user().into())
-            .or_default() += 1;
-        if join.is_counted {
-            self.room(join.occupant.room());
-            self.counted.insert(join.id);
-            self.next_turn = cx.now + COUNTED_DELAY;
-        } else {
-            self.ask(cx, join);
+        if !join.is_counted {
+            return self.ask(cx, join);
         }
+        self.room(join.occupant.room());
+        self.stages.insert(join.id, Stage::Queued);
+        self.counted.insert(join.id);
+        self.next_turn = cx.now + COUNTED_DELAY;
     }
 
-    /// `join` has ended, moved away or arrived in its room.
-    pub(super) fn finish(&mut self, join: &Join, now: Instant) {
-        if self.attempts.remove(&join.id).is_none() {
-            return;
-        }
-        self.dequeue(join.id, now);
-        self.let_follow(join);
-        let user = join.occupant.bare_user();
-        match self.users.get_mut(user) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(self.users.remove(user)),
-        }
+    /// The join has ended, moved away or arrived in its room.
+    pub(super) fn finish(&mut self, id: JoinId, now: Time) {
+        self.stages.remove(&id);
+        self.retries.remove(&id);
+        self.dequeue(id, now);
         if self.is_finished() {
-            (self.rooms, self.retries, self.replays) = Default::default();
+            self.rooms.clear();
         }
     }
 
     /// A stanza for `room` is about to reach the instance, and could create it. The question must come
     /// first, even if all its joins wait for their turns.
     pub(super) fn ask_ahead(&mut self, cx: &mut Context, room: &str) {
-        if let Some(questions) = self.rooms.get_mut(room)
-            && questions.disco == Asked::Not
+        if self
+            .rooms
+            .get(room)
+            .is_some_and(|it| it.disco == Asked::Not)
         {
-            let is_here = |join: &&Join| self.attempts.contains_key(&join.id);
-            let asker = cx.record.within(room).find(is_here).cloned();
-            if let Some(join) = asker {
-                questions.disco = Asked::Open;
-                cx.ask(Question::Room, &join);
-            }
+            let asker = cx.record.within(room).find(|it| self.has(it.id)).cloned();
+            asker.inspect(|join| self.ask_once(cx, Question::Room, join));
         }
     }
 
@@ -200,128 +143,99 @@ impl Takeover {
         response: Response,
     ) {
         (self.heard_at, self.is_starting) = (cx.now, false);
-        let stream = self.stream;
-        match (question, response) {
+        let join = cx.record.get(id).cloned();
+        let stage = match (question, response) {
+            // The room has gone, with its joins. One that moves here later must ask again.
             (Question::Room, Response::NotFound | Response::Gone) => {
-                // A join that has never moved was confirmed by the room as it is now.
-                cx.end_room(room, |it| it.place.stream == stream && it.place.moves > 0);
-                self.rooms.remove(room);
+                return self.room(room).disco = Asked::Not;
             }
-            (Question::Room | Question::Control, _) => {
-                let Some(questions) = self.rooms.get_mut(room) else {
-                    return;
-                };
-                match (question, response) {
-                    (Question::Room, _) => questions.disco = Asked::Useful,
-                    (_, Response::Result) => questions.control = Asked::Useless,
-                    (_, Response::Wait) => questions.control = Asked::Not,
-                    _ => questions.control = Asked::Useful,
-                }
-                if (question, response) == (Question::Room, Response::Wait) {
+            (Question::Room, Response::Wait) => {
+                for other in cx.record.within(room).map(|join| join.id) {
                     // The error can concern only the user who asked, so another asks next.
-                    let ids = cx.record.within(room).map(|join| join.id);
-                    let mut ids = Vec::from_iter(ids.filter(|it| self.asking.contains(it)));
-                    ids.sort_unstable_by_key(|it| (*it <= id, *it));
-                    ids.into_iter().for_each(|id| _ = self.retry(id, cx.now));
+                    let now = cx.now + TICK * u32::from(other == id);
+                    _ = self.asking.contains(&other) && self.retry(other, now);
                 }
+                return self.room(room).disco = Asked::Useful;
             }
-            _ if self.stage(id) != Some(Stage::Pinged) => {}
-            (_, Response::Wait) if self.retry(id, cx.now) => {}
+            (Question::Room, _) => return self.room(room).disco = Asked::Useful,
+            (Question::Control, Response::Result) => {
+                return self.room(room).control = Asked::Useless;
+            }
+            (Question::Control, Response::Wait) => return self.room(room).control = Asked::Not,
+            (Question::Control, _) => return self.room(room).control = Asked::Useful,
+            _ if self.stages.get(&id) != Some(&Stage::Pinged) => return,
+            (_, Response::Wait) if self.retry(id, cx.now) => return,
             (Question::Ping, Response::Result) => {
-                self.set(id, Stage::Answered);
-                if self.room(room).control == Asked::Not
-                    && let Some(join) = cx.record.get(id).cloned()
-                {
-                    self.room(room).control = Asked::Open;
-                    cx.ask(Question::Control, &join);
-                }
+                join.inspect(|join| self.ask_once(cx, Question::Control, join));
+                Stage::Answered
             }
             // XEP-0410 uses it for an occupant whose nickname has changed, and jabber-muc for anybody.
             (Question::Ping, Response::NotFound) => {
-                if let Some(join) = cx.record.get(id).cloned() {
-                    cx.ask(Question::NickControl, &join);
-                }
+                join.inspect(|join| cx.ask(Question::NickControl, join));
+                Stage::Pinged
             }
-            (Question::NickControl, Response::OtherError) => self.set(id, Stage::Inside),
-            _ => self.set(id, Stage::Outside),
-        }
+            (Question::NickControl, Response::OtherError) => Stage::Inside,
+            _ => Stage::Outside,
+        };
+        self.stages.insert(id, stage);
     }
 
-    /// The room has confirmed `join`.
-    pub(super) fn confirm(&mut self, cx: &mut Context, join: &Join) {
-        let was_replayed = self.is_replayed(join.id);
+    /// The room has the user of the join `id`.
+    pub(super) fn confirm(&mut self, cx: &mut Context, id: JoinId) {
+        let was_replayed = self.replayed_at(id).is_some();
         if was_replayed {
             self.confirmed_at = cx.now;
-            self.confirmed.push_back((cx.now, join.id));
+            self.confirmed.push_back((cx.now, id));
         }
         self.is_starting = false;
-        self.users.remove(join.occupant.bare_user());
-        self.finish(join, cx.now);
-        cx.edit(join.id, |it| {
-            it.place.is_confirmed = true;
-            it.is_counted &= was_replayed;
+        self.finish(id, cx.now);
+        cx.edit(id, |join| {
+            join.place.is_confirmed = true;
+            join.is_counted &= was_replayed;
         });
     }
 
-    /// The room has sent an error to `user`, who can be a bare JID. False if the user must not get it.
-    pub(super) fn refuse(&mut self, cx: &mut Context, user: &Occupant, error: Response) -> bool {
-        let clients = (user.user() == user.bare_user()).then(|| cx.record.within(user.as_str()));
-        let joins = clients.into_iter().flatten().chain(cx.record.find(user));
-        let mut is_passed = true;
-        for join in Vec::from_iter(joins.filter(|it| self.is_replayed(it.id)).cloned()) {
-            self.users.remove(user.bare_user());
-            match error == Response::Wait && self.retry(join.id, cx.now) {
-                true => is_passed = false,
-                false => cx.end(&join),
-            }
+    /// The room has sent an error to the user of `join`. True if the user must not get it.
+    pub(super) fn refuse(&mut self, cx: &mut Context, join: &Join, error: Response) -> bool {
+        let is_replayed = self.replayed_at(join.id).is_some();
+        let is_retried = is_replayed && error == Response::Wait && self.retry(join.id, cx.now);
+        if is_replayed && !is_retried {
+            cx.end(join);
         }
-        is_passed
+        is_retried
     }
 
     /// Moves the joins through the queues, as far as the responses allow.
     pub(super) fn advance(&mut self, cx: &mut Context) {
-        if self.next_turn <= cx.now
-            && !self.is_starting
-            && let Some(join) = self
-                .counted
-                .pop_first()
-                .and_then(|id| cx.record.get(id).cloned())
+        let first =
+            |queue: &BTreeSet<JoinId>, cx: &Context| cx.record.get(*queue.first()?).cloned();
+        if let Some(join) =
+            first(&self.counted, cx).filter(|_| self.next_turn <= cx.now && !self.is_starting)
         {
             // The two questions can each meet silence.
-            (self.turn, self.next_turn) = (Some(join.id), cx.now + 2 * SILENCE + TURN);
+            (self.turn, self.next_turn) = (self.counted.pop_first(), cx.now + 2 * SILENCE + TURN);
             self.ask(cx, &join);
         }
-        while let Some(join) = self
-            .asking
-            .first()
-            .and_then(|id| cx.record.get(*id).cloned())
-        {
-            match self.room(join.occupant.room()).disco {
-                Asked::Open => break,
-                Asked::Not => {
-                    self.ask(cx, &join);
-                    break;
-                }
-                Asked::Useful => {
-                    cx.ask(Question::Ping, &join);
-                    self.set(join.id, Stage::Pinged);
-                }
-                Asked::Useless => self.set(join.id, Stage::Outside),
+        while let Some(join) = first(&self.asking, cx) {
+            self.ask_once(cx, Question::Room, &join);
+            let stage = match self.room(join.occupant.room()).disco {
+                Asked::Not | Asked::Open => break,
+                Asked::Useful => Stage::Pinged,
+                Asked::Useless => Stage::Outside,
+            };
+            if stage == Stage::Pinged {
+                cx.ask(Question::Ping, &join);
             }
-            self.asking.remove(&join.id);
-            self.pinging.insert(join.id);
+            self.stages.insert(join.id, stage);
+            self.pinging.extend(self.asking.pop_first());
         }
-        while let Some(join) = self
-            .pinging
-            .first()
-            .and_then(|id| cx.record.get(*id).cloned())
-        {
-            match (self.stage(join.id), self.room(join.occupant.room()).control) {
+        while let Some(join) = first(&self.pinging, cx) {
+            let control = self.room(join.occupant.room()).control;
+            match (self.stages.get(&join.id).copied(), control) {
                 (Some(Stage::Pinged), _) | (Some(Stage::Answered), Asked::Open) => break,
                 (Some(Stage::Answered), Asked::Not) if self.retry(join.id, cx.now) => {}
-                (Some(Stage::Inside), _) | (Some(Stage::Answered), Asked::Useful) => {
-                    self.confirm(cx, &join);
-                }
+                (Some(Stage::Answered), Asked::Useful) => self.confirm(cx, join.id),
+                (Some(Stage::Inside), _) => self.confirm(cx, join.id),
                 _ if join.had_password => cx.end(&join),
                 _ => self.replay(cx, &join),
             }
@@ -332,76 +246,66 @@ impl Takeover {
     /// Runs the timers. Unless this node `is_healthy`, another may be serving the joins, so none ends.
     pub(super) fn tick(&mut self, cx: &mut Context, is_healthy: bool) {
         let now = cx.now;
-        if self.is_starting {
-            self.heard_at = now;
-        }
         if self.is_starting || !is_healthy {
             self.confirmed_at = now;
         }
-        if self.heard_at + SILENCE <= now && self.has_questions() {
-            self.give_up_questions();
+        let is_silent = !self.is_starting && self.has_questions() && self.heard_at + SILENCE <= now;
+        if self.is_starting || is_silent {
             self.heard_at = now;
         }
-        while let Some((_, admin)) = self.admins.pop_front_if(|(at, _)| *at <= now) {
-            self.let_follow(&admin);
+        let rooms = self.rooms.values_mut().take_while(|_| is_silent);
+        let questions = rooms.flat_map(|room| [&mut room.disco, &mut room.control]);
+        for asked in questions.filter(|asked| **asked == Asked::Open) {
+            *asked = Asked::Useless;
         }
-        while let Some((_, id)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
-            if self.stage(id) == Some(Stage::Delayed)
-                && let Some(join) = cx.record.get(id).cloned()
-            {
-                let room = self.room(join.occupant.room());
-                if room.disco != Asked::Open {
-                    room.disco = Asked::Not;
-                }
-                self.ask(cx, &join);
-            }
-        }
-        let is_over = |at: Instant| at.max(self.confirmed_at) + REPLAY_TIMEOUT <= now;
-        while let Some((at, id)) = self.replays.pop_front_if(|(at, _)| is_over(*at)) {
-            if self
-                .attempts
-                .get(&id)
-                .is_some_and(|it| it.stage == Stage::Replayed(at))
-                && let Some(join) = cx.record.get(id).cloned()
-            {
+        let is_due = |(_, stage): &(&JoinId, &Stage)| match **stage {
+            Stage::Paused(until) => until <= now,
+            Stage::Replayed(at) => at.max(self.confirmed_at) + REPLAY_TIMEOUT <= now,
+            stage => stage == Stage::BehindAdmin || stage == Stage::Pinged && is_silent,
+        };
+        let due = self.stages.iter().filter(is_due);
+        let due = due.filter_map(|(id, stage)| Some((cx.record.get(*id)?.clone(), *stage)));
+        for (join, stage) in Vec::from_iter(due) {
+            if let Stage::Replayed(_) = stage {
                 cx.end(&join);
+            } else if let Stage::Paused(_) = stage {
+                let disco = &mut self.room(join.occupant.room()).disco;
+                *disco = if *disco == Asked::Open {
+                    Asked::Open
+                } else {
+                    Asked::Not
+                };
+                self.ask(cx, &join);
+            } else {
+                self.stages.insert(join.id, Stage::Outside);
+                self.pinging.insert(join.id);
             }
         }
-        while let Some((_, id)) = self
-            .confirmed
-            .pop_front_if(|(at, _)| *at + CRASH_TIME <= now)
-        {
-            cx.edit(id, |it| it.is_counted = false);
+        while let Some((_, id)) = self.confirmed.pop_front_if(|it| it.0 + CRASH_TIME <= now) {
+            cx.edit(id, |join| join.is_counted = false);
         }
     }
 
     /// The instance has ended, which counts against the joins that can have caused that.
     pub(super) fn blame(self, cx: &mut Context) {
-        if self.is_starting {
-            return;
-        }
-        let ids = self.replays.iter().map(|(_, id)| *id);
-        let mut blamed = BTreeSet::from_iter(ids.filter(|id| self.is_replayed(*id)));
+        let ids = self.stages.keys().copied();
+        let mut blamed = BTreeSet::from_iter(ids.filter(|id| self.replayed_at(*id).is_some()));
         // A crash right after a confirmation leaves the later replays unanswered too.
         let count = if blamed.is_empty() { usize::MAX } else { 1 };
         let recent = self.confirmed.iter().rev().take(count);
-        blamed.extend(
-            recent
-                .filter(|(at, _)| cx.now < *at + CRASH_TIME)
-                .map(|(_, id)| *id),
-        );
+        blamed.extend(recent.filter_map(|(at, id)| (cx.now < *at + CRASH_TIME).then_some(id)));
         // A question can crash a component too.
         if blamed.is_empty() {
-            blamed.extend(self.asking.iter().chain(&self.pinging));
+            blamed = &self.asking | &self.pinging;
         }
-        let joins = blamed.iter().filter_map(|id| cx.record.get(*id));
-        let joins = Vec::from_iter(joins.filter(|it| it.place.stream == self.stream).cloned());
-        if let Some(cause) = joins.iter().rfind(|join| join.is_counted) {
-            cx.end(cause);
-            return cx.out.dropped.push(cause.clone());
+        blamed.retain(|_| !self.is_starting);
+        let mut joins = blamed.iter().filter_map(|id| cx.record.get(*id));
+        if let Some(cause) = joins.rfind(|join| join.is_counted).cloned() {
+            cx.end(&cause);
+            return cx.out.dropped.push(cause);
         }
-        for join in joins {
-            cx.edit(join.id, |it| it.is_counted = true);
+        for id in blamed {
+            cx.edit(id, |join| join.is_counted = true);
         }
     }
 
@@ -409,78 +313,59 @@ impl Takeover {
         if !self.has_questions() {
             self.heard_at = cx.now;
         }
-        let room = self.room(join.occupant.room());
-        if room.disco == Asked::Not {
-            room.disco = Asked::Open;
-            cx.ask(Question::Room, join);
-        }
-        self.set(join.id, Stage::Asking);
+        self.ask_once(cx, Question::Room, join);
+        self.stages.insert(join.id, Stage::Queued);
         self.asking.insert(join.id);
+    }
+
+    fn ask_once(&mut self, cx: &mut Context, question: Question, join: &Join) {
+        let Room { disco, control, .. } = self.room(join.occupant.room());
+        let asked = if question == Question::Room {
+            disco
+        } else {
+            control
+        };
+        if *asked == Asked::Not {
+            *asked = Asked::Open;
+            cx.ask(question, join);
+        }
     }
 
     fn has_questions(&self) -> bool {
         !self.asking.is_empty() || !self.pinging.is_empty()
     }
 
-    fn give_up_questions(&mut self) {
-        let rooms = self.rooms.values_mut();
-        for asked in rooms.flat_map(|room| [&mut room.disco, &mut room.control]) {
-            if *asked == Asked::Open {
-                *asked = Asked::Useless;
-            }
-        }
-        for attempt in self.attempts.values_mut() {
-            if attempt.stage == Stage::Pinged {
-                attempt.stage = Stage::Outside;
-            }
-        }
-    }
-
     fn replay(&mut self, cx: &mut Context, join: &Join) {
-        match &mut self.room(join.occupant.room()).admin {
-            Some((_, behind)) => {
-                behind.push(join.id);
-                return self.set(join.id, Stage::Outside);
-            }
-            admin if join.affiliation == Some(Affiliation::Admin) => {
-                *admin = Some((join.id, Vec::new()));
-                self.admins.push_back((cx.now + TURN, join.clone()));
-            }
-            None => {}
+        let admin = self.room(join.occupant.room()).admin;
+        if admin
+            .and_then(|id| self.replayed_at(id))
+            .is_some_and(|at| cx.now < at + TURN)
+        {
+            self.stages.insert(join.id, Stage::BehindAdmin);
+            return;
+        }
+        if admin.is_none() && join.affiliation == Affiliation::Admin {
+            self.room(join.occupant.room()).admin = Some(join.id);
         }
         cx.send(join, join.presence.bytes().clone());
         cx.out.replayed += 1;
-        self.set(join.id, Stage::Replayed(cx.now));
-        self.replays.push_back((cx.now, join.id));
+        self.stages.insert(join.id, Stage::Replayed(cx.now));
         if self.turn == Some(join.id) {
             self.next_turn = cx.now + TURN;
         }
     }
 
-    /// Queues the joins that wait behind `admin` again.
-    fn let_follow(&mut self, admin: &Join) {
-        let room = self.rooms.get_mut(admin.occupant.room());
-        if let Some((_, mut behind)) = room.and_then(|it| it.admin.take_if(|it| it.0 == admin.id)) {
-            behind.retain(|id| self.stage(*id) == Some(Stage::Outside));
-            self.pinging.extend(behind);
-        }
-    }
-
     /// Starts again after an error of type `wait`. False if the join has been retried for long enough.
-    fn retry(&mut self, id: JoinId, now: Instant) -> bool {
-        let Some(attempt) = self.attempts.get_mut(&id) else {
-            return false;
-        };
-        if *attempt.retries_until.get_or_insert(now + RETRY_TIME) <= now {
-            return false;
+    fn retry(&mut self, id: JoinId, now: Time) -> bool {
+        let may_retry = now < *self.retries.entry(id).or_insert(now + RETRY_TIME);
+        if may_retry {
+            self.stages.insert(id, Stage::Paused(now + RETRY_INTERVAL));
+            self.dequeue(id, now);
         }
-        attempt.stage = Stage::Delayed;
-        self.dequeue(id, now);
-        self.retries.push_back((now + RETRY_INTERVAL, id));
-        true
+        may_retry
     }
 
-    fn dequeue(&mut self, id: JoinId, now: Instant) {
+    fn dequeue(&mut self, id: JoinId, now: Time) {
         for queue in [&mut self.asking, &mut self.pinging, &mut self.counted] {
             queue.remove(&id);
         }
@@ -489,21 +374,14 @@ impl Takeover {
         }
     }
 
-    fn room(&mut self, room: &str) -> &mut RoomState {
+    fn room(&mut self, room: &str) -> &mut Room {
         self.rooms.entry(room.into()).or_default()
     }
 
-    fn stage(&self, id: JoinId) -> Option<Stage> {
-        self.attempts.get(&id).map(|attempt| attempt.stage)
-    }
-
-    fn is_replayed(&self, id: JoinId) -> bool {
-        matches!(self.stage(id), Some(Stage::Replayed(_)))
-    }
-
-    fn set(&mut self, id: JoinId, stage: Stage) {
-        if let Some(attempt) = self.attempts.get_mut(&id) {
-            attempt.stage = stage;
+    fn replayed_at(&self, id: JoinId) -> Option<Time> {
+        match self.stages.get(&id)? {
+            Stage::Replayed(at) => Some(*at),
+            _ => None,
         }
     }
 }

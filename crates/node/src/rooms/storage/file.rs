@@ -13,8 +13,7 @@ use prost::Message;
 use switchyard_listener::internal::system;
 use switchyard_registry::internal::replace_private_file_with;
 
-use super::encoding::{decode, encode};
-use crate::rooms::join::JoinChange;
+use super::encoding::{encode, merge};
 use crate::rooms::proto::SavedRecord;
 use crate::rooms::record::Record;
 
@@ -35,10 +34,11 @@ pub(super) fn write(path: &Path, body: &[u8]) -> io::Result<()> {
     })
 }
 
-/// The file, with only the joins that are in force and without their passwords. `None` if there is none.
-pub(super) fn read(path: &Path) -> io::Result<Option<SavedRecord>> {
+/// The file of `cluster`, with only the joins that are in force and without their passwords. Empty if there
+/// is none.
+pub(super) fn read(path: &Path, cluster: u64) -> io::Result<SavedRecord> {
     let bytes = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(SavedRecord::default()),
         read => read?,
     };
     let saved = match bytes.split_at_checked(FORMAT_1.len()) {
@@ -48,17 +48,16 @@ pub(super) fn read(path: &Path) -> io::Result<Option<SavedRecord>> {
     };
     let mut saved = saved.ok_or_else(|| io::Error::other("it is damaged"))?;
     let mut record = Record::default();
-    for change in std::mem::take(&mut saved.changes) {
-        if let Some(change) = decode(change, &record) {
-            record.merge(change);
-        }
+    for change in saved.changes.drain(..) {
+        merge(&mut record, change);
     }
-    let changes = record.since(0).map(|(_, change)| change);
-    saved.changes = changes
-        .filter(|it| matches!(it, JoinChange::Put(_)))
-        .map(encode)
-        .collect();
-    Ok(Some(saved))
+    let changes = record.since(0).map(|(_, change)| encode(change));
+    saved.changes = changes.filter(|change| change.join.is_some()).collect();
+    match saved.cluster == cluster {
+        true => Ok(saved),
+        false if saved.changes.is_empty() => Ok(SavedRecord::default()),
+        false => Err(io::Error::other("the cluster was recovered since")),
+    }
 }
 
 /// A crash can cut off only the last frame, because each is synced before the next. After other
@@ -98,7 +97,8 @@ mod tests {
     fn read_bytes(bytes: &[u8]) -> io::Result<SavedRecord> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
-        read(file.path()).map(Option::unwrap)
+        let saved = bytes.get(FORMAT_1.len()..).and_then(decode_checked);
+        read(file.path(), saved.unwrap_or_default().cluster)
     }
 
     fn written(record: &SavedRecord) -> Vec<u8> {

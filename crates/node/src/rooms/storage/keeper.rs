@@ -5,9 +5,9 @@
 //! is reads that, and the others copy it from a node that has it in memory.
 
 use std::convert::Infallible;
+use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -16,7 +16,6 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
 use switchyard_registry::internal::ClusterMember;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -24,7 +23,6 @@ use super::file;
 use super::replication::{REQUEST_TIMEOUT, Replication};
 use crate::process::spawn_disk_job;
 use crate::rooms::driver::wall_clock;
-use crate::rooms::machine::Rooms;
 use crate::rooms::proto::records_client::RecordsClient;
 use crate::rooms::proto::records_server::{Records, RecordsServer};
 use crate::rooms::proto::{CopyRequest, CopyResponse, OfferRequest, OfferResponse, SavedRecord};
@@ -33,66 +31,56 @@ use crate::timers::{SAVE_TIMEOUT, UPLINK_REPLY_HOLD};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Short, so that a silent member does not delay the record beyond the election.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause after a write is at least this, and longer if it would exceed the rate.
-const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a write is a second, or longer if it would exceed this rate.
 const BYTES_PER_SECOND: f64 = 1024.0 * 1024.0;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+type Reply<T> = Result<Response<T>, Status>;
+
 #[derive(Clone)]
 pub(crate) struct RecordKeeper {
-    replication: Replication,
+    node: Replication,
     /// Locked for the time of a write, which can outlast its caller.
     disk: Arc<tokio::sync::Mutex<()>>,
     path: PathBuf,
-    phase: Arc<Mutex<Phase>>,
-    /// Those of the file, until the node has joined (contract C4).
-    bounces: Arc<Mutex<Vec<Bytes>>>,
+    start: Arc<Mutex<Start>>,
 }
 
-#[derive(Clone)]
-enum Phase {
-    /// With the contents of the file. Its time is zero if there was none.
-    Starting(SavedRecord),
-    /// With the revision of the record that the node has started with. Its own table can be behind that.
-    Current(u64),
+#[derive(Default)]
+struct Start {
+    /// The contents of the file, until the record is filled. Its time is zero if there was none.
+    saved: SavedRecord,
+    /// Those of the file, until the node has joined (contract C4).
+    bounces: Vec<Bytes>,
+    /// The revision of the record once it is filled. The node's own table can be behind that.
+    filled_at: Option<u64>,
 }
 
 impl RecordKeeper {
     /// Reads the file in `data_dir`. Call it before the node joins.
-    pub(crate) async fn open(replication: Replication, data_dir: &Path) -> Self {
+    pub(crate) async fn open(node: Replication, data_dir: &Path) -> Self {
         let keeper = Self {
-            replication,
+            node,
             disk: Arc::default(),
             path: data_dir.join(file::NAME),
-            phase: Arc::new(Mutex::new(Phase::Starting(SavedRecord::default()))),
-            bounces: Arc::default(),
+            start: Arc::default(),
         };
-        let _missing = fs::remove_file(keeper.path.with_extension("outdated"));
-        let read = file::read(&keeper.path).and_then(|saved| match saved {
-            Some(saved) if saved.cluster != keeper.cluster() && !saved.changes.is_empty() => Err(
-                io::Error::other("it is from before the cluster was recovered"),
-            ),
-            saved => Ok(saved.filter(|it| it.cluster == keeper.cluster())),
-        });
-        let saved = read.unwrap_or_else(|error| {
+        let (path, cluster) = (&keeper.path, keeper.header().cluster);
+        let _missing = fs::remove_file(path.with_extension("outdated"));
+        let mut saved = file::read(path, cluster).unwrap_or_else(|reason| {
             tracing::warn!(
                 event = "room_record_unused",
-                path = %keeper.path.display(), reason = %error,
+                path = %path.display(), %reason,
                 "Ignoring the saved room joins"
             );
-            None
+            let _failed = fs::remove_file(path);
+            SavedRecord::default()
         });
-        let Some(mut saved) = saved else {
-            let _missing = fs::remove_file(&keeper.path);
-            return keeper;
-        };
-        let bounces = std::mem::take(&mut saved.bounces);
-        if Duration::from_micros(wall_clock().saturating_sub(saved.time)) <= UPLINK_REPLY_HOLD {
-            *keeper.bounces.lock() = bounces;
-        }
-        let is_restoring = &keeper.replication.rejoin.is_restoring;
-        is_restoring.store(!saved.changes.is_empty(), Ordering::Release);
-        *keeper.phase.lock() = Phase::Starting(saved);
+        let age = Duration::from_micros(wall_clock().saturating_sub(saved.time));
+        let bounces = Some(take(&mut saved.bounces)).filter(|_| age <= UPLINK_REPLY_HOLD);
+        (keeper.node.rejoin.is_restoring).send_replace(!saved.changes.is_empty());
+        keeper.start.lock().saved = saved;
+        keeper.start.lock().bounces = bounces.unwrap_or_default();
         // That erases any passwords, and a crash then does not repeat the bounces.
         keeper.save(Vec::new(), Instant::now() + SAVE_TIMEOUT).await;
         keeper
@@ -105,28 +93,29 @@ impl RecordKeeper {
     /// Fills and saves the record, and runs its timers. Those wait until the node has joined, because
     /// no instance can connect earlier.
     pub(crate) async fn run(self) -> Infallible {
-        let Replication {
-            rejoin,
-            router,
-            registry,
-            ..
-        } = &self.replication;
+        let (node, mut incarnation) = (&self.node, self.node.registry.incarnation());
         let timers = async {
-            let _closed = registry
-                .incarnation()
-                .wait_for(Option::is_some)
-                .await
-                .is_err();
-            router.take_bounces(self.take_bounces());
-            rejoin.run(&**router).await
+            let _closed = incarnation.wait_for(Option::is_some).await.is_err();
+            node.router.take_bounces(self.take_bounces());
+            node.rejoin.run(&*node.router).await
         };
         let saving = async {
             while self.fill().await.is_none() {
                 sleep(POLL_INTERVAL).await;
             }
-            rejoin.is_restoring.store(false, Ordering::Release);
-            rejoin.changes.raise();
-            self.save_changes().await
+            node.rejoin.is_restoring.send_replace(false);
+            // An empty record is saved too, because it outdates the other nodes' files.
+            loop {
+                let (head, mut header) = (node.head(), self.header());
+                header.was_running = true;
+                if let Some(bytes) = self.report(self.write(header, true).await) {
+                    let seconds = (bytes as f64 / BYTES_PER_SECOND).max(1.0);
+                    sleep(Duration::from_secs_f64(seconds)).await;
+                    node.changed(head).await;
+                } else {
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
         };
         tokio::select! {
             never = saving => never,
@@ -136,187 +125,117 @@ impl RecordKeeper {
 
     /// The bounces of the file, if they have not been routed.
     pub(crate) fn take_bounces(&self) -> Vec<Bytes> {
-        std::mem::take(&mut self.bounces.lock())
+        take(&mut self.start.lock().bounces)
     }
 
     /// Writes the file of a node that does not run, with `bounces`. Waits for the disk until `deadline`.
     pub(crate) async fn save(&self, bounces: Vec<Bytes>, deadline: Instant) {
-        if self.replication.registry.was_removed() {
+        let mut saved = self.start.lock().saved.clone();
+        let is_filled = self.start.lock().filled_at.is_some();
+        if self.node.registry.was_removed() || !is_filled && saved.time == 0 && bounces.is_empty() {
             let _missing = fs::remove_file(&self.path);
             return;
+        } else if saved.time == 0 {
+            saved = self.header();
+            saved.removals = self.node.rejoin.read(|rooms| rooms.unsent_notices());
         }
-        let phase = self.phase.lock().clone();
-        let (saved, source) = match phase {
-            Phase::Starting(saved) if saved.time > 0 => (saved, None),
-            Phase::Starting(_) if bounces.is_empty() => return,
-            Phase::Starting(_) => (self.header(), None),
-            Phase::Current(_) => {
-                let removals = self.replication.rejoin.read(Rooms::unsent_notices);
-                let saved = SavedRecord {
-                    removals,
-                    ..self.header()
-                };
-                (saved, Some(self.replication.clone()))
-            }
-        };
-        let written = timeout_at(
-            deadline,
-            self.write(SavedRecord { bounces, ..saved }, source),
-        );
-        if let Err(error) = written.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            self.warn_unsaved(&error);
-        }
+        saved.bounces = bounces;
+        let written = timeout_at(deadline, self.write(saved, is_filled)).await;
+        self.report(written.unwrap_or_else(|elapsed| Err(elapsed.into())));
     }
 
     /// `None` unless the record is now the one in force.
     async fn fill(&self) -> Option<()> {
-        let Replication {
-            rejoin,
-            router,
-            registry,
-            ..
-        } = &self.replication;
-        let members = registry.members();
+        let (node, members) = (&self.node, self.node.registry.members());
         let offers = join_all(members.iter().map(|member| self.ask(member))).await;
-        let offers = members.iter().zip(offers);
-        let offers = Vec::from_iter(offers.filter_map(|(member, offer)| Some((member, offer?))));
+        let offers = Vec::from_iter(offers.into_iter().flatten());
         // Clocks order only the files of the same revision.
         let rank = |offer: &OfferResponse| (offer.revision, offer.head.is_some(), offer.time);
-        let (member, newest) = offers
-            .iter()
-            .max_by_key(|(it, offer)| (rank(offer), it.id))?;
+        let (member, newest) = offers.iter().max_by_key(|(_, offer)| rank(offer))?;
         let voters = members.iter().filter(|member| member.is_voter).count();
         let has_majority = offers.iter().filter(|(it, _)| it.is_voter).count() * 2 > voters;
         match newest.head {
             Some(head) => self.copy_from(member, head).await?,
-            None if has_majority && rank(newest) == rank(&self.own_offer()) => {}
-            None => return None,
+            None => (has_majority && rank(newest) == rank(&self.own_offer())).then_some(())?,
         }
         // Other nodes must not copy the record before it is complete.
-        let mut phase = self.phase.lock();
-        let Phase::Starting(saved) =
-            std::mem::replace(&mut *phase, Phase::Current(newest.revision))
-        else {
-            return Some(());
-        };
-        let is_from_file = newest.head.is_none();
-        if is_from_file && !saved.changes.is_empty() {
-            let joins = saved.changes.len();
+        let (mut start, is_from_file) = (self.start.lock(), newest.head.is_none());
+        let mut saved = take(&mut start.saved);
+        start.filled_at = Some(newest.revision);
+        saved.changes.retain(|_| is_from_file);
+        // The nodes that have run on have sent the notices of one that has crashed.
+        saved
+            .removals
+            .retain(|_| is_from_file || !saved.was_running);
+        if let joins @ 1.. = saved.changes.len() {
             tracing::info!(
                 event = "room_record_restored",
                 joins,
                 "Restored the saved room joins"
             );
         }
-        // The nodes that have run on have sent the notices of one that has crashed.
-        let notices = (is_from_file || !saved.was_running).then_some(saved.removals);
-        let changes = is_from_file.then_some(saved.changes);
-        (self.replication).merge_all(changes.unwrap_or_default(), notices.unwrap_or_default());
-        rejoin.with_rooms(&**router, |rooms| rooms.note_start(is_from_file));
+        node.merge_all(saved.changes, &saved.removals);
+        (node.rejoin).with_rooms(&*node.router, |rooms| rooms.note_start(is_from_file));
         Some(())
     }
 
     /// `None` if `member` does not respond.
-    async fn ask(&self, member: &ClusterMember) -> Option<OfferResponse> {
-        let node = self.replication.registry.node_id();
-        if member.id == node {
-            return Some(self.own_offer());
+    async fn ask<'a>(&self, of: &'a ClusterMember) -> Option<(&'a ClusterMember, OfferResponse)> {
+        let node = self.node.registry.node_id().0;
+        if of.id.0 == node {
+            return Some((of, self.own_offer()));
         }
-        let mut client = RecordsClient::new(member.channel.clone()?);
-        let response = timeout(OFFER_TIMEOUT, client.offer(OfferRequest { node: node.0 }));
-        Some(response.await.ok()?.ok()?.into_inner())
+        let mut client = RecordsClient::new(of.channel.clone()?);
+        let response = timeout(OFFER_TIMEOUT, client.offer(OfferRequest { node }));
+        Some((of, response.await.ok()?.ok()?.into_inner()))
     }
 
     /// Merges the record of `member` up to position `head`.
     async fn copy_from(&self, member: &ClusterMember, head: u64) -> Option<()> {
         let mut client = RecordsClient::new(member.channel.clone()?);
-        let (node, mut after) = (self.replication.registry.node_id().0, 0);
+        let (node, mut after) = (self.node.registry.node_id().0, 0);
         while after < head {
             let response = timeout(REQUEST_TIMEOUT, client.copy(CopyRequest { node, after }));
             let part = response.await.ok()?.ok()?.into_inner();
-            // The member has restarted.
-            if part.saved || part.position <= after {
-                return None;
-            }
-            self.replication.merge_all(part.changes, Vec::new());
-            after = part.position;
+            // Otherwise the member has restarted.
+            after = (!part.saved && part.position > after).then_some(part.position)?;
+            self.node.merge_all(part.changes, &[]);
         }
         Some(())
     }
 
     fn own_offer(&self) -> OfferResponse {
-        let registry = &self.replication.registry;
-        match &*self.phase.lock() {
-            Phase::Starting(saved) => OfferResponse {
-                revision: saved.revision,
-                time: saved.time,
-                was_running: saved.was_running,
-                ..OfferResponse::default()
-            },
-            Phase::Current(first_revision) => OfferResponse {
-                head: Some(self.replication.head()),
-                revision: registry.revision().max(*first_revision),
-                ..OfferResponse::default()
-            },
+        let start = self.start.lock();
+        let current = start
+            .filled_at
+            .map(|it| it.max(self.node.registry.revision()));
+        OfferResponse {
+            head: current.map(|_| self.node.head()),
+            revision: current.unwrap_or(start.saved.revision),
+            time: start.saved.time,
+            was_running: start.saved.was_running,
+            ..OfferResponse::default()
         }
     }
 
-    /// An empty record is saved too, because it outdates the other nodes' files.
-    async fn save_changes(&self) -> Infallible {
-        let mut has_failed = false;
-        loop {
-            let head = self.replication.head();
-            let header = SavedRecord {
-                was_running: true,
-                ..self.header()
-            };
-            let written = self.write(header, Some(self.replication.clone())).await;
-            let had_failed = std::mem::replace(&mut has_failed, written.is_err());
-            match written {
-                Ok(bytes) => {
-                    let pause = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
-                    sleep(pause.max(WRITE_INTERVAL)).await;
-                    self.replication.changed(head).await;
-                }
-                Err(error) => {
-                    if !had_failed {
-                        self.warn_unsaved(&error);
-                    }
-                    sleep(RETRY_INTERVAL).await;
-                }
-            }
-        }
-    }
-
-    /// Writes `saved` and the joins of `source`, and returns their size. That runs on a thread of its
-    /// own, so a stalled disk delays nothing else, and reads the joins in parts, so routing continues.
-    async fn write(&self, saved: SavedRecord, source: Option<Replication>) -> io::Result<usize> {
-        let (disk, path) = (Arc::clone(&self.disk).lock_owned().await, self.path.clone());
-        let (done, result) = oneshot::channel();
+    /// Writes `saved`, and returns its size. That runs on a thread of its own, so a stalled disk delays
+    /// nothing else. `with_record`, it adds the joins in parts, so routing continues.
+    async fn write(&self, mut saved: SavedRecord, with_record: bool) -> io::Result<usize> {
+        let (disk, this) = (Arc::clone(&self.disk).lock_owned().await, self.clone());
+        let (done, result) = tokio::sync::oneshot::channel();
         spawn_disk_job(file::NAME, move || {
-            // A file is not outdated by later incarnations.
-            let mut body = SavedRecord {
-                boot: u64::MAX,
-                ..saved
-            }
-            .encode_to_vec();
-            let (began, mut seen) = (source.as_ref().map_or(0, Replication::head), 0);
-            while let Some((last, mut changes)) = source.as_ref().map(|it| it.changes_since(seen))
-                && last > seen
-            {
+            // No later incarnation outdates a file.
+            saved.boot = u64::MAX;
+            let (mut body, began, mut seen) = (saved.encode_to_vec(), this.node.head(), 0);
+            let mut part = SavedRecord::default();
+            while with_record && seen < this.node.head() {
+                (seen, part.changes) = this.node.changes_since(seen);
                 // Only an end from during the write can concern a join in the file.
-                changes.retain(|change| change.join.is_some() || last > began);
+                part.changes.retain(|it| it.join.is_some() || seen > began);
                 // Encoded messages add up.
-                body.extend(
-                    SavedRecord {
-                        changes,
-                        ..SavedRecord::default()
-                    }
-                    .encode_to_vec(),
-                );
-                seen = last;
+                body.extend(part.encode_to_vec());
             }
-            let _gone = done.send(file::write(&path, &body).map(|()| body.len()));
+            let _gone = done.send(file::write(&this.path, &body).map(|()| body.len()));
             drop(disk);
         })?;
         result.await.map_err(io::Error::other)?
@@ -324,47 +243,40 @@ impl RecordKeeper {
 
     fn header(&self) -> SavedRecord {
         SavedRecord {
-            cluster: self.cluster(),
+            cluster: self.node.registry.cluster_id().map_or(0, |id| id.0),
             revision: self.own_offer().revision,
             time: wall_clock(),
             ..SavedRecord::default()
         }
     }
 
-    fn cluster(&self) -> u64 {
-        self.replication.registry.cluster_id().map_or(0, |id| id.0)
-    }
-
-    fn warn_unsaved(&self, error: &io::Error) {
-        tracing::warn!(
-            event = "room_record_save_failed",
-            path = %self.path.display(), %error,
-            "Cannot save the room joins"
-        );
+    fn report(&self, written: io::Result<usize>) -> Option<usize> {
+        if let Err(error) = &written {
+            tracing::warn!(
+                event = "room_record_save_failed",
+                path = %self.path.display(), %error,
+                "Cannot save the room joins"
+            );
+        }
+        written.ok()
     }
 }
 
 #[tonic::async_trait]
 impl Records for RecordKeeper {
-    async fn offer(
-        &self,
-        request: Request<OfferRequest>,
-    ) -> Result<Response<OfferResponse>, Status> {
-        (self.replication).check_caller(&request, request.get_ref().node)?;
+    async fn offer(&self, request: Request<OfferRequest>) -> Reply<OfferResponse> {
+        self.node.check_caller(&request, request.get_ref().node)?;
         Ok(Response::new(self.own_offer()))
     }
 
-    async fn copy(&self, request: Request<CopyRequest>) -> Result<Response<CopyResponse>, Status> {
+    async fn copy(&self, request: Request<CopyRequest>) -> Reply<CopyResponse> {
         let CopyRequest { node, after } = *request.get_ref();
-        self.replication.check_caller(&request, node)?;
-        if self.own_offer().head.is_none() {
+        self.node.check_caller(&request, node)?;
+        if self.start.lock().filled_at.is_none() {
             return Err(Status::unavailable("this node is starting"));
         }
-        let (position, changes) = self.replication.changes_since(after);
-        Ok(Response::new(CopyResponse {
-            position,
-            changes,
-            saved: false,
-        }))
+        let mut response = CopyResponse::default();
+        (response.position, response.changes) = self.node.changes_since(after);
+        Ok(Response::new(response))
     }
 }

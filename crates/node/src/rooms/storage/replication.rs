@@ -12,11 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::encoding::{REQUEST_BYTES, changes_since, decode};
+use super::encoding::{REQUEST_BYTES, changes_since, merge};
 use crate::rooms::driver::{Rejoin, RoomRouter};
 use crate::rooms::proto::joins_client::JoinsClient;
 use crate::rooms::proto::joins_server::{Joins, JoinsServer};
 use crate::rooms::proto::{Change, MergeRequest, MergeResponse};
+use crate::rooms::xml::Element;
+use crate::stanzas::stanzas_in;
 
 const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,7 +89,7 @@ impl Replication {
 
     /// The position of the latest change.
     pub(super) fn head(&self) -> u64 {
-        self.rejoin.read(|rooms| rooms.record().head())
+        self.rejoin.read(|rooms| rooms.cx.record.head)
     }
 
     /// Waits for a change after `position`.
@@ -102,18 +104,21 @@ impl Replication {
     /// Some of the changes after `position`, and the position of the last.
     pub(super) fn changes_since(&self, position: u64) -> (u64, Vec<Change>) {
         self.rejoin
-            .read(|rooms| changes_since(rooms.record(), position))
+            .read(|rooms| changes_since(&rooms.cx.record, position))
     }
 
     /// Applies `changes`, and sends the `notices` that a stopping node has left.
-    pub(super) fn merge_all(&self, changes: Vec<Change>, notices: Vec<Bytes>) {
+    pub(super) fn merge_all(&self, changes: Vec<Change>, notices: &[Bytes]) {
         self.rejoin.with_rooms(&*self.router, |rooms| {
             for change in changes {
-                if let Some(change) = decode(change, rooms.record()) {
-                    rooms.merge(change);
-                }
+                merge(&mut rooms.cx.record, change);
             }
-            notices.into_iter().for_each(|it| rooms.restore_notice(it));
+            for notice in notices {
+                let stanzas = stanzas_in(notice);
+                stanzas
+                    .first()
+                    .and_then(|it| rooms.repeat_presence(Element(notice, it)));
+            }
         });
     }
 
@@ -173,7 +178,7 @@ impl Joins for Replication {
         if !request.bounces.is_empty() && !self.router.take_bounces(request.bounces) {
             return Err(Status::failed_precondition("this node is stopping"));
         }
-        self.merge_all(request.changes, request.removals);
+        self.merge_all(request.changes, &request.removals);
         Ok(Response::new(MergeResponse {}))
     }
 }

@@ -1,20 +1,16 @@
 //! Reads and builds the stanzas that users and rooms exchange (XEP-0045).
 
+mod element;
 mod occupant;
 mod presence;
-mod reading;
 
-pub(super) use self::occupant::{Occupant, nick_of};
-pub(super) use self::presence::Presence;
-pub(crate) use self::reading::is_join;
-pub(super) use self::reading::{
-    Affiliation, Response, RoomPresence, RoomPresenceKind, UserStanza, is_own, is_private_message,
-    may_be_self_presence,
-};
+pub(crate) use self::element::{Element, Notice, Response, RoomPresence, UserStanza};
+pub(crate) use self::occupant::Occupant;
+pub(crate) use self::presence::Presence;
 
 const MUC: &str = "http://jabber.org/protocol/muc";
 const MUC_USER: &str = "http://jabber.org/protocol/muc#user";
 /// Starts the id of each question, session check and notice that a node sends.
-pub(super) const OWN_ID: &str = "switchyard-rejoin";
+pub(crate) const OWN_ID: &str = "switchyard-rejoin";
 /// Of a longer presence, only the addresses are kept.
-pub(super) const MAX_STANZA: usize = 8 * 1024;
+pub(crate) const MAX_STANZA: usize = 8 * 1024;

@@ -7,7 +7,6 @@ use super::sink::queued_event;
 use super::{Blocked, Egress, Sent};
 use crate::instances::LocalInstance;
 use crate::peer::{DeliveryOutcome, InstanceSetHash};
-use crate::rooms::Recorded;
 use crate::router::admission;
 use crate::router::batch::Envelope;
 use crate::router::route::{ComponentTarget, RouteSink};
@@ -75,9 +74,9 @@ impl Egress {
     pub(in crate::router) fn accept_from_peer(
         &self,
         instance: &LocalInstance,
-        delivery: Recorded,
+        mut delivery: FramedDelivery,
     ) -> DeliveryOutcome {
-        let (outbox, mut delivery) = (&*instance.outbox, delivery.into_framed());
+        let outbox = &*instance.outbox;
         for outcome in [DeliveryOutcome::Denied, DeliveryOutcome::Filtered] {
             let is_filter = outcome == DeliveryOutcome::Filtered;
             let parts = if is_filter {

@@ -19,7 +19,7 @@ pub(crate) use self::metrics::RouterMetrics;
 use super::batch::Envelope;
 use super::route::{RouteSink, RouteTarget, Targets};
 use crate::federation::BounceSink;
-use crate::rooms::Recorded;
+use crate::stanzas::FramedDelivery;
 use crate::telemetry::trace::{TraceAction, TraceEvent, Tracer};
 use crate::undeliverable::Rejections;
 
@@ -60,11 +60,10 @@ impl Egress {
         &self,
         (targets, target): (&Targets, &RouteTarget),
         envelope: &Envelope,
-        delivery: Recorded,
+        delivery: FramedDelivery,
         returns: &Arc<impl BounceSink>,
         rejected: &mut Rejections,
     ) -> Sent {
-        let delivery = delivery.into_framed();
         match target {
             RouteTarget::Component(component) => match self.announce(targets, component) {
                 Err(blocked) if !envelope.is_released => Err((delivery.into_delivery(), blocked)),

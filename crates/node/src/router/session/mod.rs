@@ -35,7 +35,7 @@ use self::outstanding::Outstanding;
 use self::read::{ReadCursor, RoutedRun};
 use self::source::IqSource;
 use super::route::Route;
-use crate::rooms::{RoomSource, is_join};
+use crate::rooms::{Element, RoomSource};
 use crate::stanzas::FramedDelivery;
 use crate::undeliverable::Undeliverable;
 
@@ -143,7 +143,7 @@ impl RouterSession {
     /// Shows the rooms their stanzas. Returns the remaining ones, if they keep any back.
     fn watch_rooms(&self, bytes: &Bytes, stanzas: &[Stanza]) -> Option<Vec<Stanza>> {
         let dispatcher = &self.context.dispatcher;
-        (dispatcher.rejoin).watch(dispatcher, &self.rooms, bytes, stanzas)
+        (dispatcher.rejoin).watch(dispatcher, &self.rooms, (bytes, stanzas))
     }
 
     /// Notes if a component joins a room behind an uplink, which a gap can remove it from (contract U6).
@@ -153,7 +153,9 @@ impl RouterSession {
             let room = jid::prepared_domain(join.recipient_in(bytes));
             room.is_ok_and(|room| !resolver.domains.contains(&room))
         };
-        let mut joins = stanzas.iter().filter(|stanza| is_join(bytes, stanza));
+        let mut joins = stanzas
+            .iter()
+            .filter(|stanza| Element(bytes, stanza).is_join());
         if self.is_component && joins.any(is_remote) {
             outbox.note_room_join();
         }
