@@ -20,12 +20,6 @@ pub(crate) fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-/// Whether one of the [`STOP_SIGNALS`] has ended the command.
-pub(crate) fn was_stopped(status: ExitStatus) -> bool {
-    let signal = (status.signal()).or_else(|| Some(status.code()? - SIGNAL_OFFSET));
-    signal.is_some_and(|signal| STOP_SIGNALS.contains(&signal))
-}
-
 /// What the exit of a command says about it (contract J7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommandExit {
@@ -77,10 +71,6 @@ mod tests {
             for raw in codes.iter().map(|code| code << 8).chain(signals.to_vec()) {
                 let cause = describe_exit(ExitStatus::from_raw(raw));
                 assert_eq!(CommandExit::parse(&cause), Some(expected), "{cause}");
-                assert_eq!(
-                    was_stopped(ExitStatus::from_raw(raw)),
-                    expected != CommandExit::Failed && raw != 0
-                );
             }
         }
         assert_eq!(CommandExit::parse("its command exited"), None);

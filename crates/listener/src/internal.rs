@@ -16,7 +16,6 @@ pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};
 pub use crate::uplink::{Silence, take_repeatable_bounces};
-pub use crate::wire::CookieSender;
 
 /// The rules of flow control.
 pub mod flow {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use switchyard_listener::Domain;
 use switchyard_registry::{
-    ClusterVersion, DomainKey, Listing, Name, NodeId, NodeSecret, Registration, Registry,
+    ClusterVersion, DomainKey, Listing, Name, NodeId, Registration, Registry,
 };
 use tokio::time::Instant;
 
@@ -26,9 +26,6 @@ pub(crate) trait Topology: Send + Sync {
 
     /// Since when [`Self::has_lease`] has been true.
     fn lease_start(&self) -> Option<Instant>;
-
-    /// The secrets of the listed nodes. All nodes know them, and no client does.
-    fn secrets(&self) -> Vec<NodeSecret>;
 
     /// Whether this node was frozen or cut off within the last `time`. It may have kept its lease.
     fn was_out_of_contact(&self, time: Duration) -> bool;
@@ -111,10 +108,6 @@ impl Topology for LiveTopology {
 
     fn own_node(&self) -> NodeId {
         self.registry.node_id()
-    }
-
-    fn secrets(&self) -> Vec<NodeSecret> {
-        self.registry.secrets()
     }
 
     fn has_lease(&self) -> bool {

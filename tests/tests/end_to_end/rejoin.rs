@@ -1,7 +1,6 @@
 //! Users stay in their rooms when the instance changes (contract J).
 
 mod congestion;
-mod cookies;
 mod crashes;
 mod gaps;
 mod impaired;

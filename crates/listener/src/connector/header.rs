@@ -102,8 +102,6 @@ pub(super) struct NodeCapabilities {
     pub(super) takes_causes: bool,
     /// The node understands `<check/>` and `<unfit/>`.
     pub(super) has_checks: bool,
-    /// The node understands `<cookie/>`.
-    pub(super) has_cookies: bool,
     /// The node understands `<history/>`.
     pub(super) takes_history: bool,
     /// The node understands the connector's heartbeats.
@@ -128,7 +126,6 @@ impl NodeCapabilities {
             is_revised: number("revision") >= Some(1),
             takes_causes: number("causes") == Some(1),
             has_checks: number("checks") == Some(1),
-            has_cookies: number("cookies") == Some(1),
             takes_history: number("history") == Some(1),
             takes_heartbeats: number("heartbeats") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),

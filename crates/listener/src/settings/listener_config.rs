@@ -218,7 +218,7 @@ pub struct InstanceOptions {
     /// An instance that stops replying to pings for this long is disconnected. Default: `None`, no
     /// pings.
     pub ping_timeout: Option<Duration>,
-    /// Whether `ping_timeout` spares an instance that nothing can replace. Default: false.
+    /// Whether an instance that nothing can replace gets no pings. Default: false.
     #[doc(hidden)]
     pub needs_replacement: bool,
     /// Whether room joins are replayed to the instance that replaces another. Default: false.

@@ -267,6 +267,7 @@ impl HostStream {
             outbox: Arc::clone(&outbox),
             metrics: Arc::clone(&metrics),
             keepalive: KEEPALIVE,
+            may_never_read: false,
             write_timeout: if keeps_silent {
                 OUTAGE_TIMEOUT
             } else {

@@ -4,7 +4,6 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Weak;
 
-use super::acks::CookieSender;
 use crate::outbox::{Delivery, Sender};
 use crate::xmpp::xml::{Framer, XmlError};
 use crate::xmpp::{SenderRule, Stanza, StanzaBatch, StanzaFault, StreamError};
@@ -121,10 +120,6 @@ pub trait RouteSession: Send + 'static {
     /// The last stanza of an `<uncertain/>` has been bounced.
     #[doc(hidden)]
     fn end_uncertain(&mut self) {}
-
-    /// A resumable client returns its last cookie, which can be empty, and accepts new ones.
-    #[doc(hidden)]
-    fn exchange_cookies(&mut self, _last: &str, _sender: CookieSender) {}
 
     /// Prepares the client's move to another node: takes back, in order, its stanzas that still
     /// wait for their receivers, and waits briefly until later stanzas cannot overtake the rest.

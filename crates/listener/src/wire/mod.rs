@@ -19,9 +19,8 @@ mod transport;
 mod when_woken;
 mod writer;
 
-pub use acks::CookieSender;
 pub(crate) use acks::{
-    AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, cookie_element, request_element,
+    AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, request_element,
 };
 pub(crate) use closing::{
     ClosePolicy, ClosingReader, FINAL_COUNT_TIMEOUT, LateInput, close_stream, read_during,

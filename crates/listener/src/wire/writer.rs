@@ -42,6 +42,9 @@ pub(crate) struct Writer {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) keepalive: Duration,
+    /// The peer gets no keepalive before other output. A script that closes its socket over an unread
+    /// byte resets the connection, and its kernel discards its last stanzas.
+    pub(crate) may_never_read: bool,
     pub(crate) write_timeout: Duration,
     /// The peer's stanza size limit, if any.
     pub(crate) size_limit: Option<StanzaSizeLimit>,
@@ -161,7 +164,7 @@ impl Writer {
                     }
                 }
                 () = &mut abandoned => return Err(WriterError::Abandoned),
-                () = &mut idle => {
+                () = &mut idle, if last_write.is_some() || !self.may_never_read => {
                     // The timer is reset only when it fires, so a busy connection never touches it.
                     let due = last_write.unwrap_or(began) + self.keepalive;
                     if due <= Instant::now() {
@@ -562,6 +565,7 @@ mod tests {
             outbox: Arc::clone(&outbox),
             metrics: Arc::default(),
             keepalive: Duration::from_secs(600),
+            may_never_read: false,
             write_timeout: Duration::from_secs(600),
             size_limit: None,
         };
@@ -594,6 +598,7 @@ mod tests {
             outbox: Arc::clone(&outbox),
             metrics: Arc::default(),
             keepalive: QUIET,
+            may_never_read: false,
             write_timeout: QUIET,
             size_limit: None,
         };

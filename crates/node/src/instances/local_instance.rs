@@ -1,10 +1,9 @@
 //! An instance's connection to this node, and the keys that identify its stream.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::CookieSender;
 use switchyard_listener::{ConnectionId, Outbox};
 use switchyard_registry::{Incarnation, Name, NodeId, Placement, RegistrationId, TokenDigest};
 use tokio::time::Instant;
@@ -30,8 +29,6 @@ pub(crate) struct LocalInstance {
     pub(crate) token: Option<Box<TokenDigest>>,
     /// Its connector runs the component (contract C7).
     pub(crate) runs_command: bool,
-    /// Present once its client has asked for cookies.
-    pub(crate) cookies: OnceLock<CookieSender>,
     pub(crate) state: Mutex<InstanceState>,
 }
 
@@ -52,7 +49,6 @@ impl LocalInstance {
             hold: Duration::ZERO,
             token: None,
             runs_command: false,
-            cookies: OnceLock::new(),
             state: Mutex::default(),
         }
     }

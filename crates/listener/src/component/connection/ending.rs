@@ -105,9 +105,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             let has_left = has_write_failed || has_input_ended || ending.cause == CloseCause::Left;
             let exit = (ending.open.outbox.explanation()).and_then(|it| CommandExit::parse(&it));
-            if pings.close(has_left, ends_start && !has_left, exit.is_some()) {
-                ending.writer.abandon();
-            }
+            pings.close(has_left, ends_start && !has_left, exit.is_some());
         }
         let facts = EndFacts {
             at: system::now(),

@@ -86,13 +86,11 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
             && let Some(report) = PingReport::parse(buffer, element)
         {
             match (&self.pings, report) {
-                (Some(pings), PingReport::Responsive { backlog, stall }) => {
-                    pings.note_responsive(backlog, stall);
+                (Some(pings), PingReport::Responsive { stall }) => {
+                    pings.note_responsive(stall);
                     self.outbox.meter().set_stall(stall);
                 }
-                (Some(pings), PingReport::History { first_reply }) => {
-                    pings.note_history(first_reply)
-                }
+                (Some(pings), PingReport::History) => pings.note_history(),
                 (None, _) => {}
             }
             return ControlFlow::Continue(());

@@ -41,9 +41,9 @@ use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{CloseFrame, Component, Domain, StreamCondition, XmppStreamId};
 use heartbeats::PermitSources;
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
-use pings::{ComponentRun, FirstPing, PingIntolerance, Pings};
+use pings::{NameRecords, Pings};
 
-pub(crate) use pings::{BacklogTracker, PingKey, PingReply};
+pub(crate) use pings::{PingKey, PingReply};
 pub use stepped::SteppedStream;
 
 impl Listener {
@@ -64,7 +64,7 @@ impl Listener {
             port: Arc::clone(&acceptor.port),
             registrar,
             router,
-            ping_intolerance: Arc::default(),
+            ping_records: Mutex::default(),
             permits: PermitSources::default(),
         });
         acceptor
@@ -107,7 +107,7 @@ struct ComponentContext<R, Q> {
     port: Arc<ListenerState>,
     registrar: Arc<R>,
     router: Arc<Q>,
-    ping_intolerance: Arc<Mutex<PingIntolerance>>,
+    ping_records: Mutex<NameRecords>,
     permits: PermitSources,
 }
 
@@ -135,8 +135,7 @@ struct RegisteredStream {
     outbox: Arc<Outbox>,
     admission: Admission,
     ping_key: PingKey,
-    /// Present if the listener had a `ping_timeout` when the stream opened, unless pings have ended
-    /// earlier streams.
+    /// Present if the listener had a `ping_timeout` when the stream opened.
     pings: Option<Arc<Pings>>,
 }
 
@@ -435,29 +434,17 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
         let (admission, ping_key) = outcome?;
         outbox.meter().set_logging_in(false);
-        let (names, now) = (&shared.ping_intolerance, Instant::now());
-        let first_ping = names.lock().first_ping(&component.domain, now);
         let pings = self
             .settings
             .instance_options()
             .ping_timeout
-            .filter(|_| first_ping != FirstPing::Never)
             .map(|timeout| {
                 transport.acknowledge_promptly();
-                let (hosts, runs_command) =
-                    (&self.settings.fixed().hosts, self.stream.runs_command());
-                let is_resumed = request.as_ref().is_some_and(ResumptionRequest::is_resume);
-                let run = ComponentRun::new(first_ping, runs_command, is_resumed, now);
-                let past = (run, Arc::clone(names));
-                Pings::new(
-                    component,
-                    hosts,
-                    ping_key,
-                    timeout,
-                    runs_command,
-                    past,
-                    &outbox,
-                )
+                let hosts = &self.settings.fixed().hosts;
+                let has_sibling = shared.registrar.has_several_instances(component);
+                let around = (self.stream.runs_command(), has_sibling);
+                let name = shared.ping_records.lock().of(&component.domain);
+                Pings::new(component, hosts, ping_key, timeout, around, name, &outbox)
             });
         Ok(RegisteredStream {
             pings,

@@ -73,11 +73,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let interrupted = pin!(async {
                 let hung = async {
                     let (pings, registrar) = (open.pings.as_ref()?, &*shared.registrar);
-                    let (instance, reloads) =
-                        ((component, self.id), shared.port.config.subscribe());
+                    let reloads = shared.port.config.subscribe();
                     Box::pin(pings.until_hung(
                         registrar,
-                        instance,
+                        component,
                         &open.outbox,
                         acks.as_ref(),
                         reloads,
@@ -196,6 +195,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             outbox: Arc::clone(&open.outbox),
             metrics: Arc::clone(&self.shared.port.metrics),
             keepalive: self.settings.fixed().keepalive,
+            may_never_read: open.admission != Admission::Resumable,
             write_timeout: self.settings.fixed().write_timeout,
             size_limit: None,
         }

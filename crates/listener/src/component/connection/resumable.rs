@@ -162,13 +162,6 @@ impl ResumableInput {
                 self.acks.respond(end, session.checkpoint());
             }
             (RS, "uncertain") => self.uncertain = Some(number(&element, "count")?),
-            (RS, "cookie") => {
-                let sender = self.acks.cookie_sender();
-                if !element.text.is_empty() {
-                    sender.send("");
-                }
-                session.exchange_cookies(&element.text, sender);
-            }
             (RS, "cause") if element.text.is_empty() => {}
             (RS, "cause") => outbox.explain(&shortened(&element.text)),
             (RS, "drain") if self.supervision.is_some() => {

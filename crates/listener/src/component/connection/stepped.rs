@@ -67,7 +67,7 @@ impl SteppedStream {
 
     /// Whether the instance must be disconnected.
     pub fn is_hung(&self) -> bool {
-        self.pings.as_ref().is_some_and(|it| it.0.is_stuck())
+        (self.pings.as_ref()).is_some_and(|(policy, _)| policy.has_replied() && policy.is_stuck())
     }
 
     /// The last bytes of a stream whose outbox is closed for `reason`.

@@ -442,7 +442,7 @@ impl ComponentStream {
         if self.supports_resumption {
             let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
             let terms = format!(
-                "' resumption='1' revision='1' causes='1' checks='1' cookies='1' history='1' \
+                "' resumption='1' revision='1' causes='1' checks='1' history='1' \
                  heartbeats='1' max_stanza_size='{size}' write_timeout='{}",
                 timeout.as_millis()
             );

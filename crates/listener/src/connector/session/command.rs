@@ -18,7 +18,6 @@ use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
 use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING};
 use crate::outbox::GAP_TEXT;
-use crate::timers::{FIRST_REPLY_WAIT, PING_GRACE};
 use crate::xmpp::StanzaCondition;
 
 /// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not
@@ -28,38 +27,15 @@ const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 /// How long a command may keep its connection, and send on it, after the stream error `reset`.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How the latest run of a command has responded to its first ping.
-#[derive(Debug, Default, Clone, Copy)]
-pub(in crate::connector) enum FirstReply {
-    #[default]
-    Unasked,
-    AwaitedSince(Instant),
-    After(Duration),
-}
-
-impl FirstReply {
-    pub(super) const fn note_ping(&mut self, now: Instant) {
-        if matches!(self, Self::Unasked) {
-            *self = Self::AwaitedSince(now);
-        }
-    }
-
-    pub(super) fn note_reply(&mut self, now: Instant) {
-        if let Self::AwaitedSince(since) = *self {
-            *self = Self::After(now - since);
-        }
-    }
-}
-
 impl CommandState {
     /// What the node is told. It learns at once that the command has connected or left, because it
-    /// judges pings by that, and may be holding stanzas for a first reply.
+    /// judges pings by that.
     pub(super) fn problem(&self) -> Option<&str> {
         let problem = self.unfitness.as_deref();
         let says_unconnected = problem.is_some_and(|text| text.contains(COMMAND_NOT_CONNECTED));
         match (self.socket, says_unconnected) {
             (CommandSocket::Open, true) => None,
-            (CommandSocket::Absent, false) if self.left_at.is_some() => Some(COMMAND_NOT_CONNECTED),
+            (CommandSocket::Absent, false) if self.has_left => Some(COMMAND_NOT_CONNECTED),
             _ => problem,
         }
     }
@@ -71,14 +47,6 @@ impl CommandState {
                 close_at: now + RESET_TIMEOUT,
                 is_error_queued: false,
             });
-        }
-    }
-
-    /// The first ping is written, and ends at the offset `written`.
-    pub(super) fn await_first_reply(&mut self, written: u64, now: Instant) {
-        if self.resume_at.is_none() {
-            self.resume_at = Some(now + FIRST_REPLY_WAIT);
-            self.open_ping = Some((now, written));
         }
     }
 }
@@ -115,18 +83,14 @@ impl ConnectorSession {
         }
     }
 
-    pub(in crate::connector) fn first_reply(&self) -> FirstReply {
-        self.command
-            .as_ref()
-            .map(|command| command.first_reply)
-            .unwrap_or_default()
+    /// Whether this or an earlier run of the command has replied to a ping.
+    pub(in crate::connector) const fn has_ping_history(&self) -> bool {
+        self.replies.has_replied || self.replies.has_history
     }
 
-    /// Takes [`Self::first_reply`] of the previous instance. It counts until the command connects.
-    pub(in crate::connector) const fn inherit(&mut self, first_reply: FirstReply) {
-        if let Some(command) = &mut self.command {
-            command.first_reply = first_reply;
-        }
+    /// Takes [`Self::has_ping_history`] of the previous instance.
+    pub(in crate::connector) const fn inherit(&mut self, has_ping_history: bool) {
+        self.replies.has_history = has_ping_history;
     }
 
     pub(in crate::connector) fn token(&self) -> Option<&str> {
@@ -142,44 +106,17 @@ impl ConnectorSession {
 
     /// The command has connected with `header`, and has proved its secret.
     pub(in crate::connector) fn attach(&mut self, header: &ComponentHeader) {
-        let left_at = self.command.as_ref().and_then(|command| command.left_at);
-        if left_at.is_some_and(|at| self.has_ended_on_ping(at)) {
-            self.drop_waiting_pings();
-        }
         if let Some(command) = &mut self.command {
-            (command.socket, command.left_at) = (CommandSocket::Open, None);
-            (command.open_ping, command.first_reply) = (None, FirstReply::Unasked);
+            (command.socket, command.has_left) = (CommandSocket::Open, false);
+            self.keepalive_at = None;
             self.input = ElementReader::new(header.framer());
             self.inbound.set_first(HANDSHAKE.into());
         }
     }
 
-    /// The node sent these before it knew that a ping may end the command.
-    fn drop_waiting_pings(&mut self) {
-        let ping_in = self.ping_matcher();
-        self.inbound.take_all();
-        self.inbound.resume();
-        let waiting = self.inbound.take_unwritten();
-        ElementReader::new(self.header.framer()).read(&waiting, |element| {
-            if ping_in(element).is_none() {
-                self.inbound.push(element.bytes());
-            }
-        });
-    }
-
     /// If the command has ended its connection, the bytes to close it with.
     pub(in crate::connector) fn take_closing_bytes(&mut self) -> Option<BytesMut> {
         self.command.as_mut()?.closing_bytes.take()
-    }
-
-    /// Whether the command has got only a ping, and has not outlived it (contract B6).
-    pub(in crate::connector) fn has_ended_on_ping(&self, now: Instant) -> bool {
-        self.command.as_ref().is_some_and(|command| {
-            command.open_ping.is_some_and(|(at, written)| {
-                written == self.inbound.written()
-                    && command.left_at.unwrap_or(now) < at + PING_GRACE
-            })
-        })
     }
 
     /// Asks the node to drain the instance within `limit`.
@@ -232,7 +169,7 @@ impl ConnectorSession {
         closing_bytes.extend_from_slice(b"</stream:stream>");
         if let Some(command) = &mut self.command {
             (command.socket, command.closing_bytes) = (CommandSocket::Absent, Some(closing_bytes));
-            (command.left_at, command.reset) = (Some(now), None);
+            (command.has_left, command.reset) = (true, None);
         }
         self.input = ElementReader::new(self.header.framer());
         self.inbound.skip_partly_written();
@@ -257,13 +194,6 @@ impl ConnectorSession {
                 self.inbound.set_first(error.freeze());
             }
             _ => {}
-        }
-    }
-
-    pub(super) fn end_first_reply_wait(&mut self, now: Instant) {
-        let resume_at = self.command.as_mut().map(|it| &mut it.resume_at);
-        if resume_at.is_some_and(|it| it.take_if(|at| now >= *at).is_some()) {
-            self.inbound.resume();
         }
     }
 

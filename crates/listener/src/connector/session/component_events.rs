@@ -67,13 +67,7 @@ impl ConnectorSession {
         self.input.set_max_size(self.capabilities.max_stanza_size);
         let outcome = self.input.read(bytes, |element| {
             let stanza = element.stanza;
-            let reply = ping_in(element);
-            if let Some(command) = self.command.as_mut().filter(|_| reply.is_some()) {
-                command.open_ping = None;
-                command.first_reply.note_reply(now);
-                self.inbound.resume();
-            }
-            self.backlog.note_written(reply, now);
+            self.replies.note_written(ping_in(element).is_some());
             match self.input_mode {
                 InputMode::Closed => {}
                 _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
@@ -212,18 +206,13 @@ impl ConnectorSession {
     }
 
     pub(in crate::connector) fn wrote_to_component(&mut self, count: usize, now: Instant) {
+        let before = self.inbound.written();
         self.inbound.wrote(count);
-        if let Some(command) = self
-            .command
-            .as_mut()
-            .filter(|_| self.backlog.has_open_ping())
-        {
-            command.first_reply.note_ping(now);
+        // `<handshake/>` does not count.
+        if self.inbound.written() > before {
+            self.keepalive_at = Some(now + KEEPALIVE);
         }
-        if let Some(command) = self.command.as_mut().filter(|_| self.inbound.is_paused()) {
-            command.await_first_reply(self.inbound.written(), now);
-        }
-        (self.keepalive_at, self.stalled_since) = (now + KEEPALIVE, None);
+        self.stalled_since = None;
     }
 
     /// When [`Self::check_reading`] has something to do.

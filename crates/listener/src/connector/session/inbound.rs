@@ -32,8 +32,6 @@ pub(super) struct InboundBuffer {
     boundaries: Option<VecDeque<u64>>,
     /// The handshake response or a stream error, written first and alone. It does not count as queued.
     first: Bytes,
-    /// Nothing is written beyond this offset before [`Self::resume`].
-    pause: Option<u64>,
     /// The offset at which the stanzas of the current connection begin.
     start: u64,
     /// The waiting stanzas that their nodes have bounced, in order.
@@ -72,7 +70,7 @@ impl InboundBuffer {
     }
 
     /// Removes the stanzas of which nothing is written.
-    pub(super) fn take_unwritten(&mut self) -> Vec<u8> {
+    fn take_unwritten(&mut self) -> Vec<u8> {
         self.skip_partly_written();
         let unwritten = self.bytes.as_slice().to_vec();
         self.wrote(unwritten.len());
@@ -194,31 +192,14 @@ impl InboundBuffer {
     /// Stops counting. From now on only stanzas that cannot bounce are queued.
     pub(super) fn close(&mut self) {
         self.ends.clear();
-        (self.is_closed, self.pause) = (true, None);
+        self.is_closed = true;
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {
         match &self.first[..] {
-            [] => {
-                let allowed = self.pause.and_then(|at| at.checked_sub(self.written));
-                &self.bytes.as_slice()[..allowed.map_or(self.len(), |it| it as usize)]
-            }
+            [] => self.bytes.as_slice(),
             first => first,
         }
-    }
-
-    /// Keeps back all that is queued from now on, unless an earlier pause does.
-    pub(super) fn pause(&mut self) {
-        let end = self.end();
-        self.pause.get_or_insert(end);
-    }
-
-    pub(super) fn is_paused(&self) -> bool {
-        self.pause == Some(self.written)
-    }
-
-    pub(super) const fn resume(&mut self) {
-        self.pause = None;
     }
 
     pub(super) fn wrote(&mut self, count: usize) {

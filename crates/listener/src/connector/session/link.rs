@@ -87,8 +87,6 @@ pub(super) struct NodeLink {
     heartbeat_at: Option<Instant>,
     /// The bytes that have arrived since the negotiation.
     received: u64,
-    /// The text of a new `<cookie/>`.
-    pub(super) cookie: Option<String>,
     /// The text of a new `<rooms/>`.
     pub(super) rooms: Option<String>,
     /// A `<reconnect/>` has arrived.
@@ -115,15 +113,9 @@ pub(super) struct NodeLink {
 }
 
 impl NodeLink {
-    /// Starts with `preamble`, and the stanzas that the previous node did not acknowledge.
-    pub(super) fn new(
-        is_resumable: bool,
-        preamble: &str,
-        outbound: &OutboundBuffer,
-        now: Instant,
-    ) -> Self {
+    /// Starts with the stanzas that the previous node did not acknowledge.
+    pub(super) fn new(is_resumable: bool, outbound: &OutboundBuffer, now: Instant) -> Self {
         let mut unwritten = Fifo::default();
-        unwritten.push(preamble.as_bytes());
         let count = outbound.sent_count();
         if count > 0 {
             unwritten.push(format!("<uncertain xmlns='{RS}' count='{count}'/>").as_bytes());
@@ -141,7 +133,6 @@ impl NodeLink {
             heartbeats: Heartbeats::Never,
             heartbeat_at: None,
             received: 0,
-            cookie: None,
             rooms: None,
             must_reconnect: false,
             clock: NodeClock::Unset { last_input: now },
@@ -293,7 +284,6 @@ impl NodeLink {
             (SM, "r") => self.ack_due = Some(now),
             (RS, "move") if self.stage == LinkStage::Open => self.stage = LinkStage::Pausing,
             (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
-            (RS, "cookie") => self.cookie = Some(element.text.clone()),
             (RS, "rooms") => self.rooms = Some(escape_text(&element.text).into_owned()),
             (RS, "reconnect") => self.must_reconnect = true,
             (RS, "isolated") => self.isolated.get_or_insert((now, now)).1 = now,

@@ -15,6 +15,7 @@ mod lease;
 mod link;
 mod node_events;
 mod repeats;
+mod replies;
 #[cfg(test)]
 mod tests;
 
@@ -25,14 +26,14 @@ use tokio::time::Instant;
 
 use super::failure::StreamFailure;
 use super::header::{ComponentHeader, NodeCapabilities};
-use crate::component::{BacklogTracker, PingKey};
+use crate::component::PingKey;
 use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
-pub(super) use command::FirstReply;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};
+use replies::PingReplies;
 
 pub(super) use elements::SM;
 pub(super) use lease::CommandLease;
@@ -116,13 +117,8 @@ struct CommandState {
     unfitness: Option<String>,
     /// The last bytes for a connection that the command has ended.
     closing_bytes: Option<BytesMut>,
-    /// Until then, the stanzas behind its first ping wait for the reply (contract B6).
-    resume_at: Option<Instant>,
-    /// When that ping was written, and how much had been written by then, while it has no reply.
-    open_ping: Option<(Instant, u64)>,
-    /// When the command ended its connection, until it has another.
-    left_at: Option<Instant>,
-    first_reply: FirstReply,
+    /// The command has ended its connection, and has no other yet.
+    has_left: bool,
     /// Present from a `<reconnect/>` until its connection has ended.
     reset: Option<StreamReset>,
 }
@@ -157,14 +153,12 @@ pub(super) struct ConnectorSession {
     outbound: OutboundBuffer,
     link: Option<(NodeLink, ElementReader)>,
     token: Option<String>,
-    /// What the latest node has left for the next.
-    cookie: String,
     /// The text of the latest `<rooms/>`.
     rooms: String,
     /// The capabilities of the latest node.
     capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
-    backlog: BacklogTracker,
+    replies: PingReplies,
     /// Why the last connection ended, or why the last attempt failed.
     cause: String,
     offline_since: Option<Instant>,
@@ -172,7 +166,8 @@ pub(super) struct ConnectorSession {
     await_ack_until: Option<Instant>,
     /// Handshakes since the last one that succeeded. A node may still commit one that has failed.
     handshakes: u32,
-    keepalive_at: Instant,
+    /// `None` until the component has been sent a stanza, because it may never read (contract S11).
+    keepalive_at: Option<Instant>,
     /// The error that ends the component's stream. The first one wins.
     failure: Option<StreamFailure>,
     /// That error is the component's fault.
@@ -199,17 +194,16 @@ impl ConnectorSession {
             outbound: OutboundBuffer::default(),
             link: None,
             token: None,
-            cookie: String::new(),
             rooms: String::new(),
             capabilities: NodeCapabilities::default(),
             ping_key: None,
-            backlog: BacklogTracker::new(now),
+            replies: PingReplies::default(),
             cause: "no response".to_owned(),
             offline_since: Some(now),
             close_by: None,
             await_ack_until: None,
             handshakes: 0,
-            keepalive_at: now + KEEPALIVE,
+            keepalive_at: None,
             failure: None,
             is_at_fault: false,
             explanation: None,
@@ -268,7 +262,6 @@ impl ConnectorSession {
     /// Queues what is due. Call it after each event, and at [`Self::deadline`].
     pub(super) fn advance(&mut self, now: Instant) {
         self.await_ack_until.take_if(|until| now >= *until);
-        self.end_first_reply_wait(now);
         self.advance_reset(now);
         self.acknowledge_waiting();
         self.check_reading(now);
@@ -289,8 +282,8 @@ impl ConnectorSession {
             {
                 self.end();
             }
-            Phase::Running if now >= self.keepalive_at => {
-                self.keepalive_at = now + KEEPALIVE;
+            Phase::Running if self.keepalive_at.is_some_and(|at| now >= at) => {
+                self.keepalive_at = Some(now + KEEPALIVE);
                 if self.inbound.len() == 0 && !self.awaits_component() {
                     self.inbound.push(b" ");
                 }
@@ -355,29 +348,20 @@ impl ConnectorSession {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let own = match self.phase {
-            Phase::Running => Some(self.keepalive_at),
+            Phase::Running => self.keepalive_at,
             Phase::Bouncing { until, .. } => Some(until),
             Phase::Starting | Phase::Ended => None,
         };
         let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
         let (reading, abort) = (self.reading_deadline(), self.abort_at());
-        let resume = self.command.as_ref().and_then(|it| it.resume_at);
         let reset = self
             .command
             .as_ref()
             .and_then(|it| Some(it.reset?.close_at));
-        [
-            own,
-            link,
-            reading,
-            self.await_ack_until,
-            abort,
-            resume,
-            reset,
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        [own, link, reading, self.await_ack_until, abort, reset]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn abort_at(&self) -> Option<Instant> {

@@ -3,16 +3,14 @@
 use tokio::time::Instant;
 
 use super::component_events::{MAX_ERRORS, ROUND_TRIP};
-use super::elements::{ElementReader, RS};
+use super::elements::ElementReader;
 use super::lease::NodeClock;
 use super::link::{Heartbeats, NodeLink};
 use super::{
-    AcceptedStream, ComponentReadState, ConnectorSession, DialReason, FirstReply, InputMode,
-    MAX_INBOUND, Phase,
+    AcceptedStream, ComponentReadState, ConnectorSession, DialReason, InputMode, MAX_INBOUND, Phase,
 };
 use crate::component::{HANDSHAKE, PingKey, ResumeToken};
 use crate::connector::failure::StreamFailure;
-use crate::wire::cookie_element;
 use crate::xmpp::Tree;
 use crate::xmpp::xml::Outcome;
 
@@ -87,8 +85,7 @@ impl ConnectorSession {
         if self.reading == ComponentReadState::Stopped {
             self.inbound.close();
         }
-        let cookie = self.cookie_for_node();
-        let mut link = NodeLink::new(self.token.is_some(), &cookie, &self.outbound, now);
+        let mut link = NodeLink::new(self.token.is_some(), &self.outbound, now);
         if self.capabilities.takes_heartbeats {
             let heartbeats = match self.has_command() {
                 true => Heartbeats::Always,
@@ -96,22 +93,9 @@ impl ConnectorSession {
             };
             link.start_heartbeats(heartbeats, now);
         }
-        if link.is_resumable
-            && let Some(backlog) = self.backlog.backlog(now)
-        {
-            let stalled = self.backlog.stall(now).as_secs();
-            let responsive =
-                format!("<responsive xmlns='{RS}' backlog='{backlog}' stalled='{stalled}'/>");
-            link.unwritten.push(responsive.as_bytes());
-        } else if link.is_resumable
-            && self.capabilities.takes_history
-            && let FirstReply::After(delay) = self.first_reply()
-        {
-            let history = format!(
-                "<history xmlns='{RS}' first_reply='{}'/>",
-                delay.as_millis()
-            );
-            link.unwritten.push(history.as_bytes());
+        if link.is_resumable {
+            let report = self.replies.report(self.capabilities.takes_history, now);
+            link.unwritten.push(report.as_bytes());
         }
         if let Some(command) = &self.command
             && command.is_handshake_stale
@@ -126,19 +110,6 @@ impl ConnectorSession {
         if self.has_command() && self.token.is_none() && self.is_active() {
             self.fail_with(StreamFailure::no_token());
             self.finish(now);
-        }
-    }
-
-    /// The `<cookie/>` for a new node, if it knows that. A cookie that would end the stream is dropped.
-    fn cookie_for_node(&mut self) -> String {
-        let is_wanted = self.token.is_some() && self.capabilities.has_cookies;
-        let limit = self.capabilities.max_stanza_size.unwrap_or(u32::MAX);
-        if !is_wanted || cookie_element(&self.cookie).len() > limit as usize {
-            self.cookie.clear();
-        }
-        match is_wanted {
-            true => cookie_element(&self.cookie),
-            false => String::new(),
         }
     }
 
@@ -168,14 +139,13 @@ impl ConnectorSession {
 
     pub(in crate::connector) fn node_input(&mut self, bytes: &[u8], now: Instant) {
         let ping_in = self.ping_matcher();
-        let awaits_first_run = self.awaits_component() && self.inbound.written() == 0;
         let Some((link, elements)) = &mut self.link else {
             return;
         };
         link.note_activity(now);
         link.clock.note_input(now);
         if !bytes.is_empty() && bytes.trim_ascii().is_empty() && elements.incomplete().is_empty() {
-            self.keepalive_at = now;
+            self.keepalive_at = self.keepalive_at.and(Some(now));
         }
         let mut failure = None;
         let outcome = elements.read(bytes, |element| {
@@ -183,21 +153,13 @@ impl ConnectorSession {
                 let queued = self.inbound.len();
                 failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
                 if self.inbound.len() > queued {
-                    let ping = ping_in(element);
-                    // The node's wait for a first reply is over before the command connects.
-                    if ping.is_some() && awaits_first_run {
-                        self.inbound.pause();
-                    }
-                    self.backlog.note_sent(ping, now);
+                    self.replies.note_sent(ping_in(element).is_some(), now);
                 }
             }
         });
         link.note_input(bytes.len(), !elements.incomplete().is_empty(), now);
         if let (Some(command), Some(lease)) = (&mut self.command, link.lease) {
             command.lease = Some(lease.following(command.lease, now));
-        }
-        if let Some(cookie) = link.cookie.take() {
-            self.cookie = cookie;
         }
         if let Some(rooms) = link.rooms.take() {
             self.rooms = rooms;

@@ -18,13 +18,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::fitness::Fitness;
 use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
-use crate::command_exit::{describe_exit, was_stopped};
+use crate::command_exit::describe_exit;
 use crate::connector::dial::{ConfiguredNode, DialContext};
 use crate::connector::failure::StreamFailure;
 use crate::connector::login::Login;
 use crate::connector::relay::{SessionRelay, close_with};
 use crate::connector::secrets::PasswordFiles;
-use crate::connector::session::{CONNECTOR_STOPPED, FirstReply};
+use crate::connector::session::CONNECTOR_STOPPED;
 use crate::connector::status::CommandStage;
 use crate::connector::suspend::SuspendMeter;
 use crate::guard::LogLimit;
@@ -52,7 +52,7 @@ pub(in crate::connector) struct SupervisorDriver<P> {
     relay: Option<SessionRelay>,
     token: Option<String>,
     /// Passes from one instance to the next.
-    first_reply: FirstReply,
+    has_ping_history: bool,
     last_node: Option<(Arc<ConfiguredNode>, SocketAddr)>,
     /// Keeps the command's socket open while the command shuts down.
     discarding: Option<AbortOnDropHandle<()>>,
@@ -95,7 +95,7 @@ impl<P: Program> SupervisorDriver<P> {
             waiting: None,
             relay: None,
             token: None,
-            first_reply: FirstReply::default(),
+            has_ping_history: false,
             last_node: None,
             discarding: None,
             releasing: None,
@@ -203,7 +203,7 @@ impl<P: Program> SupervisorDriver<P> {
 
     fn close_relay(&mut self, now: Instant) {
         if let Some(relay) = self.relay.take() {
-            self.first_reply = relay.session.first_reply();
+            self.has_ping_history = relay.session.has_ping_history();
             let failure = relay.session.failure();
             let ending = InstanceEnding::of(failure);
             let is_expected = self.is_stopping || self.is_shutting_down;
@@ -337,14 +337,6 @@ impl<P: Program> SupervisorDriver<P> {
         };
         self.supervisor.command_exited(now);
         self.check_signals();
-        if !was_stopped(status) && self.signal_error.is_none() && self.restarts_after_ping(now) {
-            tracing::warn!(
-                event = "command_restarting",
-                domain = %self.domain, %status,
-                "The command has exited right after its first ping: starting it again"
-            );
-            return self.fitness.exited(status);
-        }
         if self.signal_error.is_none() {
             self.explain(&describe_exit(status));
         }
@@ -358,18 +350,6 @@ impl<P: Program> SupervisorDriver<P> {
             "The command has exited: giving up the role"
         );
         self.fitness.exited(status);
-    }
-
-    /// A run that has got only a ping has no users, so the next can take its waiting stanzas.
-    fn restarts_after_ping(&mut self, now: Instant) -> bool {
-        let Some(relay) = &mut self.relay else {
-            return false;
-        };
-        let restarts = relay.session.has_ended_on_ping(now) && self.supervisor.request_restart();
-        if restarts && relay.has_component() {
-            relay.session.component_gone(now);
-        }
-        restarts
     }
 
     fn released(&mut self) {
@@ -393,7 +373,7 @@ impl<P: Program> SupervisorDriver<P> {
                     Arc::clone(&self.files),
                     Arc::clone(&self.dial_context),
                 ));
-                relay.session.inherit(self.first_reply);
+                relay.session.inherit(self.has_ping_history);
                 (self.is_stopping, self.has_logged_survivor) = (false, false);
                 self.check_command();
             }

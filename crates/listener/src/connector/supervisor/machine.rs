@@ -1,9 +1,8 @@
 //! Decides when a command runs, and when its instance is registered. No I/O: events and time are
 //! inputs.
 //!
-//! One round registers an instance, runs the command, stops both, and releases the instance. Only a
-//! run that a ping may have ended is repeated within its round, and only once. The role is kept until
-//! the command is seen gone, even if it cannot be killed.
+//! One round registers an instance, runs the command, stops both, and releases the instance. The role
+//! is kept until the command is seen gone, even if it cannot be killed.
 
 use std::time::Duration;
 
@@ -107,19 +106,9 @@ enum ProcessPhase {
     Gone,
 }
 
-/// A round's one restart of its command.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Restart {
-    #[default]
-    Unused,
-    Due,
-    Used,
-}
-
 #[derive(Debug, Default)]
 struct SupervisionRound {
     process: ProcessPhase,
-    restart: Restart,
     /// The latest lease that the session has received.
     lease: Option<CommandLease>,
     /// Since when the running command has had no connection.
@@ -193,16 +182,6 @@ impl Supervisor {
         self.round.exited_at.get_or_insert(now);
     }
 
-    /// Lets the next run keep the instance, if the one that has exited is gone in time. False if that
-    /// is ruled out.
-    pub(super) fn request_restart(&mut self) -> bool {
-        let may_restart = self.round.restart == Restart::Unused && self.may_restart();
-        if may_restart {
-            self.round.restart = Restart::Due;
-        }
-        may_restart
-    }
-
     /// No process of the command is left.
     pub(super) fn command_gone(&mut self, now: Instant) {
         self.command_exited(now);
@@ -245,13 +224,6 @@ impl Supervisor {
     /// The next action. Call it after each event until it returns `None`, and at
     /// [`Self::deadline`].
     pub(super) fn poll(&mut self, now: Instant) -> Option<SupervisorAction> {
-        if (self.round.restart, self.round.process) == (Restart::Due, ProcessPhase::Gone)
-            && self.round.unconnected_since.is_some()
-            && self.may_restart()
-        {
-            (self.round.restart, self.round.process) = (Restart::Used, ProcessPhase::NotStarted);
-            self.round.exited_at = None;
-        }
         if let Some((_, reason)) = self.end().filter(|(at, _)| *at <= now) {
             self.end_round(reason == StopReason::Shutdown, now);
             self.instance = InstancePhase::Ending;
@@ -405,10 +377,6 @@ impl Supervisor {
         }
     }
 
-    fn may_restart(&self) -> bool {
-        self.instance == InstancePhase::Open && self.shutdown_at.is_none()
-    }
-
     fn may_start(&self, now: Instant) -> bool {
         self.round.lease.is_some()
             && self
@@ -437,11 +405,6 @@ impl Supervisor {
     fn voluntary_end(&self) -> Option<(Instant, StopReason)> {
         let round = &self.round;
         let (exit_delay, shutdown) = match (round.unconnected_since, self.instance) {
-            (Some(since), _) if round.restart == Restart::Due => {
-                let unconnected = round.exited_at.map_or(Duration::ZERO, |at| at - since);
-                let left = self.connect_timeout.saturating_sub(unconnected);
-                (LAST_INPUT.min(left), self.shutdown_at)
-            }
             (Some(_), _) => (Duration::ZERO, self.shutdown_at),
             (None, InstancePhase::Draining { until }) => (LAST_INPUT, Some(until)),
             (None, _) => (LAST_INPUT, None),

@@ -43,8 +43,6 @@ struct World {
     lease: Option<CommandLease>,
     command: Option<Running>,
     starts_in_round: u32,
-    /// The round's first run has ended on a ping.
-    may_restart: bool,
     released_at: Option<Instant>,
     shutdown_at: Option<Instant>,
     has_exited: bool,
@@ -65,7 +63,6 @@ impl World {
             lease: None,
             command: None,
             starts_in_round: 0,
-            may_restart: false,
             released_at: None,
             shutdown_at: None,
             has_exited: false,
@@ -169,13 +166,12 @@ impl World {
                 );
                 (self.registration, self.lease, self.starts_in_round) =
                     (Registration::Open, None, 0);
-                self.may_restart = false;
             }
             SupervisorAction::Start => {
                 self.starts_in_round += 1;
                 assert!(before == Registration::Open && self.lease.is_some());
                 assert!(!matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now));
-                assert!(self.starts_in_round <= 1 + u32::from(self.may_restart));
+                assert!(self.starts_in_round == 1);
                 assert!(self.command.is_none() && self.shutdown_at.is_none());
                 self.command = Some(Running {
                     unconnected_since: Some(self.now),
@@ -293,7 +289,6 @@ impl World {
             (32..35, Some(command)) if !command.has_exited && !command.is_unkillable => {
                 command.has_exited = true;
                 self.supervisor.command_exited(now);
-                self.may_restart |= self.supervisor.request_restart();
                 if self.random.bool() {
                     self.command_gone();
                 }

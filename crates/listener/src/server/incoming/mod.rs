@@ -221,6 +221,7 @@ impl<F: ServerRouter> ServerConnection<F> {
             outbox: Arc::clone(&outbox),
             metrics: Arc::clone(&self.port.metrics),
             keepalive: self.config.keepalive,
+            may_never_read: false,
             write_timeout: self.config.write_timeout,
             size_limit: None,
         };

@@ -176,6 +176,7 @@ impl Established {
             outbox: Arc::clone(&outbox),
             metrics,
             keepalive,
+            may_never_read: false,
             write_timeout,
             size_limit: self.offers.max_bytes.map(|bytes| StanzaSizeLimit {
                 bytes: usize::try_from(bytes).unwrap_or(usize::MAX),

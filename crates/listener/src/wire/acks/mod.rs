@@ -15,6 +15,5 @@ mod tracker;
 pub(crate) use outstanding::Outstanding;
 pub(crate) use prober::{Probed, Prober};
 pub(crate) use schedule::AckPolicy;
-pub use stanza_acks::CookieSender;
-pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, cookie_element, request_element};
+pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};
 pub(crate) use tracker::{AckTracker, Unresponsive};

@@ -27,10 +27,6 @@ pub(crate) fn ack_element(h: u32) -> String {
     format!("<a xmlns='{SM}' h='{h}'/>")
 }
 
-pub(crate) fn cookie_element(text: &str) -> String {
-    format!("<cookie xmlns='urn:switchyard:resumption:0'>{text}</cookie>")
-}
-
 /// The handle that the reader and the writer of a stream share.
 #[derive(Clone)]
 pub(crate) struct StanzaAcks(Arc<Mutex<State>>);
@@ -65,21 +61,6 @@ struct MutualAcks {
     notice: &'static str,
     has_notified: bool,
     has_stalled: bool,
-    /// The latest `<cookie/>`, until it is written.
-    cookie: String,
-}
-
-/// Gives a resumable client data for its next node. It does not keep the stream's state alive.
-#[derive(Debug)]
-pub struct CookieSender(Weak<Mutex<State>>);
-
-impl CookieSender {
-    /// Replaces the client's cookie, ahead of the outbox. `text` must need no escaping.
-    pub fn send(&self, text: &str) {
-        if let Some(state) = self.0.upgrade() {
-            StanzaAcks(state).update_client(|client| client.cookie = cookie_element(text));
-        }
-    }
 }
 
 /// What the writer must do next.
@@ -128,7 +109,6 @@ impl StanzaAcks {
             notice: "",
             has_notified: false,
             has_stalled: false,
-            cookie: String::new(),
         });
         acks
     }
@@ -186,10 +166,6 @@ impl StanzaAcks {
     /// Keeps stanzas in the outbox, from which they can still go to another instance.
     pub(crate) fn withhold_stanzas(&self, is_withholding: bool) {
         self.update(|state| state.is_withholding = is_withholding);
-    }
-
-    pub(crate) fn cookie_sender(&self) -> CookieSender {
-        CookieSender(Arc::downgrade(&self.0))
     }
 
     /// Whether [`Self::notify`] has been called.
@@ -374,9 +350,6 @@ impl MutualAcks {
         actions
             .output
             .extend(std::mem::take(&mut self.notice).as_bytes());
-        actions
-            .output
-            .extend(std::mem::take(&mut self.cookie).as_bytes());
         actions.wake_at(self.responses.next_poll(now));
     }
 }

@@ -34,6 +34,7 @@ async fn contract_f8_after_a_refusal_to_count_tcp_acknowledges_earlier_and_later
         outbox: Arc::clone(&outbox),
         metrics: Arc::default(),
         keepalive: WAIT * 2,
+        may_never_read: false,
         write_timeout: WAIT,
         size_limit: None,
     };

@@ -27,7 +27,7 @@ fn contract_l5_three_keys_give_a_standby_pair_behind_an_uplink() {
     let own = &loaded.config.components[0].declaration;
     assert_eq!(own.balance, Balance::Standby);
     assert_eq!(own.hold, Duration::from_secs(15));
-    assert_eq!(own.instances.ping_timeout, Some(Duration::from_secs(10)));
+    assert_eq!(own.instances.ping_timeout, Some(Duration::from_secs(30)));
     assert!(own.instances.rejoin);
     let uplink = &loaded.config.uplinks[0].value;
     assert_eq!(uplink.to_string(), "irc.test at 10.0.0.21:5347");

@@ -1,6 +1,5 @@
 //! Copies the record of room joins to the other nodes (contract J4).
 
-mod cookies;
 mod encoding;
 mod handover;
 
@@ -65,11 +64,7 @@ impl Replication {
     }
 
     pub(crate) async fn run(self) -> Infallible {
-        tokio::select! {
-            biased;
-            never = self.run_senders() => never,
-            never = self.run_cookies() => never,
-        }
+        self.run_senders().await
     }
 
     /// Runs one sender for each other node. It continues for a member that has lost its lease, which

@@ -90,10 +90,6 @@ impl Cluster {
 }
 
 impl Topology for Cluster {
-    fn secrets(&self) -> Vec<switchyard_registry::NodeSecret> {
-        Vec::new()
-    }
-
     fn own_node(&self) -> NodeId {
         OWN
     }

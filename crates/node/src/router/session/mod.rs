@@ -22,7 +22,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use switchyard_listener::internal::CookieSender;
 use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, OpenConnection, Origin, Outbox, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
@@ -328,11 +327,6 @@ impl RouteSession for RouterSession {
         dispatcher
             .rejoin
             .end_uncertain(dispatcher, &mut self.presence);
-    }
-
-    fn exchange_cookies(&mut self, last: &str, sender: CookieSender) {
-        let dispatcher = &self.context.dispatcher;
-        (dispatcher.rejoin).exchange_cookies(dispatcher, &self.presence, last, sender);
     }
 
     async fn recall(&mut self) -> Vec<Delivery> {

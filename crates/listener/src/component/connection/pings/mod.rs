@@ -1,18 +1,17 @@
 //! Pings (XEP-0199) that detect a hung instance (contract B6).
 //!
 //! The reader passes replies to [`Pings`], the writer asks it for the pings to put between stanzas,
-//! and `monitor` measures the silence. `policy` has the timing rules.
+//! and `monitor` measures the silence. `policy` has the timing rules, and `names` what outlasts a
+//! connection.
 
-mod backlog;
 mod bounced;
 mod ids;
-mod intolerance;
 mod monitor;
+mod names;
 mod policy;
 #[cfg(test)]
 mod policy_tests;
 mod report;
-mod workload;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,12 +28,13 @@ use crate::ping::{PingSource, Position};
 use crate::system;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza};
-pub(crate) use backlog::BacklogTracker;
 use bounced::{ConnectorBounces, is_connector_bounce};
 pub(super) use ids::is_for_ping_sender;
 pub(crate) use ids::{PingKey, PingReply};
-pub(super) use intolerance::{ComponentRun, FirstPing, PingIntolerance};
+use names::NameRecord;
+pub(super) use names::NameRecords;
 pub(super) use policy::PingPolicy;
+use policy::Surroundings;
 pub(super) use report::PingReport;
 
 /// The pings of one connection.
@@ -52,23 +52,23 @@ pub(super) struct Pings {
     bounced: Mutex<ConnectorBounces>,
     /// Notified when [`State::is_idle`] ends.
     activity: Notify,
-    name: Domain,
-    intolerance: Arc<Mutex<PingIntolerance>>,
+    name: Arc<Mutex<NameRecord>>,
 }
 
 struct State {
     policy: PingPolicy,
-    run: ComponentRun,
+    /// When the program connected. A connector's command does so later than its instance.
+    run_since: Instant,
+    /// The program itself has replied. The policy also counts its connector's bounces.
+    has_replied: bool,
     /// What the writer has taken.
     position: Position,
     /// The output besides those stanzas, such as pings and acknowledgements.
     other_bytes: u64,
     /// The part of [`Pings::written`] that the policy knows of.
     written: u64,
-    /// `ping_timeout` is off, the component may not survive a ping, or the stream is closing.
+    /// `ping_timeout` is off, nothing calls for pings, or the stream is closing.
     is_off: bool,
-    /// A ping may have ended the component, so stanzas wait for its next connection.
-    withholds: bool,
     /// For how long replies may have been waiting where the node does not read them.
     blocked_for: Duration,
     last_check: Option<LastCheck>,
@@ -100,8 +100,8 @@ impl Pings {
         hosts: &[Domain],
         key: PingKey,
         timeout: Duration,
-        runs_command: bool,
-        (run, intolerance): (ComponentRun, Arc<Mutex<PingIntolerance>>),
+        (runs_command, has_sibling): (bool, bool),
+        name: Arc<Mutex<NameRecord>>,
         outbox: &Outbox,
     ) -> Arc<Self> {
         let domain = &component.domain;
@@ -118,21 +118,27 @@ impl Pings {
             escape(&address, &mut escaped);
             String::from_utf8_lossy(&escaped).into_owned()
         });
-        let mut policy = PingPolicy::new(timeout, Instant::now());
-        policy.surroundings.runs_command = runs_command;
-        policy.surroundings.needs_replacement = outbox.instance_options().needs_replacement;
-        let pings = Arc::new(Self {
+        let mut policy = PingPolicy::new(name.lock().timeout(timeout), Instant::now());
+        policy.surroundings = Surroundings {
+            needs_replacement: outbox.instance_options().needs_replacement,
+            runs_command,
+            has_sibling,
+        };
+        let is_off = !policy.surroundings.calls_for_pings();
+        let unconfirmed = Unconfirmed::new(Arc::clone(outbox.account()));
+        unconfirmed.set_enabled(!is_off);
+        Arc::new(Self {
             key,
             first: system::random() >> 16,
             tail: format!("' from='{from}' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
             state: Mutex::new(State {
                 policy,
-                run,
+                run_since: Instant::now(),
+                has_replied: false,
                 written: 0,
                 position: Position::default(),
                 other_bytes: 0,
-                is_off: false,
-                withholds: false,
+                is_off,
                 blocked_for: Duration::ZERO,
                 last_check: None,
                 is_hung: false,
@@ -144,13 +150,10 @@ impl Pings {
             }),
             written: AtomicU64::new(0),
             activity: Notify::new(),
-            unconfirmed: Arc::new(Unconfirmed::new(Arc::clone(outbox.account()))),
+            unconfirmed: Arc::new(unconfirmed),
             bounced: Mutex::default(),
-            name: domain.clone(),
-            intolerance,
-        });
-        pings.suspend_if_suspected(&mut pings.lock());
-        pings
+            name,
+        })
     }
 
     /// The instance has written a stanza. Only the reader calls this.
@@ -174,31 +177,34 @@ impl Pings {
         // A connector bounces the pings that its command has not read.
         let is_bounce = is_connector_bounce(xml);
         let confirms = self.change(|state| {
-            match (is_bounce, state.run.has_replied()) {
-                (false, _) => state.run.note_reply(),
-                (true, false) => self.end_run(state),
-                // A hung command has not read the earlier stanzas in its socket either.
-                (true, true) => return state.has_left_in_time,
+            if !is_bounce {
+                self.note_own_reply(state);
             }
-            true
+            // A hung command has not read the earlier stanzas in its socket either.
+            !is_bounce || !state.has_replied || state.has_left_in_time
         });
         if confirms {
             self.note_reply(reply.number.checked_sub(self.first));
         }
     }
 
-    /// The instance has replied on an earlier connection, and may be busy with `backlog` of its
-    /// stanzas. It has been silent over them for `stall`.
-    pub(super) fn note_responsive(&self, backlog: u32, stall: Duration) {
-        self.lock().run.note_reply();
-        self.lock().policy.inherit(backlog);
+    /// The instance has replied on an earlier connection, and has since been silent over its stanzas
+    /// for `stall`.
+    pub(super) fn note_responsive(&self, stall: Duration) {
+        self.note_own_reply(&mut self.lock());
         self.note_reply(None);
         self.change(|state| state.policy.inherit_stall(stall));
     }
 
-    /// The previous run of the connector's command took `delay` for its first reply.
-    pub(super) fn note_history(&self, delay: Option<Duration>) {
-        self.change(|state| state.policy.earlier_first_reply = delay);
+    /// An earlier run of the connector's command has replied.
+    pub(super) fn note_history(&self) {
+        self.name.lock().has_replied = true;
+        self.change(|state| state.policy.has_history = true);
+    }
+
+    fn note_own_reply(&self, state: &mut State) {
+        state.has_replied = true;
+        (self.name.lock()).note_reply(state.run_since, state.policy.timeout, Instant::now());
     }
 
     fn note_reply(&self, number: Option<u64>) {
@@ -214,12 +220,11 @@ impl Pings {
     }
 
     /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may,
-    /// unless it has stalled, or has failed its last check and cannot resume. True if the writer takes
-    /// no more stanzas, because a ping may have ended the component.
+    /// unless it has stalled, or has failed its last check and cannot resume.
     ///
     /// If the node `ends_start` of a command, its connector cannot bounce what it has acknowledged.
     /// A command is no script, so if it `has_exited`, any open ping makes it count as behind.
-    pub(super) fn close(&self, has_left: bool, ends_start: bool, has_exited: bool) -> bool {
+    pub(super) fn close(&self, has_left: bool, ends_start: bool, has_exited: bool) {
         self.change(|state| {
             let policy = &state.policy;
             let loses_backlog = state.last_check == Some(LastCheck::Failed { can_resume: false });
@@ -238,59 +243,24 @@ impl Pings {
                 None if has_left => policy.handled_at_exit(),
                 None => policy.scheduler.confirmed.stanzas,
             });
-            if state.run.has_replied() {
-                self.intolerance.lock().forget(&self.name);
-            } else if has_left && !must_bounce {
-                self.end_run(state);
-            }
             state.is_off = true;
-            state.withholds &= has_left;
             self.unconfirmed
                 .set_enabled(must_bounce || handled.is_some());
-            state.withholds
-        })
+        });
     }
 
     /// The connector's command has connected, or else has no connection.
     pub(super) fn note_command(&self, is_connected: bool) {
         self.change(|state| match is_connected {
             true => {
-                let now = Instant::now();
-                let first_ping = self.intolerance.lock().first_ping(&self.name, now);
-                state.run.note_connected(first_ping, now);
-                (state.withholds, state.has_left_in_time) = (false, false);
-                (state.handled_at_exit, state.policy.earlier_first_reply) = (None, None);
-                self.suspend_if_suspected(state);
+                (state.run_since, state.has_left_in_time) = (Instant::now(), false);
+                state.handled_at_exit = None;
             }
             false => {
                 state.has_left_in_time = !state.policy.is_behind(Instant::now());
                 state.handled_at_exit = state.policy.handled_before_open_ping();
-                self.end_run(state);
             }
         });
-    }
-
-    /// Learns from a connection that the component has ended whether it survives pings.
-    fn end_run(&self, state: &mut State) {
-        let now = Instant::now();
-        let is_holding = state.policy.held_until().is_some() && state.policy.is_untested();
-        state.withholds |= is_holding && state.run.was_just_pinged(now);
-        if (self.intolerance.lock()).note_end(&self.name, &mut state.run, now) {
-            tracing::warn!(
-                event = "component_pings_suspended",
-                domain = %self.name,
-                "Component disconnects when it is pinged: its next connections get no pings"
-            );
-        }
-        self.suspend_if_suspected(state);
-    }
-
-    fn suspend_if_suspected(&self, state: &mut State) {
-        if state.run.first_ping != FirstPing::AsUsual {
-            state.is_off = true;
-            state.policy.isolate_next_ping(Instant::now());
-            self.unconfirmed.set_enabled(false);
-        }
     }
 
     /// Whether [`Self::take_unhandled`] has stanzas to bounce.
@@ -339,7 +309,6 @@ impl Pings {
         self.end_idle(state);
         let (policy, position) = (&mut state.policy, state.position);
         let number = policy.send(position, now);
-        state.run.note_ping(now);
         self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
         let (id, tail) = (self.key.id(self.first + number), &self.tail);
         let ping = format!("<iq type='get' id='{id}{tail}");
@@ -355,30 +324,20 @@ impl PingSource for Pings {
     /// Waiting for replies that the node does not read could deadlock, so the writer overdraws the
     /// budget first.
     fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
-        let (state, now) = (&mut *self.lock(), Instant::now());
+        let state = &mut *self.lock();
         state.writer = Some(waker.clone());
-        if state.withholds {
-            return true;
-        }
-        if !state.is_off
-            && state
-                .policy
-                .holds_stanzas(|| outbox.queued_bytes() > 0, now)
-        {
-            self.end_idle(state);
-            return true;
+        if state.is_off {
+            return false;
         }
         let (policy, needs_writer) = (&mut state.policy, outbox.meter().is_blocked_by_replies());
         let may_continue = policy.has_replied()
             && (!state.blocked_for.is_zero() || needs_writer)
             && outbox.budget().may_overdraw();
-        let can_wait = !needs_writer && policy.expects_reply(now);
+        let can_wait = !needs_writer && policy.expects_reply(Instant::now());
         self.unconfirmed.set_lossy(!may_continue && !can_wait);
         let open = state.position.since(policy.scheduler.confirmed);
-        let is_paused = !state.is_off
-            && !may_continue
-            && can_wait
-            && !self.unconfirmed.has_room(open.stanzas, open.bytes);
+        let is_paused =
+            !may_continue && can_wait && !self.unconfirmed.has_room(open.stanzas, open.bytes);
         // Only a reply ends the pause.
         policy.is_urgent |= is_paused && policy.gap(state.position).stanzas > 0;
         if is_paused {
@@ -388,8 +347,8 @@ impl PingSource for Pings {
     }
 
     fn queue(&self, delivery: Delivery, lengths: &[u32], ledger: &mut Ledger) {
-        let (state, now) = (&mut *self.state.lock(), Instant::now());
-        self.end_idle(state);
+        let state = &mut *self.state.lock();
+        state.policy.note_fed();
         // The ledger drops the deliveries that their sending node has revoked.
         if ledger.is_written() {
             state.position.stanzas = ledger.written_stanzas();
@@ -403,7 +362,8 @@ impl PingSource for Pings {
             state.position = end;
             return ledger.push(delivery);
         }
-        state.policy.note_fed(now);
+        self.end_idle(state);
+        let now = Instant::now();
         if let Some(ping) = self.next(state, now) {
             ledger.push(ping);
         }
@@ -444,10 +404,7 @@ impl PingSource for Pings {
         }
         let due = state.policy.due_at(state.position, now);
         if due.is_none_or(|at| now < at) {
-            return state.policy.held_until().or(due);
-        }
-        if !state.run.is_pinged() {
-            state.policy.hold_after_ping(now);
+            return due;
         }
         ledger.push(self.send(state, now));
         None

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{LastCheck, Pings};
-use crate::component::registrar::{ConnectionId, Registrar};
-use crate::meter::PingStanding;
+use crate::component::registrar::Registrar;
+use crate::meter::{CommandProgress, PingStanding};
 use crate::outbox::Outbox;
 use crate::timers::{LAST_REPLY_TIMEOUT, SURVEY_INTERVAL};
 use crate::wire::StanzaAcks;
@@ -28,7 +28,7 @@ impl Pings {
     pub(in crate::component::connection) async fn until_hung(
         &self,
         registrar: &impl Registrar,
-        (component, connection): (&Component, ConnectionId),
+        component: &Component,
         outbox: &Outbox,
         acks: Option<&StanzaAcks>,
         mut reloads: watch::Receiver<()>,
@@ -53,50 +53,55 @@ impl Pings {
             let is_receiving = std::mem::replace(&mut delivered, line.delivered()) < delivered;
             if survey_at <= Instant::now() {
                 survey_at = Instant::now() + SURVEY_INTERVAL;
-                self.survey(registrar, (component, connection), outbox);
+                self.survey(registrar, component);
             }
             let options = outbox.instance_options();
-            let (standing, stall, wanted) = self.change(|state| {
+            // The pings for a command that has yet to connect wait in its connector.
+            let is_absent = matches!(
+                outbox.meter().command_progress(),
+                CommandProgress::Waiting | CommandProgress::Started
+            );
+            let (standing, stall, is_hung) = self.change(|state| {
                 let (policy, now) = (&mut state.policy, Instant::now());
                 policy.surroundings.needs_replacement = options.needs_replacement;
                 if bytes_in == before && !is_blocked && !is_sending {
                     policy.note_pause(now);
                 }
-                // A reload does not cancel the first ping, so that a hang is detected once pings
-                // are on again.
-                let may_ping = state.run.may_ping(now);
-                state.is_off =
-                    !may_ping || options.ping_timeout.is_none() && policy.scheduler.sent() > 0;
                 state.blocked_for = match is_blocked {
                     true => state.blocked_for + tick,
                     false => Duration::ZERO,
                 };
-                let Some(timeout) = options.ping_timeout.filter(|_| may_ping) else {
-                    state.is_idle = !may_ping && state.run.delay_end().is_none();
+                let is_wanted = policy.surroundings.calls_for_pings();
+                let timeout = options.ping_timeout.filter(|_| is_wanted);
+                state.is_off = timeout.is_none();
+                let Some(timeout) = timeout else {
+                    state.is_idle = true;
                     self.unconfirmed.set_enabled(false);
-                    return (PingStanding::Unknown, Duration::ZERO, None);
+                    return (PingStanding::Unknown, Duration::ZERO, false);
                 };
-                policy.timeout = timeout;
+                let mut name = self.name.lock();
+                policy.timeout = name.timeout(timeout);
                 if !is_blocked {
-                    policy.add_silence(tick, state.position, now);
+                    let counts =
+                        policy.has_replied() || !(policy.surroundings.runs_command && is_absent);
+                    policy.add_silence(tick * u32::from(counts), state.position, now);
                     if is_sending {
                         policy.note_partial_input();
                     }
                     if is_receiving {
                         policy.note_delivered(delivered.saturating_sub(state.other_bytes));
                     }
-                    state.is_idle = !policy.needs_samples(state.position, now);
+                    state.is_idle = !policy.needs_samples(state.position, name.has_replied, now);
                 }
-                (policy.standing(), policy.stall(), policy.wanted_sibling())
+                state.is_hung = name.has_replied && policy.is_stuck();
+                if state.is_hung {
+                    name.note_hang(now);
+                }
+                (policy.standing(), policy.stall(), state.is_hung)
             });
-            // This comes first, so that two stuck instances do not count on each other.
             outbox.meter().set_ping_standing(standing);
             outbox.meter().set_stall(stall);
-            let has_replacement =
-                wanted.is_some_and(|wanted| registrar.has_instance_with(component, wanted));
-            let mut state = self.lock();
-            if options.ping_timeout.is_some() && state.policy.must_end(has_replacement) {
-                state.is_hung = true;
+            if is_hung {
                 return;
             }
         }
@@ -122,25 +127,22 @@ impl Pings {
         state.policy.note_pause(Instant::now());
     }
 
-    /// Tells the policy what could replace the instance.
-    fn survey(
-        &self,
-        registrar: &impl Registrar,
-        (component, connection): (&Component, ConnectionId),
-        outbox: &Outbox,
-    ) {
-        let (mut around, is_untested) = {
-            let policy = &self.lock().policy;
-            (policy.surroundings, policy.is_untested())
+    /// Finds out whether the instance has a sibling, and whether one has replied on another node.
+    fn survey(&self, registrar: &impl Registrar, component: &Component) {
+        let has_sibling = registrar.has_several_instances(component);
+        let is_suspect = {
+            let policy = &mut self.lock().policy;
+            policy.surroundings.has_sibling = has_sibling;
+            policy.is_suspect()
         };
-        let is_starting = outbox.meter().is_command_starting();
-        around.is_starting = is_starting == Some(true);
-        around.has_sibling = registrar.has_several_instances(component);
-        around.is_serving = is_untested
-            && around.has_sibling
-            && (!around.runs_command || is_starting == Some(false))
-            && registrar.takes_traffic(component, connection);
-        self.lock().policy.surroundings = around;
+        let is_unknown = !self.name.lock().has_replied;
+        if has_sibling
+            && is_suspect
+            && is_unknown
+            && registrar.has_instance_with(component, PingStanding::Replying)
+        {
+            self.name.lock().has_replied = true;
+        }
     }
 
     /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot
@@ -209,7 +211,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::component::connection::pings::{ComponentRun, FirstPing, PingKey};
+    use crate::component::connection::pings::PingKey;
     use crate::settings::OutboxLimits;
 
     #[tokio::test(start_paused = true)]
@@ -221,10 +223,9 @@ mod tests {
         };
         let (key, outbox) = (PingKey::random(), Outbox::new(OutboxLimits::default()));
         for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
-            let run = ComponentRun::new(FirstPing::AsUsual, false, false, Instant::now());
-            let past = (run, Arc::default());
-            let pings = Pings::new(&component, &[], key, Duration::MAX, false, past, &outbox);
-            pings.note_responsive(0, Duration::ZERO);
+            let (around, name) = ((false, false), Arc::default());
+            let pings = Pings::new(&component, &[], key, Duration::MAX, around, name, &outbox);
+            pings.note_responsive(Duration::ZERO);
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;
             pings.check_once_more(true).await;

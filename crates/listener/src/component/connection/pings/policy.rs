@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::workload::Workload;
 use crate::meter::PingStanding;
 use crate::ping::{PingScheduler, Position, RARE_INTERVAL};
-use crate::timers::{FIRST_REPLY_WAIT, MAX_IDLE_PING_INTERVAL, PING_GRACE, PING_INTERVAL};
+use crate::timers::{MAX_IDLE_PING_INTERVAL, PING_GRACE, PING_INTERVAL};
 
 /// A short timeout shortens [`MAX_GAP`], so that it leaves this time for each stanza.
 const STANZA_TIME: Duration = Duration::from_millis(500);
@@ -18,33 +17,24 @@ const MAX_GAP: Position = Position {
     bytes: 32 * 1024,
 };
 const TRAFFIC_BURST: u32 = 3;
-/// For how many timeouts the stanzas that an instance writes stand in for a reply.
-const WRITING_TIMEOUTS: u32 = 6;
-/// The most timeouts that an instance gets for one read.
-const BATCH_TIMEOUTS: u32 = 30;
 /// An idle instance that has never replied gets this many pings, at doubling intervals.
 pub(super) const IDLE_TRIES: u64 = 8;
 /// An instance that has ignored so many pings, and replied to none, gets them only rarely.
 pub(super) const TRIES: usize = 1024;
 const MAX_PENDING: usize = 64 * 1024;
 
-/// What could take the place of an instance.
+/// The reasons to ping an instance.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Surroundings {
     /// The operator has not written the timeout, so it ends only an instance that can be replaced.
     pub(super) needs_replacement: bool,
     /// Its connector can restart it.
     pub(super) runs_command: bool,
-    /// That command has not connected yet.
-    pub(super) is_starting: bool,
     pub(super) has_sibling: bool,
-    /// It runs, and takes traffic. Only known while [`PingPolicy::is_untested`].
-    pub(super) is_serving: bool,
 }
 
 impl Surroundings {
-    /// Whether a missing reply could end the instance.
-    const fn can_end(self) -> bool {
+    pub(super) const fn calls_for_pings(self) -> bool {
         !self.needs_replacement || self.runs_command || self.has_sibling
     }
 }
@@ -54,23 +44,17 @@ pub(in crate::component) struct PingPolicy {
     pub(super) scheduler: PingScheduler<TRIES, MAX_PENDING>,
     pub(super) timeout: Duration,
     pub(super) surroundings: Surroundings,
-    /// Until its command connects: how long the previous run took for its first reply.
-    pub(super) earlier_first_reply: Option<Duration>,
+    /// Its connector has said that an earlier run of its command replied.
+    pub(super) has_history: bool,
     /// The next ping is due at once.
     pub(super) is_urgent: bool,
-    /// Until the first ping is due: since when the instance could have been ended.
+    /// Until the first ping is due: since when an idle instance could have got it.
     ///
     /// A script that closes its socket over an unread ping resets the connection, and its kernel
     /// discards its last stanzas.
     deferred_since: Option<Instant>,
-    /// Stanzas wait for the first reply until then.
-    held_until: Option<Instant>,
-    /// They do so even if the instance has written before.
-    must_hold: bool,
     /// The earliest time for a ping after a short gap.
     dense_at: Option<Instant>,
-    /// When the instance was last sent a stanza.
-    fed_at: Instant,
     /// The stanzas that it had been sent at the last [`Self::add_silence`].
     sampled: u64,
     /// The part of the scheduler's silence since it last wrote a stanza.
@@ -79,9 +63,6 @@ pub(in crate::component) struct PingPolicy {
     earlier_stall: Duration,
     /// The stanzas that it has written since its last reply or its first ping.
     written: u64,
-    /// The scheduler's silence when another instance was first able to take over.
-    replaceable_at: Option<Duration>,
-    workload: Workload,
 }
 
 // === when to ping ===
@@ -92,69 +73,28 @@ impl PingPolicy {
             scheduler: PingScheduler::default(),
             timeout,
             surroundings: Surroundings::default(),
-            earlier_first_reply: None,
+            has_history: false,
             is_urgent: false,
             deferred_since: Some(now),
-            held_until: None,
-            must_hold: false,
             dense_at: None,
-            fed_at: now,
             sampled: 0,
             quiet: Duration::ZERO,
             earlier_stall: Duration::ZERO,
             written: 0,
-            replaceable_at: None,
-            workload: Workload::new(now),
         }
     }
 
     /// The instance is sent stanzas. The first ping goes with them, because it has something to read
     /// anyway.
-    pub(super) const fn note_fed(&mut self, now: Instant) {
-        (self.deferred_since, self.fed_at) = (None, now);
-    }
-
-    /// Whether stanzas must wait a moment for the first reply. Otherwise an instance that gets stuck
-    /// on its first stanza would look like one that ignores pings.
-    ///
-    /// A script that has sent a request may read only once, so nothing waits for it.
-    pub(super) fn holds_stanzas(&mut self, has_any: impl FnOnce() -> bool, now: Instant) -> bool {
-        if self.deferred_since.is_some() && self.may_hold() && has_any() {
-            self.is_urgent |= self.must_hold;
-            (self.deferred_since, self.held_until) = (None, Some(now + FIRST_REPLY_WAIT));
-        }
-        self.held_until.take_if(|until| *until <= now);
-        self.held_until.is_some()
-    }
-
-    /// The first ping goes out before there are stanzas. Those that come next wait as well.
-    pub(super) fn hold_after_ping(&mut self, now: Instant) {
-        if self.may_hold() {
-            self.held_until = Some(now + FIRST_REPLY_WAIT);
-        }
-    }
-
-    const fn may_hold(&self) -> bool {
-        (self.must_hold || self.written == 0) && !self.has_replied()
-    }
-
-    /// The next ping may end the component, so no stanza must share its write.
-    pub(super) const fn isolate_next_ping(&mut self, now: Instant) {
-        (self.deferred_since, self.held_until, self.must_hold) = (Some(now), None, true);
-    }
-
-    pub(super) const fn held_until(&self) -> Option<Instant> {
-        self.held_until
+    pub(super) const fn note_fed(&mut self) {
+        self.deferred_since = None;
     }
 
     /// The instance has sent nothing for a moment.
     pub(in crate::component) fn note_pause(&mut self, now: Instant) {
-        let around = self.surroundings;
-        let delay = match around {
-            // A command with a standby is no script, and that standby may never have run.
-            _ if around.runs_command && around.has_sibling => Duration::ZERO,
-            _ if !around.needs_replacement => self.idle_interval(),
-            _ if around.can_end() && !around.is_starting => self.script_time(),
+        let delay = match self.surroundings {
+            around if !around.needs_replacement => self.idle_interval(),
+            around if around.has_sibling => 2 * self.idle_interval(),
             _ => {
                 self.deferred_since = self.deferred_since.and(Some(now));
                 return;
@@ -165,13 +105,10 @@ impl PingPolicy {
 
     /// Whether a ping is due in front of the stanza at `position`.
     pub(super) fn is_due_before(&self, position: Position, now: Instant) -> bool {
-        self.schedule(position, now, |last, gap| match gap.stanzas {
+        self.schedule(position, now, |_, gap| match gap.stanzas {
             0 => None,
             _ if self.is_long(gap) => Some(now),
-            // This also measures the pace at the start of a burst.
-            _ if self.surroundings.can_end() => self.dense_at.or(Some(now)),
-            _ if self.has_replied() => None,
-            _ => Some(last + PING_INTERVAL),
+            _ => self.dense_at.or(Some(now)),
         })
         .is_some_and(|at| at <= now)
     }
@@ -182,26 +119,12 @@ impl PingPolicy {
         let (interval, sent) = (self.idle_interval(), self.scheduler.sent());
         let is_silent = self.scheduler.silence >= self.timeout;
         self.schedule(position, now, |last, gap| match gap.stanzas {
-            _ if !self.surroundings.can_end() => self.status_ping_at(last, gap),
             0 if is_silent && self.has_replied() => Some(last + self.timeout.min(RARE_INTERVAL)),
             0 if self.has_replied() => Some(last + interval),
             0 => (sent < IDLE_TRIES).then(|| last + interval * (1 << sent)),
             _ if self.is_long(gap) => Some(now),
             _ => self.dense_at.or(Some(now)),
         })
-    }
-
-    /// [`Self::due_at`] for pings that serve only `status`. They must not be a script's only unread
-    /// input, so they share a write with its stanzas, and leave it alone while one is open.
-    fn status_ping_at(&self, last: Instant, gap: Position) -> Option<Instant> {
-        // An asynchronous library replies before its handler runs.
-        let follow_up = self.fed_at + self.script_time();
-        match gap.stanzas {
-            _ if !self.has_replied() => None,
-            1.. if self.dense_at <= Some(self.fed_at) => Some(self.fed_at),
-            _ if !self.scheduler.pending.is_empty() => None,
-            _ => (last < follow_up).then_some(follow_up),
-        }
     }
 
     /// `rule` takes the time of the last ping, and what was sent since.
@@ -238,7 +161,7 @@ impl PingPolicy {
             let earliest = now.checked_sub(interval * (TRAFFIC_BURST - 1));
             self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + interval);
         }
-        if std::mem::take(&mut self.must_hold) || self.scheduler.sent() == 0 {
+        if self.scheduler.sent() == 0 {
             self.written = 0;
         }
         self.is_urgent = false;
@@ -248,11 +171,6 @@ impl PingPolicy {
     fn idle_interval(&self) -> Duration {
         (self.timeout / 4).min(MAX_IDLE_PING_INTERVAL)
     }
-
-    /// How long a script can work, by default, before a ping awaits it.
-    fn script_time(&self) -> Duration {
-        2 * self.idle_interval()
-    }
 }
 
 // === what the instance does ===
@@ -260,29 +178,10 @@ impl PingPolicy {
 impl PingPolicy {
     /// Records a reply. `number` is `None` for a ping of an earlier connection.
     pub(in crate::component) fn receive(&mut self, number: Option<u64>, now: Instant) {
-        if self.surroundings.can_end() {
-            self.deferred_since = None;
-        }
-        (self.held_until, self.replaceable_at) = (None, None);
+        self.deferred_since = None;
         (self.quiet, self.written) = (Duration::ZERO, 0);
         self.earlier_stall = Duration::ZERO;
-        // The first reply also waited for the component to start, so it does not count.
-        let waited = self.waited(now).filter(|_| self.has_replied());
-        let asked_at = self.scheduler.pending.front().map(|ping| ping.at);
-        let is_new_read = asked_at > self.scheduler.replied_at;
-        let Some(handled) = self.scheduler.receive(number, now, drop) else {
-            return;
-        };
-        (self.workload).note_confirmed(handled.stanzas, is_new_read, now);
-        if let Some(waited) = waited.filter(|_| handled.stanzas > 0) {
-            let pace = waited.div_f64(handled.stanzas as f64);
-            self.workload.note_pace(pace.min(self.timeout));
-        }
-    }
-
-    /// The instance may be busy with `stanzas` of an earlier connection.
-    pub(super) const fn inherit(&mut self, stanzas: u32) {
-        self.workload.inherited = stanzas;
+        self.scheduler.receive(number, now, drop);
     }
 
     /// The instance had stalled for `time` when it resumed. It still gets a whole timeout, because
@@ -297,7 +196,6 @@ impl PingPolicy {
         if stanzas > 0 {
             (self.quiet, self.written) = (Duration::ZERO, self.written + stanzas);
             self.earlier_stall = Duration::ZERO;
-            self.workload.note_written(stanzas);
         }
     }
 
@@ -324,31 +222,26 @@ impl PingPolicy {
         position: Position,
         now: Instant,
     ) {
-        let before = std::mem::replace(&mut self.sampled, position.stanzas);
-        // What comes later is no part of the read over which it has fallen silent.
-        if self.earlier_stall + self.scheduler.silence < self.timeout {
-            let unconfirmed = position.since(self.scheduler.confirmed).stanzas;
-            let new = position.stanzas.saturating_sub(before);
-            self.workload.note_sent(unconfirmed, new, self.quiet);
-        }
-        if self.has_replied() || self.is_untested() && self.surroundings.is_serving {
-            let time = time.min(self.waited(now).unwrap_or_default());
-            self.scheduler.silence += time;
-            self.quiet += time;
-        } else {
-            (self.scheduler.silence, self.quiet) = (Duration::ZERO, Duration::ZERO);
-        }
+        self.sampled = position.stanzas;
+        let time = time.min(self.waited(now).unwrap_or_default());
+        self.scheduler.silence += time;
+        self.quiet += time;
     }
 
     /// Whether time alone can change anything, once [`Self::add_silence`] has seen `position`.
-    pub(super) fn needs_samples(&self, position: Position, now: Instant) -> bool {
-        let has_open_ping = !self.scheduler.pending.is_empty();
-        if self.deferred_since.is_some() && self.earlier_stall.is_zero() {
-            self.surroundings.can_end()
+    pub(super) fn needs_samples(
+        &self,
+        position: Position,
+        has_name_replied: bool,
+        now: Instant,
+    ) -> bool {
+        let (around, has_open_ping) = (self.surroundings, !self.scheduler.pending.is_empty());
+        if self.deferred_since.is_some() {
+            !around.needs_replacement || around.has_sibling
         } else if self.has_replied() {
             has_open_ping || position.since(self.scheduler.confirmed).stanzas > 0
         } else {
-            self.expects_reply(now) || self.is_untested() && self.surroundings.has_sibling
+            self.expects_reply(now) || has_name_replied || around.has_sibling
         }
     }
 
@@ -362,7 +255,7 @@ impl PingPolicy {
 // === verdicts ===
 
 impl PingPolicy {
-    pub(super) const fn has_replied(&self) -> bool {
+    pub(in crate::component) const fn has_replied(&self) -> bool {
         self.scheduler.replied_at.is_some()
     }
 
@@ -373,19 +266,11 @@ impl PingPolicy {
     }
 
     pub(super) fn standing(&self) -> PingStanding {
-        match self.has_replied() {
-            false if self.can_vouch() => PingStanding::Replying,
-            false => PingStanding::Unknown,
-            true if self.is_suspect() => PingStanding::Overdue,
-            true => PingStanding::Replying,
+        match self.is_suspect() {
+            true if self.has_replied() => PingStanding::Overdue,
+            false if self.has_replied() || self.has_history => PingStanding::Replying,
+            _ => PingStanding::Unknown,
         }
-    }
-
-    /// Whether a command that does not run yet shows that its program replies soon after a start.
-    fn can_vouch(&self) -> bool {
-        self.earlier_first_reply
-            .is_some_and(|delay| delay < self.timeout / 2)
-            && !self.is_suspect()
     }
 
     /// How long an instance that used to reply has been quiet, if it has stanzas to handle.
@@ -395,9 +280,8 @@ impl PingPolicy {
         (self.earlier_stall + self.quiet) * u32::from(self.has_replied() && has_work)
     }
 
-    fn is_suspect(&self) -> bool {
+    pub(super) fn is_suspect(&self) -> bool {
         self.quiet >= self.timeout / 2
-            || self.scheduler.silence >= self.timeout.saturating_mul(WRITING_TIMEOUTS) / 2
     }
 
     /// Whether a reply is worth waiting for. An instance that stays connected without one must
@@ -406,53 +290,18 @@ impl PingPolicy {
         if !self.has_replied() {
             return self.waited(now).is_none_or(|waited| waited < PING_GRACE);
         }
-        match self.surroundings.can_end() {
-            true => !self.is_stuck(),
-            false => self.scheduler.silence < PING_GRACE,
-        }
+        // It has kept writing for this long without a reply.
+        self.scheduler.silence.saturating_sub(self.quiet) < self.timeout
     }
 
-    /// The standing that a sibling needs to replace the instance, while that question matters.
-    pub(super) fn wanted_sibling(&self) -> Option<PingStanding> {
-        let matters = self.surroundings.has_sibling && self.is_suspect() && self.needs_sibling();
-        matters.then(|| match self.has_replied() {
-            true => PingStanding::Unknown,
-            // Only such a sibling shows that this program replies to pings.
-            false => PingStanding::Replying,
-        })
-    }
-
-    const fn needs_sibling(&self) -> bool {
-        let around = self.surroundings;
-        !self.has_replied() || around.needs_replacement && !around.runs_command
-    }
-
-    /// Whether the instance must be disconnected, given whether it has the
-    /// [wanted sibling](Self::wanted_sibling).
-    pub(super) fn must_end(&mut self, has_replacement: bool) -> bool {
-        // Copies that were stuck on the same thing do not recover at the same instant.
-        let (silence, lead) = (self.scheduler.silence, self.idle_interval());
-        let is_replaceable =
-            has_replacement && *self.replaceable_at.get_or_insert(silence) + lead <= silence;
-        self.is_stuck() && (is_replaceable || !self.needs_sibling())
-    }
-
-    /// Whether the instance has been silent for longer than its stanzas explain.
+    /// Whether a ping has been open for the timeout, and the instance has sent no stanza for as long.
     pub(in crate::component) fn is_stuck(&self) -> bool {
-        let before_ping = self.scheduler.backlog().unwrap_or_default().stanzas;
-        let batch = self.workload.time_for_batch(before_ping, self.timeout);
-        let batch = batch.min(self.timeout.saturating_mul(BATCH_TIMEOUTS));
-        // A read that began on an earlier connection has had part of its time.
-        let batch = batch.saturating_sub(self.earlier_stall);
-        let limit = self.timeout.max(self.time_to_ping()).max(batch);
-        let while_writing = limit.max(self.timeout.saturating_mul(WRITING_TIMEOUTS));
-        self.quiet >= limit || self.scheduler.silence >= while_writing
+        self.quiet >= self.timeout
     }
 
     /// Whether the instance seems to have stopped replying, although it may only be busy.
     pub(super) fn is_stalled(&self) -> bool {
-        self.has_replied()
-            && self.scheduler.silence >= self.timeout.min(PING_GRACE).max(self.time_to_ping())
+        self.has_replied() && self.scheduler.silence >= self.timeout.min(PING_GRACE)
     }
 
     /// Whether an instance that replies has a backlog, or has stopped.
@@ -471,10 +320,5 @@ impl PingPolicy {
     /// The same, if it replies to pings and has one open.
     pub(super) fn handled_before_open_ping(&self) -> Option<u64> {
         self.scheduler.awaited().map(|_| self.handled_at_exit())
-    }
-
-    /// A slow instance must first handle the stanzas in front of the oldest ping.
-    fn time_to_ping(&self) -> Duration {
-        (self.workload).time_for(self.scheduler.backlog().unwrap_or_default())
     }
 }

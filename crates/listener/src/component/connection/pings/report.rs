@@ -9,9 +9,9 @@ use crate::xmpp::{Stanza, StanzaKind, Tree};
 
 pub(in crate::component::connection) enum PingReport {
     /// This instance has replied.
-    Responsive { backlog: u32, stall: Duration },
-    /// The previous run of its command has.
-    History { first_reply: Option<Duration> },
+    Responsive { stall: Duration },
+    /// An earlier run of its command has.
+    History,
 }
 
 impl PingReport {
@@ -25,13 +25,9 @@ impl PingReport {
         let number = |name| tree.attribute(name)?.parse::<u32>().ok();
         match (tree.namespace(), tree.name()) {
             (RS, "responsive") => Some(Self::Responsive {
-                backlog: number("backlog").unwrap_or(0),
                 stall: Duration::from_secs(number("stalled").unwrap_or(0).into()),
             }),
-            (RS, "history") => Some(Self::History {
-                first_reply: number("first_reply")
-                    .map(|millis| Duration::from_millis(millis.into())),
-            }),
+            (RS, "history") => Some(Self::History),
             _ => None,
         }
     }

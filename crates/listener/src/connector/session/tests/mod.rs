@@ -267,33 +267,6 @@ fn contract_b6_a_new_node_gets_time_to_renew_its_lease_and_to_judge_a_ping() {
 }
 
 #[test]
-fn contract_j4_the_latest_cookie_goes_first_to_a_node_that_can_take_it() {
-    let cookie = |text: &str| format!("<cookie xmlns='{RS}'>{text}</cookie>");
-    let latest = cookie(&"x".repeat(1000));
-    for (has_cookies, limit, expected) in [
-        (true, 2000, &*latest),
-        (true, 1000, &cookie("")),
-        (false, 2000, ""),
-    ] {
-        let mut it = Fixture::new();
-        it.node_writes(&(cookie("old") + &latest));
-        it.component_writes(&message(1));
-        it.lose_node();
-        let mut next = accepted(Some("token"));
-        (
-            next.capabilities.has_cookies,
-            next.capabilities.max_stanza_size,
-        ) = (has_cookies, Some(limit));
-        it.session.accepted(next, it.now);
-        assert!(
-            it.node_reads()
-                .starts_with(&format!("{expected}<uncertain "))
-        );
-        assert_eq!(it.component_reads(), "");
-    }
-}
-
-#[test]
 fn a_large_stanza_reaches_the_node_before_its_end_and_in_one_piece() {
     let mut it = Fixture::new();
     let (mut written, mut read) = ("<message><body>".to_owned(), String::new());
@@ -332,8 +305,13 @@ fn malformed_input_ends_the_instance_after_the_earlier_stanzas() {
 }
 
 #[test]
-fn an_idle_component_gets_keepalives() {
+fn contract_s11_an_idle_component_gets_keepalives_only_after_a_stanza() {
     let mut it = Fixture::new();
+    it.pass(30_000);
+    it.node_writes(" ");
+    assert_eq!(it.component_reads(), "");
+    it.node_writes(&message(1));
+    assert_eq!(it.component_reads(), message(1));
     it.pass(30_000);
     assert_eq!(it.component_reads(), " ");
 }
