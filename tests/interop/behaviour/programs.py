@@ -2,11 +2,12 @@
 
     programs.py LIBRARY DOMAIN HOST PORT NOTES USER
 
-The body of a message says how to handle it: `sleep SECONDS`, `write COUNT`, `last SECONDS`, or anything else for a
-reply.
+The body of a message says how to handle it: `sleep SECONDS`, `write COUNT`, `load SECONDS`, `last SECONDS
+COUNT`, or anything else for a reply.
 """
 
 import asyncio
+import functools
 import os
 import socket
 import sys
@@ -30,6 +31,12 @@ def message(to, text):
     return f"<message from='{DOMAIN}' to='{to}'><body>{text}</body></message>"
 
 
+@functools.cache
+def load_state(seconds: float) -> None:
+    """Blocks once in each run."""
+    time.sleep(seconds)
+
+
 def handle_message(sender, text, send):
     match text.split():
         case ["sleep", seconds]:
@@ -38,9 +45,11 @@ def handle_message(sender, text, send):
             for number in range(int(count) - 1):
                 send(message(sender, number))
                 time.sleep(0.05)
-        case ["last", seconds]:
+        case ["load", seconds]:
+            load_state(float(seconds))
+        case ["last", seconds, count]:
             time.sleep(float(seconds))
-            for number in range(20):
+            for number in range(int(count)):
                 send(message(sender, number))
             sys.exit()
     send(message(sender, text))
@@ -52,13 +61,12 @@ def crash():
 
 
 def handle_join(user, occupant, send):
+    # It accepts that join once. Each replay crashes it.
     if occupant.endswith("/poison"):
-        crash()
-    if occupant.endswith("/slow-poison"):
-        threading.Timer(4, crash).start()
-    if occupant.endswith("/irregular-poison"):
         with open(NOTES) as notes:
-            threading.Timer(2 + 2 * notes.read().count("crashed"), crash).start()
+            if "crashed" in notes.read():
+                crash()
+        threading.Timer(1, crash).start()
     if occupant.startswith("slow"):
         time.sleep(0.3)
     send(f"<presence from='{occupant}' to='{user}'><x xmlns='{MUC}#user'>"
@@ -113,8 +121,8 @@ def elements(stream):
 
 def run_socket():
     """`socket` handles one stanza after another, and `deaf` ignores iqs. `mirror` returns each stanza with its
-    addresses swapped, `chatty` responds to an iq with a message, `brittle` exits on an iq, and `script` reads nothing
-    after its login."""
+    addresses swapped, `chatty` responds to an iq with a message, `brittle` exits on an iq, and `script-SECONDS-COUNT`
+    reads nothing after its login."""
     stream = socket.create_connection((HOST, int(PORT)))
 
     def send(xml):
@@ -125,8 +133,8 @@ def run_socket():
     send(handshake(next(incoming).get("id"), SECRET))
     assert next(incoming).tag.endswith("handshake")
     note("connected")
-    if LIBRARY == "script":
-        handle_message(USER, "last 3", send)
+    if LIBRARY.startswith("script"):
+        handle_message(USER, LIBRARY.replace("script", "last").replace("-", " "), send)
     for stanza in incoming:
         name, sender, to = stanza.tag.rpartition("}")[2], stanza.get("from"), stanza.get("to")
         note(name)

@@ -14,6 +14,7 @@ from driver.report import expect
 from .setups import COMMAND, COMMANDS, CONNECTOR, DECLARED, DIRECT, STANDBY, Service
 
 JOIN = "<x xmlns='http://jabber.org/protocol/muc'/>"
+PING_TIMEOUT = 30
 # In these, nothing can replace the program.
 SOLE = (DIRECT, DECLARED, CONNECTOR)
 ALL = (*SOLE, STANDBY, COMMAND)
@@ -47,14 +48,6 @@ async def long_handler(service, library):
     await service.start(library)
     await greet(service)
     service.say("sleep 15")
-
-    async def shows(problems):
-        await asyncio.sleep(1)
-        expect((await service.status())["problems"], problems)
-    if service.setup != DIRECT:
-        await asyncio.sleep(8)
-        await eventually(lambda: shows(["127.0.0.1 does not respond to pings"]))
-        await eventually(lambda: shows([]))
     service.say("hello")
     return await service.outcome(3)
 
@@ -76,17 +69,35 @@ async def paused(service):
     return await service.outcome(16)
 
 
-async def script(service):
-    await service.start("script")
-    # A connector would run it again.
-    await service.wait(service.replies)
-    await service.wait(lambda: len(service.replies()) >= 20, seconds=3)
-    return {"missing messages": max(0, 20 - len(service.replies()))}
+async def script(service: Service, seconds: int, count: int) -> dict[str, int]:
+    await service.start(f"script-{seconds}-{count}")
+    before = len(service.user.received)
+    await service.wait(service.replies, seconds + 45)
+    # The wait ends before a connector's second run of the script could write.
+    await service.wait(lambda: len(service.user.received) >= before + count, seconds)
+    return {"missing messages": max(0, count - len(service.replies()))}
+
+
+async def slow_start(service: Service, seconds: int) -> dict[str, int]:
+    """Each run replies to a ping, and then blocks. Its user writes again after a bounce."""
+    await service.start("socket")
+    # A command that blocks for longer than the default timeout is started again once.
+    restarts = int(service.setup.runs_command and seconds > PING_TIMEOUT)
+    for attempt in range(restarts + 1):
+        if not service.replies():
+            service.say(f"load {seconds}")
+        await service.wait(lambda: service.replies() or len(service.bounces()) > attempt, seconds + 30)
+    runs = 1 if service.setup.runs_command else service.setup.copies
+    return {
+        "missing replies": int(not service.replies()),
+        "further bounces": max(0, len(service.bounces()) - restarts),
+        "further starts": max(0, len(service.noted("connected")) - runs - restarts),
+    }
 
 
 async def one_request(service, seconds):
     await service.start("socket")
-    service.say(f"last {seconds}")
+    service.say(f"last {seconds} 20")
     return await service.outcome(20)
 
 
@@ -96,8 +107,7 @@ async def requests(service, library):
     for _ in range(50):
         await greet(service)
         await asyncio.sleep(0.1)
-    # Longer than the timeout for pings.
-    await asyncio.sleep(12)
+    await asyncio.sleep(PING_TIMEOUT + 2)
     await greet(service)
     pings, seconds = service.noted("iq")[before:].count(service.noted("connected")[0]), time.monotonic() - began
     assert pings <= seconds + 3, f"{pings} pings in {seconds:.0f} s"
@@ -110,17 +120,13 @@ async def exits_on_iq(service):
     for _ in range(20):
         service.say("hello")
         await asyncio.sleep(1)
-    await service.wait(lambda: len(service.replies()) + len(service.bounces()) >= 20)
-    crashes, bounces = len(service.noted("crashed")), len(service.bounces())
-    assert crashes <= 2 * service.setup.copies, f"{crashes} crashes"
-    return {"lost messages": 20 - len(service.replies()) - bounces, "bounces": bounces}
+    return await service.outcome(20) | {"crashes": len(service.noted("crashed"))}
 
 
-async def crashing_join(service, nick, is_regular=True, calm=0):
+async def crashing_join(service):
     await service.start("slixmpp", restarts=True)
-    user, room, bad = service.user, f"good@{service.domain}", f"bad@{service.domain}/{nick}"
+    user, room, bad = service.user, f"good@{service.domain}", f"bad@{service.domain}/poison"
     assert await join(user, room, "romeo")
-    await asyncio.sleep(calm)
     seen = len(user.received)
     user.post("presence", bad, JOIN)
 
@@ -136,8 +142,7 @@ async def crashing_join(service, nick, is_regular=True, calm=0):
     await greet(service)
     if service.setup != DIRECT:
         await service.wait(lambda: told(f"{room}/romeo"))
-        # Without a regular delay, nothing tells two new joins apart.
-        expect(told(f"{room}/romeo"), [["110"] if is_regular or calm else ["110", "333"]])
+        expect(told(f"{room}/romeo"), [["110"]])
         assert len(service.noted("crashed")) <= 3, f"{len(service.noted('crashed'))} crashes"
         events = await service.deployment.run(f"switchyard events --api {NODES['sy3']}:7381")
         assert f"{user.jid} joined bad@{service.domain}" in events, "no event names the join"
@@ -171,7 +176,7 @@ async def frozen(service, has_worked):
     # The text of each message since then, by id. The greeting may bounce too, if no ping has confirmed it.
     sent, before = {}, len(service.replies())
     while len(service.replies()) == before:
-        assert len(sent) < 30, "no takeover"
+        assert len(sent) < PING_TIMEOUT + 20, "no takeover"
         text = f"hello {len(sent)}"
         sent[service.say(text)] = text
         await asyncio.sleep(1)
@@ -185,25 +190,24 @@ async def frozen(service, has_worked):
 
 
 SCENARIOS = {
-    "stable-then-crash": (
-        functools.partial(crashing_join, nick="irregular-poison", is_regular=False, calm=60), (*SOLE, STANDBY)),
+    # The longest come first.
+    "slow-start-40": (functools.partial(slow_start, seconds=40), (*SOLE, COMMAND)),
+    "idle-script": (functools.partial(script, seconds=35, count=2500), (*SOLE, COMMAND)),
     "slow-joins": (slow_joins, (STANDBY, COMMANDS)),
-    "crashing-join": (functools.partial(crashing_join, nick="poison"), (*ALL, COMMANDS)),
-    "late-crash": (functools.partial(crashing_join, nick="slow-poison"), (DIRECT, STANDBY, COMMAND)),
-    "irregular-crash": (
-        functools.partial(crashing_join, nick="irregular-poison", is_regular=False), (DIRECT, COMMAND, COMMANDS)),
+    "crashing-join": (crashing_join, (*ALL, COMMANDS)),
+    **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},
+    "requests-chatty": (functools.partial(requests, library="chatty"), SOLE),
+    "frozen": (functools.partial(frozen, has_worked=True), (STANDBY, COMMAND, COMMANDS)),
+    "frozen-at-login": (functools.partial(frozen, has_worked=False), (STANDBY,)),
+    "slow-start-14": (functools.partial(slow_start, seconds=14), (*ALL, COMMANDS)),
     **{f"burst-{it}": (functools.partial(burst, library=it), ALL) for it in ("slixmpp", "slixmpp-async", "twisted")},
     "burst-awaiting": (functools.partial(burst, library="slixmpp-awaiting"), (DIRECT, STANDBY, COMMAND)),
     "burst-after-traffic": (burst_after_traffic, (DIRECT, STANDBY, COMMAND)),
-    "requests-chatty": (functools.partial(requests, library="chatty"), SOLE),
     **{f"long-handler-{it}": (functools.partial(long_handler, library=it), SOLE) for it in ("slixmpp", "socket")},
-    **{f"requests-{it}": (functools.partial(requests, library=it), ALL) for it in ("socket", "deaf", "mirror")},
-    "exits-on-iq": (exits_on_iq, (*ALL, COMMANDS)),
+    "exits-on-iq": (exits_on_iq, SOLE),
     "writing-handler": (writing_handler, ALL),
     "paused": (paused, SOLE),
-    "frozen": (functools.partial(frozen, has_worked=True), (STANDBY, COMMAND, COMMANDS)),
-    "frozen-at-login": (functools.partial(frozen, has_worked=False), (STANDBY,)),
-    "script": (script, (*SOLE, COMMAND)),
+    "script": (functools.partial(script, seconds=3, count=20), (*SOLE, COMMAND)),
     **{f"one-request-{it}": (functools.partial(one_request, seconds=it), SOLE) for it in (3, 15)},
 }
 # Each domain, and whether the nodes declare it.

@@ -122,6 +122,8 @@ async fn contract_s11_an_idle_stream_gets_whitespace_keepalives(setup: Setup) {
         .configured(|config| config.keepalive = keepalive)
         .await;
     let mut client = fixture.connect("a.example").await;
+    client.send(message("a.example", "a.example", 0)).await;
+    assert_eq!(client.element().await, message("a.example", "a.example", 0));
     while client.unread().len() < 3 {
         assert_ne!(client.read().await, 0);
     }

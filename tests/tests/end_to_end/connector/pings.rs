@@ -1,12 +1,13 @@
 //! `ping_timeout`, for components that connect directly or through the connector (contract B6).
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::os::{Instant, thread};
-use switchyard_tests::{Cluster, Component, Element, SERVED_HOST, TIMEOUT, eventually};
+use switchyard_tests::{Cluster, Component, Element, SECRET, SERVED_HOST, TIMEOUT, eventually};
 
 use super::fixture::{Connector, recommended, replicas, start, wait_for};
 
@@ -131,10 +132,15 @@ fn replace_a_hung_instance(has_connector: bool) -> Result<()> {
                 }
             };
             active.reply(&ping)?;
+            // The standby keeps replying, or it would be hung too.
+            ensure!(
+                standby
+                    .next_within(PING_TIMEOUT * (node as u32 + 1))?
+                    .is_none()
+            );
             expect_bounces(&mut users, handled..100)?;
 
-            // The standby has never replied, so the timeout does not apply to it. No hold delays
-            // it.
+            // No hold delays the standby.
             wait_for(&cluster[node], GATEWAY, "role", &["active"])?;
             users.send_message(GATEWAY, "promoted")?;
             standby.expect("promoted")?;
@@ -259,8 +265,8 @@ fn contract_a4_b6_a_reload_turns_pings_off_and_on() -> Result<()> {
         let mut users = cluster[0].connect("users.test")?;
         let mut gateway = Gateway::connect(cluster, 0, false)?;
         let on = format!("ping_timeout = {}", PING_TIMEOUT.as_millis());
-        cluster[0].reload(|text| text.replace(&on, "# no pings"))?;
         gateway.confirm(&mut users)?;
+        cluster[0].reload(|text| text.replace(&on, "# no pings"))?;
         thread::sleep(PING_TIMEOUT * 2);
         users.send_message(GATEWAY, "kept")?;
         gateway.expect("kept")?;
@@ -360,5 +366,39 @@ fn contract_b6_a_reset_that_may_have_lost_input_is_logged() -> Result<()> {
         users.receive_message("last")?;
         drop(gateway);
         cluster[0].wait_for_log("its last stanzas may be lost")
+    })
+}
+
+/// Any byte that waits for `script` would turn its close into a reset.
+pub(super) fn idle_write_and_close(script: Component, cluster: &Cluster) -> Result<()> {
+    const MESSAGES: usize = 3000;
+    let (mut users, from) = (
+        cluster[0].connect("users.test")?,
+        script.domain().to_owned(),
+    );
+    let mut socket = script.into_socket();
+    socket.set_read_timeout(Some(Duration::from_secs(65)))?;
+    let read = socket.read(&mut [0]);
+    ensure!(read.is_err(), "it was sent something: {read:?}");
+    let message = |id| format!("<message from='{from}' to='users.test' id='{id}'/>");
+    socket.write_all(String::from_iter((0..MESSAGES).map(message)).as_bytes())?;
+    drop(socket);
+    for id in 0..MESSAGES {
+        ensure!(users.receive()?.attribute("id") == id.to_string());
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_s11_a_script_that_idles_writes_and_closes_loses_nothing() -> Result<()> {
+    crate::simulated(|| {
+        let table = format!("[[component]]\ndomain = '{GATEWAY}'\npassword = '{SECRET}'");
+        for (keys, has_connector) in [("", false), ("", true), (&*table, false), (&*table, true)] {
+            start(1, keys)?.run(|cluster| {
+                let script = Gateway::connect(cluster, 0, has_connector)?;
+                idle_write_and_close(script.component, cluster)
+            })?;
+        }
+        Ok(())
     })
 }

@@ -110,7 +110,6 @@ fn contract_b6_idle_instances_sleep_until_a_copy_or_a_reload_calls_for_pings() -
             let (node, without) = (&cluster[0], polls(cluster, 0)?);
             let components = (0..DOMAINS).map(|number| node.connect(&domain(number)));
             let mut components = components.collect::<Result<Vec<_>>>()?;
-            // These two get a ping, and ignore it.
             for receiver in [1, 2] {
                 components[0].send_message(&domain(receiver), "hello")?;
             }

@@ -81,9 +81,7 @@ fn contract_l5_a_declared_name_takes_only_its_own_secret_on_every_listener() -> 
         // The declaration overrides the listener's kick_old, and its access rule.
         let (mut bot, _chat) = (node.connect("bot.test")?, log_in(shared, &served, "chat")?);
         bot.send_message(IRC, "for the oldest")?;
-        let ping = copies[0].receive()?;
-        ensure!(ping.name == "iq", "no ping but {ping:?}");
-        copies[0].receive_message("for the oldest")?;
+        while copies[0].receive()?.body() != "for the oldest" {}
         bot.send(&format!("<message id='m' from='bot.test' to='{served}'/>"))?;
         bot.receive_error("m", "not-allowed", "cancel")?;
         let listed = node.query(&["components", "--domain", IRC])?;
@@ -209,44 +207,17 @@ fn contract_b6_no_response_to_a_ping_returns_to_its_component() -> Result<()> {
 }
 
 #[test]
-fn contract_b6_a_component_that_exits_on_a_ping_gets_none_after_two_runs() -> Result<()> {
-    simulate!();
-    for closes_stream in [false, true] {
+fn contract_b6_a_sole_copy_gets_no_pings_and_may_be_silent_for_any_time() -> Result<()> {
+    crate::simulated(|| {
         start(1, &table(IRC, "\"own\"", ""))?.run(|cluster| {
-            let node = &cluster[0];
-            let mut user = node.connect("users.test")?;
-            let (mut sent, mut handled) = (0, 0);
-            for run in 1..=2 {
-                let mut bot = log_in(node.config().spare, IRC, "own")?;
-                loop {
-                    if sent == handled {
-                        user.send_message(IRC, &sent.to_string())?;
-                        sent += 1;
-                    }
-                    let stanza = bot.receive()?;
-                    if stanza.child("ping").is_some() {
-                        break;
-                    }
-                    ensure!(stanza.body() == handled.to_string() && handled < 10);
-                    handled += 1;
-                    bot.send_message("users.test", "reply")?;
-                    user.receive_message("reply")?;
-                    ensure!(user.receive_within(Duration::from_secs(1))?.is_none());
-                }
-                match closes_stream {
-                    true => bot.close()?,
-                    false => drop(bot),
-                }
-                eventually("the end", TIMEOUT, || {
-                    ensure!(node.log().matches("Component disconnected").count() == run);
-                    Ok(())
-                })?;
+            let mut user = cluster[0].connect("users.test")?;
+            let mut bot = log_in(cluster[0].config().spare, IRC, "own")?;
+            for _ in 0..3 {
+                (0..20).try_for_each(|_| user.send_message(IRC, "hello"))?;
+                ensure!(user.receive_within(Duration::from_secs(70))?.is_none());
+                (0..20).try_for_each(|_| bot.receive_message("hello").map(drop))?;
             }
-            let mut bot = log_in(node.config().spare, IRC, "own")?;
-            ensure!(bot.receive()?.body() == handled.to_string());
-            ensure!(node.log().contains("disconnects when it is pinged"));
             Ok(())
-        })?;
-    }
-    Ok(())
+        })
+    })
 }

@@ -167,26 +167,29 @@ fn contract_a9_a_copy_that_ignores_a_join_and_has_never_written_is_a_warning() -
 }
 
 #[test]
-fn contract_b6_a9_stuck_copies_stay_until_the_operator_writes_a_timeout() -> Result<()> {
-    simulate!();
-    start(2, &table(IRC, "\"own\"", ""))?.run(|cluster| {
-        let connect = |node: usize| log_in(cluster[node].config().spare, IRC, "own");
-        let mut copies = [connect(0)?, connect(1)?];
-        let pings = [copies[0].receive()?, copies[1].receive()?];
-        for (copy, ping) in copies.iter_mut().zip(pings) {
-            copy.send(&format!(
-                "<iq type='result' id='{}'/>",
-                ping.attribute("id")
-            ))?;
-        }
-        // Past the default timeout.
-        thread::sleep(Duration::from_secs(15));
-        let both = "127.0.0.1 does not respond to pings; 127.0.0.1 does not respond";
-        expect(&cluster[0], "warning", &[both])?;
-        cluster
-            .iter()
-            .try_for_each(|node| reload(node, "", "ping_timeout = 10000"))?;
-        expect(&cluster[0], "down", &["did not reply to pings"])
+fn contract_b6_a9_copies_that_stop_replying_are_reported_and_then_ended() -> Result<()> {
+    crate::simulated(|| {
+        start(2, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+            let connect = |node: usize| log_in(cluster[node].config().spare, IRC, "own");
+            let mut copies = [connect(0)?, connect(1)?];
+            let pings = [copies[0].receive()?, copies[1].receive()?];
+            for (copy, ping) in copies.iter_mut().zip(pings) {
+                copy.send(&format!(
+                    "<iq type='result' id='{}'/>",
+                    ping.attribute("id")
+                ))?;
+            }
+            thread::sleep(Duration::from_secs(20));
+            let both = "127.0.0.1 does not respond to pings; 127.0.0.1 does not respond";
+            expect(&cluster[0], "warning", &[both])?;
+            thread::sleep(Duration::from_secs(15));
+            ensure!(
+                cluster
+                    .iter()
+                    .any(|node| node.log().contains("did not reply to pings"))
+            );
+            Ok(())
+        })
     })
 }
 
@@ -214,7 +217,7 @@ fn contract_a9_a_login_that_waits_for_a_stalled_disk_is_no_instance() -> Result<
 #[test]
 fn contract_a9_an_ended_instance_keeps_its_symptom_while_its_row_stays() -> Result<()> {
     crate::simulated(|| {
-        start(3, &table(IRC, "\"own\"", ""))?.run(|cluster| {
+        start(3, &table(IRC, "\"own\"", "ping_timeout = 20000"))?.run(|cluster| {
             let mut irc = log_in(cluster[0].config().spare, IRC, "own")?;
             let mut users = cluster[1].connect("users.test")?;
             users.send_message(IRC, "first")?;

@@ -241,7 +241,7 @@ pub(crate) const INSTANCE_KEYS: KeyTable<InstanceOptions> = {
     type KeyTarget = InstanceOptions;
     KeyTable(&[&[
         ConfigKey::new("ping_timeout", read_ping_timeout, ping_timeout_text)
-            .cluster_wide()
+            .cluster_wide_with_default("30000")
             .with_unit(" ms"),
         key!("rejoin", rejoin, boolean).cluster_wide(),
     ]])

@@ -115,7 +115,10 @@ pub(super) fn is_shaped(_: &Trial, mut subject: Component) -> Result<bool> {
     Ok(false)
 }
 
-pub(super) fn gets_keepalives(_: &Trial, subject: Component) -> Result<bool> {
+pub(super) fn gets_keepalives(_: &Trial, mut subject: Component) -> Result<bool> {
+    // Only a component that was sent a stanza gets them.
+    subject.send(&message(&subject, &subject, 1))?;
+    subject.receive()?;
     Ok(first_byte(&subject.into_socket())?.is_some_and(|byte| byte.is_ascii_whitespace()))
 }
 

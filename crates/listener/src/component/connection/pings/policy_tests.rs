@@ -7,7 +7,7 @@ use fastrand::Rng;
 use tokio::time::Instant;
 
 use super::policy::{IDLE_TRIES, PingPolicy, Surroundings, TRIES};
-use crate::meter::PingStanding::{self, Overdue, Replying, Unknown};
+use crate::meter::PingStanding::{Overdue, Replying};
 use crate::ping::Position;
 
 const TICK: Duration = Duration::from_millis(10);
@@ -37,8 +37,7 @@ struct Model {
     /// `None`: the default.
     timeout: Option<u32>,
     runs_command: bool,
-    /// The standing of its sibling at each tick.
-    sibling: fn(u32) -> Option<PingStanding>,
+    has_sibling: bool,
     style: ReplyStyle,
     /// It writes a stanza for each that it handles.
     responds: bool,
@@ -54,7 +53,7 @@ struct Model {
 const PAIR: Model = Model {
     timeout: None,
     runs_command: false,
-    sibling: |_| Some(Replying),
+    has_sibling: true,
     style: ReplyStyle::Streaming,
     responds: true,
     stops: (NEVER, NEVER),
@@ -62,8 +61,14 @@ const PAIR: Model = Model {
     pace: (0, 0),
     ticks: 120 * SECOND,
 };
-const SOLE: Model = Model {
-    sibling: |_| None,
+const COMMAND: Model = Model {
+    has_sibling: false,
+    runs_command: true,
+    ..PAIR
+};
+const WRITTEN: Model = Model {
+    has_sibling: false,
+    timeout: Some(2 * SECOND),
     ..PAIR
 };
 
@@ -72,29 +77,25 @@ impl Model {
     /// the instance is ended, and the policy.
     fn run(self, seed: u64, mut traffic: impl FnMut(u32) -> u32) -> (Option<u32>, PingPolicy) {
         let (start, mut random) = (Instant::now(), Rng::with_seed(seed));
-        let mut policy = PingPolicy::new(TICK * self.timeout.unwrap_or(10 * SECOND), start);
+        let mut policy = PingPolicy::new(TICK * self.timeout.unwrap_or(30 * SECOND), start);
         // Each holds a ping's number, or `None` for a stanza.
         let [mut socket, mut read, mut output] = [(); 3].map(|()| VecDeque::new());
-        let (mut position, mut queued, mut busy_until) = (Position::default(), 0, 0);
+        let (mut position, mut busy_until) = (Position::default(), 0);
         let mut handled = 0;
+        policy.surroundings = Surroundings {
+            needs_replacement: self.timeout.is_none(),
+            runs_command: self.runs_command,
+            has_sibling: self.has_sibling,
+        };
         for tick in 0..self.ticks {
-            let (now, sibling) = (start + TICK * tick, (self.sibling)(tick));
-            policy.surroundings = Surroundings {
-                needs_replacement: self.timeout.is_none(),
-                runs_command: self.runs_command,
-                is_starting: false,
-                has_sibling: sibling.is_some(),
-                is_serving: sibling.is_some(),
-            };
-            queued += traffic(tick);
-            while !policy.holds_stanzas(|| queued > 0, now) && queued > 0 {
-                policy.note_fed(now);
+            let now = start + TICK * tick;
+            for _ in 0..traffic(tick) {
+                policy.note_fed();
                 if policy.is_due_before(position, now) {
                     socket.push_back(Some(policy.send(position, now)));
                 }
                 socket.push_back(None);
                 (position.stanzas, position.bytes) = (position.stanzas + 1, position.bytes + 200);
-                queued -= 1;
             }
             if policy.due_at(position, now).is_some_and(|at| at <= now) {
                 socket.push_back(Some(policy.send(position, now)));
@@ -131,8 +132,7 @@ impl Model {
             }
             policy.note_pause(now);
             policy.add_silence(TICK, position, now);
-            let wanted = policy.wanted_sibling();
-            if policy.must_end(wanted.is_some() && sibling >= wanted) {
+            if policy.has_replied() && policy.is_stuck() {
                 return (Some(tick), policy);
             }
         }
@@ -152,22 +152,10 @@ fn bursts(seed: u64, size: u32) -> impl FnMut(u32) -> u32 {
 }
 
 #[test]
-fn contract_b6_a_frozen_instance_is_replaced_after_the_timeout_at_any_steady_rate() {
-    let written = Model {
-        timeout: Some(10 * SECOND),
-        ..SOLE
-    };
-    let command = Model {
-        runs_command: true,
-        ..SOLE
-    };
-    let untested_sibling = Model {
-        sibling: |_| Some(Unknown),
-        ..PAIR
-    };
+fn contract_b6_a_frozen_instance_is_stuck_after_the_timeout_whatever_it_is_sent() {
     for seed in 0..30 {
-        for model in [PAIR, written, command, untested_sibling] {
-            for interval in [NEVER, SECOND, SECOND / 3, SECOND / 10, 1] {
+        for (model, timeout) in [(PAIR, 30), (COMMAND, 30), (WRITTEN, 2)] {
+            for interval in [NEVER, SECOND, SECOND / 10, 1] {
                 let (at, style) = (8 * SECOND + 37 * seed, STYLES[seed as usize % 3]);
                 let model = Model {
                     stops: (at, NEVER),
@@ -175,9 +163,13 @@ fn contract_b6_a_frozen_instance_is_replaced_after_the_timeout_at_any_steady_rat
                     responds: seed % 2 == 0,
                     ..model
                 };
-                let after = model.run(seed.into(), steady(interval)).0.unwrap() - at;
+                let mut routine = steady(interval);
+                let traffic =
+                    |tick| routine(tick) + u32::from(tick == 0) + u32::from(tick == at) * seed * 9;
+                let after = model.run(seed.into(), traffic).0.unwrap() - at;
+                let expected = timeout * SECOND - 5..=(timeout + 2) * SECOND + 1;
                 assert!(
-                    (995..=1201).contains(&after),
+                    expected.contains(&after),
                     "seed {seed}, {interval}: {after}"
                 );
             }
@@ -186,267 +178,75 @@ fn contract_b6_a_frozen_instance_is_replaced_after_the_timeout_at_any_steady_rat
 }
 
 #[test]
-fn contract_b6_a_burst_or_output_delays_the_end_only_up_to_a_bound() {
-    let frozen = Model {
+fn contract_b6_an_instance_that_writes_is_not_stuck_and_does_not_pause_its_writer_for_ever() {
+    let model = Model {
         stops: (6 * SECOND, NEVER),
+        chatters: true,
         ticks: 400 * SECOND,
         ..PAIR
     };
-    for (size, chatters, seconds) in [
-        (1, false, 10),
-        (50, false, 55),
-        (9000, false, 300),
-        (1, true, 60),
-    ] {
-        let burst = |tick| u32::from(tick == 6 * SECOND) * size;
-        let (ended, _) = Model { chatters, ..frozen }.run(0, burst);
-        assert_eq!(ended, Some((6 + seconds) * SECOND), "{size}");
-    }
+    let (ended, policy) = model.run(0, steady(SECOND));
+    assert_eq!((ended, policy.standing()), (None, Replying));
+    assert!(!policy.expects_reply(Instant::now()));
 }
 
 #[test]
-fn contract_b6_an_instance_that_works_through_a_burst_stays() {
-    for seed in 0..200 {
-        let mut random = Rng::with_seed(seed);
-        let (at, size, spread) = (
-            random.u32(..9 * SECOND),
-            random.u32(10..100),
-            random.u32(1..8),
-        );
-        let model = Model {
-            style: STYLES[seed as usize % 3],
-            responds: random.bool(),
-            pace: (random.u32(..90), 90),
-            // Something else keeps it busy when the burst comes.
-            stops: (
-                at.saturating_sub(random.u32(..2) * u32::from(spread == 1) * 3 * SECOND),
-                at,
-            ),
-            ..PAIR
-        };
-        let burst = |tick| u32::from((at..at + spread).contains(&tick)) * size / spread;
-        let (ended, policy) = model.run(seed, burst);
-        assert_eq!((ended, policy.standing()), (None, Replying), "seed {seed}");
-    }
-}
-
-/// Steady traffic, and `size` more stanzas at the tick `at`.
-fn with_burst(interval: u32, (at, size): (u32, u32)) -> impl FnMut(u32) -> u32 {
-    let mut routine = steady(interval);
-    move |tick| routine(tick) + u32::from(tick == at) * size
-}
-
-#[test]
-fn contract_b6_a_burst_earns_its_time_beside_steady_traffic_and_after_early_replies() {
-    for seed in 0..200 {
-        let mut random = Rng::with_seed(seed);
-        let interval = [NEVER, SECOND, SECOND / 20, SECOND / 40][random.usize(..4)];
-        let (at, size) = (random.u32(8 * SECOND..12 * SECOND), random.u32(30..100));
-        // Its handlers wait for something else, and then they all block.
-        let blocks_at = at + random.u32(..2) * random.u32(..2 * SECOND);
-        let model = Model {
-            stops: (blocks_at, blocks_at + size * 90),
-            responds: false,
-            ..PAIR
-        };
-        let (ended, _) = model.run(seed, with_burst(interval, (at, size)));
-        assert_eq!(
-            ended, None,
-            "seed {seed}: {size} at {at}, until {blocks_at}"
-        );
-    }
-}
-
-#[test]
-fn contract_b6_a_burst_earns_no_time_after_its_responses_or_long_afterwards() {
-    for interval in [NEVER, SECOND, SECOND / 20] {
-        for (responds, later) in [(true, 2 * SECOND), (false, 7 * SECOND)] {
-            let at = 10 * SECOND + later;
-            let model = Model {
-                stops: (at, NEVER),
-                responds,
-                ..PAIR
-            };
-            let (ended, _) = model.run(0, with_burst(interval, (10 * SECOND, 50)));
-            assert!(ended.unwrap() <= at + 1201, "{interval} {responds}");
-        }
-    }
-}
-
-#[test]
-fn contract_b6_bursts_that_come_every_second_are_steady_traffic() {
-    let model = Model {
-        stops: (20 * SECOND, NEVER),
-        ..PAIR
-    };
-    let (ended, _) = model.run(0, |tick| u32::from(tick % SECOND == 0) * 40);
-    assert!(ended.unwrap() <= 32 * SECOND, "{ended:?}");
-}
-
-#[test]
-fn contract_b6_a_slow_or_late_instance_is_never_hung() {
+fn contract_b6_an_instance_that_replies_between_its_stanzas_stays_through_any_backlog() {
     for seed in 0..100 {
-        for (starts_at, pace) in [(0, (0, 49)), (2000, (0, 49)), (0, (120, 150))] {
+        for starts_at in [0, 20 * SECOND] {
             let model = Model {
-                timeout: Some(2 * SECOND),
                 stops: (0, starts_at),
                 responds: false,
-                pace,
+                pace: (0, 49),
                 ticks: 60 * SECOND,
-                ..SOLE
+                ..WRITTEN
             };
-            assert_eq!(
-                model.run(seed, bursts(seed, 300)).0,
-                None,
-                "seed {seed}, pace {pace:?}"
-            );
+            assert_eq!(model.run(seed, bursts(seed, 300)).0, None, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn contract_b6_a_stuck_instance_stays_until_something_can_replace_it() {
-    let stuck = Model {
-        stops: (5 * SECOND, NEVER),
-        ..SOLE
-    };
-    let end = |model: Model| model.run(0, steady(SECOND)).0;
-    assert_eq!(end(stuck), None);
-    assert_eq!(
-        end(Model {
-            sibling: |_| Some(Overdue),
-            ..stuck
-        }),
-        None
-    );
-    let sibling = |tick| {
-        Some(if tick < 50 * SECOND {
-            Overdue
-        } else {
-            Replying
-        })
-    };
-    assert_eq!(end(Model { sibling, ..stuck }), Some(52 * SECOND));
-    assert_eq!(
-        end(Model {
-            sibling,
-            stops: (5 * SECOND, 51 * SECOND),
-            ..stuck
-        }),
-        None
-    );
-}
-
-#[test]
-fn contract_b6_a_sole_instance_that_is_stuck_on_its_first_stanza_is_reported() {
-    for style in STYLES {
-        for (seconds, standing) in [(10, Overdue), (16, Replying)] {
-            let pace = (15 * SECOND, 15 * SECOND);
-            let model = Model {
-                style,
-                pace,
-                ticks: seconds * SECOND,
-                ..SOLE
-            };
-            let (ended, policy) = model.run(0, |tick| u32::from(tick == 0));
-            assert_eq!((ended, policy.standing()), (None, standing), "{style:?}");
-        }
-    }
-}
-
-#[test]
-fn contract_b6_only_a_sibling_that_replies_ends_an_instance_that_never_has() {
-    let frozen = Model {
-        stops: (0, NEVER),
-        ..PAIR
-    };
-    for interval in [SECOND, NEVER] {
-        assert!(frozen.run(0, steady(interval)).0.unwrap() < 15 * SECOND);
-        let both = Model {
-            sibling: |_| Some(Unknown),
-            ..frozen
+fn contract_b6_an_instance_is_overdue_after_half_of_the_timeout() {
+    for (seconds, standing) in [(19, Replying), (24, Overdue), (31, Replying)] {
+        let model = Model {
+            stops: (6 * SECOND, 30 * SECOND),
+            ticks: seconds * SECOND,
+            ..PAIR
         };
-        assert_eq!(both.run(0, steady(interval)).0, None);
+        let (ended, policy) = model.run(0, steady(SECOND));
+        assert_eq!((ended, policy.standing()), (None, standing), "{seconds}");
     }
-    let deaf = Model {
-        style: ReplyStyle::Deaf,
-        ..PAIR
-    };
-    assert_eq!(deaf.run(0, |tick| u32::from(tick == SECOND)).0, None);
 }
 
 #[test]
-fn contract_b6_an_instance_that_never_replies_is_not_judged_and_gets_few_pings() {
+fn contract_b6_an_instance_that_never_replies_gets_few_pings() {
     let model = Model {
-        timeout: Some(2 * SECOND),
-        stops: (0, NEVER),
+        style: ReplyStyle::Deaf,
         ticks: 60 * SECOND,
-        ..SOLE
+        ..WRITTEN
     };
     for (burst, max) in [(0, IDLE_TRIES), (5000, TRIES as u64 + 2)] {
-        let (ended, policy) = model.run(1, bursts(1, burst));
-        assert_eq!(ended, None);
-        let sent = policy.scheduler.sent();
+        let sent = model.run(1, bursts(1, burst)).1.scheduler.sent();
         assert!((2..=max).contains(&sent), "{sent}");
     }
 }
 
 #[test]
 fn contract_b6_requests_cause_about_one_ping_a_second() {
-    for model in [SOLE, PAIR] {
+    for model in [COMMAND, PAIR] {
         for interval in [SECOND / 2, SECOND / 5, SECOND / 14] {
             let sent = model.run(0, steady(interval)).1.scheduler.sent();
             assert!((110..=125).contains(&sent), "{interval}: {sent}");
         }
     }
-    assert_eq!(
-        SOLE.run(0, |tick| u32::from(tick == 0)).1.scheduler.sent(),
-        3
-    );
-}
-
-#[test]
-fn contract_b6_a_sole_instance_is_sent_nothing_while_it_handles_a_request() {
-    let pace = (300 * SECOND, 300 * SECOND);
-    let sent = |ticks| {
-        let model = Model {
-            pace,
-            ticks,
-            ..SOLE
-        };
-        model.run(0, |tick| u32::from(tick == 0)).1.scheduler.sent()
-    };
-    assert_eq!(sent(2), sent(299 * SECOND));
 }
 
 #[test]
 fn contract_b6_an_idle_instance_gets_its_first_ping_late_or_never() {
     let sent = |model, ticks| Model { ticks, ..model }.run(0, |_| 0).1.scheduler.sent();
-    assert_eq!(sent(SOLE, 600 * SECOND), 0);
-    for (model, at) in [
-        (
-            Model {
-                timeout: Some(2 * SECOND),
-                ..SOLE
-            },
-            SECOND / 2,
-        ),
-        (PAIR, 4 * SECOND),
-        (
-            Model {
-                runs_command: true,
-                ..SOLE
-            },
-            4 * SECOND,
-        ),
-        (
-            Model {
-                runs_command: true,
-                ..PAIR
-            },
-            0,
-        ),
-    ] {
+    assert_eq!(sent(COMMAND, 600 * SECOND), 0);
+    for (model, at) in [(WRITTEN, SECOND / 2), (PAIR, 4 * SECOND)] {
         assert_eq!([sent(model, at), sent(model, at + 2)], [0, 1], "{at}");
     }
 }
