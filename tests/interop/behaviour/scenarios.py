@@ -83,10 +83,11 @@ async def slow_start(service: Service, seconds: int) -> dict[str, int]:
     await service.start("socket")
     # A command that blocks for longer than the default timeout is started again once.
     restarts = int(service.setup.runs_command and seconds > PING_TIMEOUT)
-    for attempt in range(restarts + 1):
-        if not service.replies():
-            service.say(f"load {seconds}")
-        await service.wait(lambda: service.replies() or len(service.bounces()) > attempt, seconds + 30)
+    service.say(f"load {seconds}")
+    await service.wait(lambda: service.replies() or service.bounces(), seconds + 30)
+    if service.bounces():
+        service.say(f"load {seconds}")
+        await service.wait(lambda: service.replies() or service.bounces()[1:], seconds + 30)
     runs = 1 if service.setup.runs_command else service.setup.copies
     return {
         "missing replies": int(not service.replies()),

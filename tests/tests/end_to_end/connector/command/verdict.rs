@@ -138,7 +138,8 @@ fn contract_a9_a_frozen_component_and_a_silent_server_are_down_on_every_node() -
     simulate!();
     const GATEWAY: &str = "gateway.host.test";
     let host = Host::start("")?;
-    start(2, &host.uplink(GATEWAY))?.run(|cluster| {
+    let keys = format!("ping_timeout = 60000\n{}", host.uplink(GATEWAY));
+    start(2, &keys)?.run(|cluster| {
         let (mut bot, mut gateway) = (cluster[0].connect(BOT)?, cluster[1].connect(GATEWAY)?);
         let mut deaf = cluster[0].connect("deaf.test")?;
         gateway.send_message(BOT, "hello")?;
