@@ -15,7 +15,7 @@ use super::usage::CpuSample;
 
 const NAME: &str = "copies.load.example";
 /// By then, each instance has had its first ping and counts as silent.
-const SETTLED: Duration = Duration::from_secs(12);
+const SETTLED: Duration = Duration::from_secs(22);
 
 /// Connects `count` instances of a declared name, which reply to no ping, and prints their cost.
 pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()> {
