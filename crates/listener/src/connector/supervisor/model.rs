@@ -171,7 +171,7 @@ impl World {
                 self.starts_in_round += 1;
                 assert!(before == Registration::Open && self.lease.is_some());
                 assert!(!matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now));
-                assert!(self.starts_in_round == 1);
+                assert_eq!(self.starts_in_round, 1);
                 assert!(self.command.is_none() && self.shutdown_at.is_none());
                 self.command = Some(Running {
                     unconnected_since: Some(self.now),
