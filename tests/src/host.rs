@@ -64,7 +64,7 @@ struct State {
     returned: Mutex<usize>,
     /// The last such message that it has not.
     ignored: Mutex<Option<Element>>,
-    /// The session checks (contract J3) that no test has taken. A client shows none of them.
+    /// The session checks (contract J6) that no test has taken. A client shows none of them.
     session_checks: Mutex<Vec<Element>>,
     second: SecondConnection,
     /// How often a domain's last connection has closed.

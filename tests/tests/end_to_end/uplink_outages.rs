@@ -331,61 +331,6 @@ fn contract_u8_components_stay_for_the_whole_hold_if_the_other_nodes_are_down() 
 }
 
 #[test]
-fn contract_j4_a_node_that_is_cut_off_tells_the_users_whose_joins_only_it_has() -> Result<()> {
-    cut_off_with_an_uncopied_join(false)
-}
-
-#[test]
-fn contract_j4_a_node_that_is_cut_off_expects_a_dead_member_to_return() -> Result<()> {
-    cut_off_with_an_uncopied_join(true)
-}
-
-fn cut_off_with_an_uncopied_join(is_one_dead: bool) -> Result<()> {
-    simulated(move || {
-        let host = Host::start("")?;
-        start(3, &declaration(&host))?.run(|cluster| {
-            let alone = holder(cluster)?;
-            let mut gateway = cluster[alone].connect(GATEWAY)?;
-            let mut join = |room: &str| {
-                let (occupant, muc) = (
-                    format!("{room}@{GATEWAY}/romeo"),
-                    "http://jabber.org/protocol/muc",
-                );
-                host.send(
-                    GATEWAY,
-                    &format!(
-                        "<presence from='{USER}/r' to='{occupant}'><x xmlns='{muc}'/></presence>"
-                    ),
-                )?;
-                while gateway.receive()?.name != "presence" {}
-                gateway.send(&format!(
-                    "<presence from='{occupant}' to='{USER}/r'><x xmlns='{muc}#user'>\
-                     <status code='110'/></x></presence>"
-                ))?;
-                while host.receive_within(Duration::from_secs(2)).is_some() {}
-                anyhow::Ok(occupant)
-            };
-            join("copied")?;
-            cluster[(alone + 1) % 3].pause()?;
-            if is_one_dead {
-                let early = host.receive_within(Duration::from_secs(20));
-                ensure!(early.is_none(), "{early:?}");
-            }
-            cluster[(alone + 2) % 3].pause()?;
-            let uncopied = join("uncopied")?;
-            let notice = host.receive()?;
-            ensure!(
-                [notice.attribute("from"), notice.attribute("type")] == [&*uncopied, "unavailable"],
-                "{notice:?}"
-            );
-            let more = host.receive_within(TIMEOUT);
-            ensure!(more.is_none(), "{more:?}");
-            Ok(())
-        })
-    })
-}
-
-#[test]
 fn contract_a9_status_warns_as_soon_as_the_holder_leaves_it_without_a_response() -> Result<()> {
     simulated(|| {
         let host = Host::start("")?;

@@ -1,6 +1,6 @@
 //! Who is in a room according to each copy of the room service, and according to each user's client. No I/O.
 //!
-//! The two must agree (contract J1 to J3). A failing node can lose a change (J4, C6), so a user whose
+//! The two must agree (contract J1 to J3). A failing node can lose a change (J1, C6), so a user whose
 //! change meets a node's fault or bounces is not checked. Every join has a new user.
 
 use std::collections::BTreeSet;
@@ -9,6 +9,7 @@ use std::mem;
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use switchyard_tests::Element;
+use switchyard_tests::client::response;
 
 use super::accounts::{Moment, RECOVERY, REPORT_DELAY};
 use super::bounces::Class;
@@ -180,6 +181,13 @@ impl Rooms {
         }
     }
 
+    /// Every room exists. [`super::wire`] returns a result for every ping, which proves nothing (J2).
+    pub(crate) fn copy_gets_iq(&mut self, stream: usize, iq: &Element) {
+        if iq.attribute("type") == "get" {
+            self.streams[stream].output += &response(iq, "result", "");
+        }
+    }
+
     pub(crate) fn copy_gets_presence(&mut self, stream: usize, presence: &Element) -> Result<()> {
         let (user, kind) = self.read(presence, "from")?;
         let Stream {
@@ -211,8 +219,6 @@ impl Rooms {
         match (kind, self.users[user].state) {
             (None, State::Joining) => self.set(user, State::In, now),
             (None, _) | (Some("unavailable"), State::Out) => {}
-            // Another occupant has gone (J5).
-            (Some("unavailable"), _) if !has_status(presence, "110") => {}
             (Some("unavailable"), _) => self.set(user, State::Out, now),
             (Some(_), _) => self.users[user].is_excused = true,
         }

@@ -295,6 +295,9 @@ impl Shared {
                 Ok(_) => return,
                 Err(_) => Batch::default(),
             };
+            for iq in &batch.iqs {
+                self.rooms.lock().copy_gets_iq(stream, iq);
+            }
             for presence in &batch.presences {
                 if let Err(error) = self.rooms.lock().copy_gets_presence(stream, presence) {
                     self.note_fault(&error.to_string());

@@ -165,7 +165,7 @@ impl Message {
     }
 }
 
-/// A client that is online ignores a session check (contract J3).
+/// A client that is online ignores a session check (contract J6).
 fn is_session_check(message: &Element) -> bool {
     ["type", "id"].map(|name| message.attribute(name)) == ["groupchat", "switchyard-rejoin"]
 }

@@ -195,14 +195,6 @@ impl Network {
         self.0.lock().wire.path(from, to).syns_sent
     }
 
-    /// What waits in the receive buffers of a process.
-    #[must_use]
-    pub fn unread_input(&self, process: u32) -> Vec<u8> {
-        let kernel = self.0.lock();
-        let sockets = kernel.sockets_of(process);
-        Vec::from_iter(sockets.map(|socket| socket.connection.unread_input())).concat()
-    }
-
     /// A hash of the time, connection and kind of the packets so far. It ignores payloads and
     /// sizes, which TLS varies between runs.
     #[must_use]

@@ -230,12 +230,6 @@ impl Deployment {
         }
     }
 
-    pub(super) fn frozen_gateways(&self) -> impl Iterator<Item = Process> {
-        let gateways =
-            (0..self.plan.setup.copies).filter_map(|copy| self.program(Host::Copy(copy)));
-        gateways.filter(Process::is_frozen)
-    }
-
     pub(super) fn crash_gateway(&self, host: Host) {
         self.record.add(Event::Fault(host, Fault::Killed));
         self.signal_program(host, Signal::KILL);

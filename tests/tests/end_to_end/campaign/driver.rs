@@ -9,7 +9,7 @@ use switchyard_tests::simulation::{self, Machine, elapsed};
 use super::config::SECRET;
 use super::deployment::Deployment;
 use super::models::{self, other_team};
-use super::observer::{self, Counters, StatusPoller, UnreadStanzas};
+use super::observer::{self, Counters, StatusPoller};
 use super::plan::{
     Action, Packets, Peers, Plan, SECOND, SERVICE_LIMIT, START_TIME, StaleFile, Step,
     TRAFFIC_START, Target,
@@ -27,7 +27,6 @@ struct Driver<'a> {
     record: Record,
     deployment: Deployment,
     status: StatusPoller,
-    unread: UnreadStanzas,
     /// When each temporary fault ends.
     repairs: Vec<(Duration, Host, Fault)>,
     /// The nodes that a rolling restart has yet to stop, and the one that it waits for.
@@ -45,7 +44,6 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         deployment: Deployment::new(plan, &record)?,
         record,
         status: StatusPoller::default(),
-        unread: UnreadStanzas::default(),
         repairs: Vec::new(),
         to_restart: Vec::new(),
         restarting: None,
@@ -68,7 +66,7 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         driver.repairs
     );
     let mut idle = driver.measure_idle()?;
-    // A frozen gateway can be replaced this late (contract B6), and a join can move this late (J7).
+    // A frozen gateway can be replaced this late (contract B6), and a join can move this late (J5).
     // The run waits for that only once, so that endless moves still fail it.
     if driver.record.last_move() + DRAIN_TIME > elapsed() {
         driver.run_until(elapsed() + SERVICE_LIMIT);
@@ -122,8 +120,6 @@ impl Driver<'_> {
                 due > elapsed() || !self.deployment.heal(host, fault)
             });
             self.deployment.supervise();
-            self.unread
-                .poll(self.deployment.frozen_gateways(), &self.record);
             if (TRAFFIC_START..self.plan.traffic.end).contains(&elapsed()) {
                 self.continue_restart();
                 self.status

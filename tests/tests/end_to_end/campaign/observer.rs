@@ -1,6 +1,5 @@
-//! What an operator can see: `switchyard status`, metrics, socket buffers, and the traffic between nodes.
+//! What an operator can see: `switchyard status`, metrics, and the traffic between nodes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -8,8 +7,8 @@ use serde_json::Value;
 use switchyard_tests::http;
 use switchyard_tests::simulation::{self, Machine, Process};
 
-use super::config::{DOMAIN, Port, SERVED_HOST};
-use super::record::{Event, Host, Idle, Record, RunId};
+use super::config::{DOMAIN, Port};
+use super::record::{Event, Host, Idle, Record};
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(3);
 const QUEUES: [&str; 4] = [
@@ -55,28 +54,6 @@ impl StatusPoller {
             let arguments = ["status", "--json", "--api", &Port::Api.of(node).to_string()];
             self.running
                 .push((node, Machine::current().switchyard("status", arguments)));
-        }
-    }
-}
-
-/// The number of stanzas in the socket of each frozen gateway.
-#[derive(Default)]
-pub(super) struct UnreadStanzas(BTreeMap<RunId, usize>);
-
-impl UnreadStanzas {
-    pub(super) fn poll(&mut self, frozen: impl Iterator<Item = Process>, record: &Record) {
-        let before = std::mem::take(&mut self.0);
-        for run in frozen.map(|gateway| RunId(gateway.id())) {
-            let input = simulation::network().unread_input(run.0);
-            let input = String::from_utf8_lossy(&input);
-            let count = |text: &str| input.matches(text).count();
-            let stanzas = (count("<message ") + count("<presence ") + count("<iq "))
-                .saturating_sub(count(&format!(" from='{SERVED_HOST}'")));
-            self.0.insert(run, stanzas);
-            let new = stanzas.saturating_sub(before.get(&run).copied().unwrap_or(0));
-            if new > 0 {
-                record.add(Event::Unread(run, new as u32));
-            }
         }
     }
 }

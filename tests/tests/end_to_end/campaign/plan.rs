@@ -9,8 +9,10 @@ use fastrand::Rng;
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Users must be served within this time.
 pub(super) const SERVICE_LIMIT: Duration = Duration::from_secs(30);
-/// The extra time that a silent gateway gets for a user's burst (contract B6).
-pub(super) const BURST_TIME: Duration = Duration::from_secs(50);
+/// The default of `ping_timeout` (contract B6).
+const HANG_TIMEOUT: Duration = Duration::from_secs(30);
+/// The `ping_timeout` that some plans write. [`SERVICE_LIMIT`] includes this much for a hang.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connector stops a command that has not connected for this long: the default of `--timeout`, and
 /// the time until SIGKILL.
 pub(super) const START_TIME: Duration = Duration::from_secs(62);
@@ -200,7 +202,9 @@ impl Plan {
         let changes = steps
             .iter()
             .map(|step| match (step.action, step.target, step.lasts) {
-                (Action::Freeze, Target::ActiveCopy, None) if has_burst => step.at + BURST_TIME,
+                (Action::Freeze, Target::ActiveCopy, None) => {
+                    step.at + setup.hang_timeout() - PING_TIMEOUT
+                }
                 _ => step.at + step.lasts.unwrap_or_default(),
             });
         let last_change = changes.chain(burst).chain(poison).fold(at, Duration::max);
@@ -280,6 +284,17 @@ impl Setup {
 
     pub(super) fn is_standby(&self) -> bool {
         !self.key.starts_with("balance")
+    }
+
+    pub(super) fn has_written_timeout(&self) -> bool {
+        self.key.starts_with("ping_timeout")
+    }
+
+    pub(super) fn hang_timeout(&self) -> Duration {
+        match self.has_written_timeout() {
+            true => PING_TIMEOUT,
+            false => HANG_TIMEOUT,
+        }
     }
 
     pub(super) fn stale_file(&self, node: usize) -> Option<StaleFile> {

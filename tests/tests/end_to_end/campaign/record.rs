@@ -190,8 +190,6 @@ pub(super) enum Event {
     Crashing(RunId),
     /// The gateway begins a batch that takes this long.
     Busy(RunId, Duration),
-    /// So many stanzas, other than pings, have reached a frozen gateway's socket since the last tick.
-    Unread(RunId, u32),
     Admitted(Session, RunId),
     Dismissed(Session, RunId),
     /// The gateway ignored a room message, because its sender was not in the room.

@@ -3,4 +3,5 @@
 mod never_joined;
 mod protocols;
 pub(crate) mod release;
+mod rooms;
 mod two_versions;

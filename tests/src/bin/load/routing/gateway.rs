@@ -271,7 +271,7 @@ impl Side {
     fn users(socket: &TcpStream) -> Result<Self> {
         Self::start(socket, |stanza, output| {
             if stanza.name == b"message" && stanza.head.ends_with(b"/") {
-                // A session check (contract J3) is empty too, and goes to its user.
+                // A session check (contract J6) is empty too, and goes to its user.
                 if stanza.attribute("type") != "groupchat" {
                     output.extend_from_slice(stanza.xml);
                 }

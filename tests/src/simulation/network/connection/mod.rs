@@ -78,10 +78,6 @@ impl Connection {
         self.state
     }
 
-    pub(super) fn unread_input(&self) -> &[u8] {
-        self.input.queue.as_slice()
-    }
-
     pub(super) const fn is_orphan(&self) -> bool {
         self.is_orphan
     }

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use super::carriers::Carriers;
 use super::report::{Anomaly, Exemption, Report};
-use super::timeline::{FAILOVER, NEVER, Run, STEP, Span, Timeline};
+use super::timeline::{FAILOVER, NEVER, Run, STEP, Span, TRANSIT, Timeline};
 use crate::campaign::plan::{SECOND, SERVICE_LIMIT, TRAFFIC_START};
-use crate::campaign::record::{Belief, Event, Exit, Fault, Host};
+use crate::campaign::record::{Event, Exit, Fault, Host};
 
 /// A command's lease outlasts a shorter loss of the quorum, including the election after it.
 const SHORT_OUTAGE: Duration = Duration::from_secs(4);
-const HANDOVER_WAIT: Duration = Duration::from_secs(5);
-/// Contract J7.
+/// The user's own join, and two replays (contract J5).
 const MAX_CRASHES: usize = 3;
-pub(super) const PROBATION: Duration = Duration::from_millis(1500);
+/// A gateway that outlives a confirmation by so long clears the count of that join.
+const PROBATION: Duration = Duration::from_secs(2);
+/// The record omits the shorter batches around a silence.
+const UNRECORDED: Duration = Duration::from_secs(2);
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let setup = timeline.plan.setup;
@@ -63,15 +65,14 @@ fn was_working(timeline: &Timeline<'_>, run: &Run) -> bool {
         outage.host == run.host
             && run.span.contains(outage.span.0)
             && match outage.fault {
-                Fault::CutFrom(_) => false,
-                Fault::Frozen => outage.span.length() >= 8 * SECOND,
+                Fault::CutFrom(_) | Fault::Frozen => false,
                 _ => true,
             }
     });
     run.connected < NEVER && run.exit != Some(Exit::Poisoned) && !was_hit
 }
 
-fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
+fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 4] {
     // A busy gateway sees the end of its stream late. A batch of up to a second is not recorded.
     let end = timeline.busy.iter().rev().fold(run.span.1, |end, busy| {
         if busy.overlaps(Span::before(end, SECOND)) {
@@ -104,40 +105,65 @@ fn reasons_to_end(timeline: &Timeline<'_>, run: &Run) -> [Exemption; 3] {
             "C7, R6: it could not reach a quorum",
         ),
         (has_server_returned, "U6: its server has returned"),
+        (
+            was_silent_for_timeout(timeline, run),
+            "B6: it wrote nothing for the whole timeout",
+        ),
     ]
+}
+
+/// Whether a freeze, a batch or the two together kept `run` silent for as long as a hung gateway is.
+fn was_silent_for_timeout(timeline: &Timeline<'_>, run: &Run) -> bool {
+    let freezes = timeline.outages.iter().filter(|outage| {
+        (outage.host, outage.fault) == (run.host, Fault::Frozen) && run.span.contains(outage.span.0)
+    });
+    let freezes = freezes.map(|freeze| {
+        let batch = timeline
+            .busy
+            .iter()
+            .find(|busy| busy.contains(freeze.span.0));
+        let next = Span::before(timeline.read_after(freeze) + TRANSIT, TRANSIT);
+        let next_batch = timeline.busy.iter().find(|busy| next.contains(busy.0));
+        Span(
+            batch.map_or(freeze.span.0, |batch| batch.0),
+            next_batch.map_or(next.0, |batch| batch.1),
+        )
+    });
+    let batches = timeline
+        .entries
+        .iter()
+        .filter_map(|(at, event)| match event {
+            Event::Busy(id, time) if timeline.runs[id].span.0 == run.span.0 => {
+                Some(Span(*at, *at + *time))
+            }
+            _ => None,
+        });
+    freezes.chain(batches).any(|silence| {
+        let silence = Span(silence.0, silence.1.min(run.span.1));
+        silence.length() + UNRECORDED >= timeline.plan.setup.hang_timeout()
+    })
 }
 
 /// The cluster must not keep crashing a gateway with one input.
 fn check_crashes(timeline: &Timeline<'_>, report: &mut Report) {
-    let (mut counted, mut previous, mut has_blamed_other) = (0, Duration::ZERO, false);
+    let (mut counted, mut previous) = (0, Duration::ZERO);
     for (index, run) in timeline.poisonings().enumerate() {
         let around = Span(run.span.1.saturating_sub(FAILOVER), run.span.1 + SECOND);
         let is_uncounted = timeline.any(around, |outage| {
             !matches!(outage.host, Host::Copy(_))
                 && (around.contains(outage.span.0) || !timeline.can_serve(run.span.1))
         }) || is_lost_with_its_node(timeline, run);
-        // An uplink is not open yet while its new holder waits for one with a fault.
-        let is_handing_over = timeline.uplinks.iter().any(|(uplink, open)| {
-            Span::before(run.span.1, HANDOVER_WAIT).contains(open.1)
-                && !timeline.is_healthy(Host::Node(uplink.node), open.1)
-        });
-        let has_uplink = (timeline.uplinks.iter()).any(|(_, open)| open.contains(run.span.1));
         if has_outlived_poison(timeline, Span(previous, run.span.1)) {
             counted = 0;
         }
         previous = run.span.1;
-        // After uncounted crashes, a newer join can become a suspect first and take the blame for one.
-        let is_blamed_on_other =
-            counted < index && !has_blamed_other && has_dropped_newer_join(timeline, run);
-        has_blamed_other |= is_blamed_on_other;
-        counted +=
-            usize::from(has_uplink && !is_uncounted && !is_handing_over && !is_blamed_on_other);
+        counted += usize::from(!is_uncounted);
         if index >= MAX_CRASHES {
             report.judge(
                 Anomaly::new("one input caused over three crashes", run.span.1, index + 1),
                 &[(
                     counted <= MAX_CRASHES,
-                    "J7: only crashes in a row count, with a node, a quorum and an uplink",
+                    "J5: only crashes in a row count, and only while the cluster can record them",
                 )],
             );
         }
@@ -164,22 +190,4 @@ fn has_outlived_poison(timeline: &Timeline<'_>, span: Span) -> bool {
         span.contains(*at)
             && matches!(event, Event::Crashing(run) if timeline.runs[run].span.1 > *at + PROBATION)
     })
-}
-
-/// Whether the crash of `run` was not the last, and has removed a user whose join was still new at
-/// the first.
-fn has_dropped_newer_join(timeline: &Timeline<'_>, run: &Run) -> bool {
-    let crashes = || timeline.poisonings().map(|run| run.span.1);
-    let is_newer = |user| {
-        timeline.entries.iter().any(|(at, event)| {
-            matches!(event, Event::Believes(it, Belief::Joining | Belief::Inside) if *it == user)
-                && crashes().min() < Some(*at + PROBATION)
-                && *at < run.span.0
-        })
-    };
-    Some(run.span.1) < crashes().max()
-        && timeline.entries.iter().any(|(at, event)| {
-            Span(run.span.1, run.span.1 + SECOND).contains(*at)
-                && matches!(event, Event::Believes(user, Belief::Removed) if is_newer(*user))
-        })
 }

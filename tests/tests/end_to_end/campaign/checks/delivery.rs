@@ -10,16 +10,14 @@ use super::journeys::{Conversations, Journey, gateway, outcomes};
 use super::losses::{gate_opening, lost_message, lost_reply};
 use super::report::{Anomaly, Report};
 use super::timeline::{FAILOVER, NEVER, Outage, Span, TRANSIT, Timeline};
-use crate::campaign::plan::SECOND;
+use crate::campaign::plan::{PING_TIMEOUT, SECOND};
 use crate::campaign::record::{Event, Fault, Host, Message, Place, Uplink};
 
 /// The time until a delivery is acknowledged. A node reads TCP's acknowledgements twice a second.
 const ACKNOWLEDGEMENT: Duration = Duration::from_millis(600);
 /// The longest time from a stanza to the next ping (contract B6).
 const NEXT_PING: Duration = Duration::from_secs(4);
-/// A node that stops waits at least so long for the reply.
-pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// And at most so long.
+/// A node that stops waits for the reply for [`PING_TIMEOUT`] at least, and so long at most.
 const LAST_REPLY: Duration = Duration::from_secs(12);
 /// The time from the return of a quorum until it has elected a leader and renewed the leases.
 const RENEWAL: Duration = Duration::from_secs(5);

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::carriers::Carriers;
-use super::components::PROBATION;
-use super::delivery::PING_TIMEOUT;
 use super::report::Exemption;
 use super::timeline::{
     FAILOVER, NEVER, Outage, Run, STEP, Span, TOLERATED_STALL, TRANSIT, Timeline,
 };
-use crate::campaign::plan::SECOND;
+use crate::campaign::plan::{PING_TIMEOUT, SECOND};
 use crate::campaign::record::{Event, Exit, Fault, Host, Message, Place, RunId, Session, Uplink};
 
 /// The default `hold` of an uplink (contract U8).
@@ -192,7 +190,7 @@ pub(super) fn lost_message(
         ),
         (
             was_gated || was_gated_at_dead_standby(timeline, carriers, span),
-            "J2: it waited for a join on a node that was lost",
+            "J4: it waited for a join on a node that was lost",
         ),
         (
             is_stranded,
@@ -322,8 +320,8 @@ pub(super) fn gate_opening(timeline: &Timeline<'_>, session: Session, id: RunId)
     {
         return usual;
     }
-    // A suspect waits for its turn, and then for its probation (contract J7).
-    usual.max(first.map_or(run.span.1, |(_, (at, _))| at + PROBATION))
+    // A counted join waits for its turn (contract J5).
+    usual.max(first.map_or(run.span.1, |(_, (at, _))| at))
 }
 
 pub(super) fn lost_reply(

@@ -88,7 +88,6 @@ impl Report {
         for (at, event) in entries {
             let is_shown = match event {
                 Event::Status { node, state, .. } => states.insert(node, state) != Some(state),
-                Event::Unread(_, stanzas) => *stanzas > 3,
                 _ if event.session().is_none() => true,
                 Event::Sent(..)
                 | Event::Arrived(..)

@@ -6,26 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::carriers::Carriers;
-use super::delivery::PING_TIMEOUT;
 use super::report::{Anomaly, Report};
-use super::rooms::is_unsaved;
-use super::timeline::{Outage, Run, STEP, Span, TRANSIT, Timeline};
-use crate::campaign::plan::{BURST_TIME, JOIN_TIMEOUT, SECOND, SERVICE_LIMIT};
-use crate::campaign::record::{Belief, Event, Fault, Host, Place, Session};
+use super::timeline::{FAILOVER, Outage, Run, STEP, Span, TRANSIT, Timeline};
+use crate::campaign::plan::{JOIN_TIMEOUT, PING_TIMEOUT, SECOND, SERVICE_LIMIT};
+use crate::campaign::record::{Belief, Event, Fault, Host, Session};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
-/// A gateway's silence counts from its next ping (contract B6).
-const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// Users write at least this often, in their chat and in their room.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
-/// More stanzas than this at once are a burst.
-const BURST: u32 = 8;
-/// For so long, the replies of a gateway do not prove that it has handled a burst.
-const BURST_MEMORY: Duration = Duration::from_secs(6);
-pub(super) const FROZEN_WITH_BURST: &str =
-    "B6: a gateway that froze with a burst looked like one that handles it";
-pub(super) const FROZEN_START: &str =
-    "C7: a command that froze before it connected looked like one that starts slowly";
 
 pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
     let mut verified = 0;
@@ -48,19 +36,20 @@ pub(super) fn check(timeline: &Timeline<'_>, report: &mut Report) {
                     "B6: a gateway that has never replied to a ping does not count as hung",
                 ),
                 (
-                    waited_for_burst(timeline, chance)
-                        || waited_for_unread(timeline, chance)
-                        || waited_for_batch(timeline, chance),
-                    FROZEN_WITH_BURST,
+                    waited_for_hang(timeline, chance),
+                    "B6: a frozen gateway got the whole timeout",
                 ),
-                (waited_for_start(timeline, chance), FROZEN_START),
+                (
+                    waited_for_start(timeline, chance),
+                    "C7: a command that froze before it connected looked like one that starts slowly",
+                ),
                 (
                     waited_for_client(timeline, session, chance),
                     "U7, B4: the client repeated its join on a dead uplink, and then waited",
                 ),
                 (
                     has_lost_only_its_join(timeline, session, chance),
-                    "J4: a node crashed before it had passed on the join",
+                    "J1: a node crashed before it had passed on the join",
                 ),
                 (
                     waited_for_longer_hold(timeline, chance),
@@ -123,7 +112,7 @@ fn met_second_failure(timeline: &Timeline<'_>, session: Session, span: Span) -> 
 
 /// Whether `span` exceeds the limit only by what the file adds to `hold`, and no gateway ran for
 /// all of that `hold`.
-pub(super) fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> bool {
+fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> bool {
     let written = timeline.plan.setup.key.strip_prefix("hold = ");
     let hold = written
         .and_then(|millis| millis.parse().ok())
@@ -134,120 +123,18 @@ pub(super) fn waited_for_longer_hold(timeline: &Timeline<'_>, span: Span) -> boo
 }
 
 /// Whether `span` exceeds the limit only by the time that a frozen command got to connect.
-pub(super) fn waited_for_start(timeline: &Timeline<'_>, span: Span) -> bool {
+fn waited_for_start(timeline: &Timeline<'_>, span: Span) -> bool {
     span.length() <= SERVICE_LIMIT + timeline.time_in_frozen_start(span)
 }
 
-/// Whether `span` exceeds the limit only by the time that a frozen gateway got for a burst. A working
-/// one can be silent for as long, and check 3 forbids ending that.
-fn waited_for_burst(timeline: &Timeline<'_>, span: Span) -> bool {
-    let Some(burst) = timeline.plan.traffic.burst else {
-        return false;
-    };
-    let unhandled = Span(burst, timeline.end_of_backlog(burst + STEP));
-    timeline.any(unhandled, |outage| {
-        let Span(froze, thawed) = outage.span;
-        let granted = Span(
-            froze.max(span.0),
-            thawed.min(froze + BURST_TIME).min(span.1),
-        );
-        matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
-            && burst <= froze + IDLE_PING_INTERVAL + PING_TIMEOUT
-            && timeline.time_not_busy(span) <= SERVICE_LIMIT + granted.length()
-    })
-}
-
-/// The same for any burst that has reached the socket of a frozen gateway, such as a thawed node's backlog
-/// or replayed joins. It gets a second for each stanza, instead of half of the timeout.
-pub(super) fn waited_for_unread(timeline: &Timeline<'_>, span: Span) -> bool {
+/// Whether `span` exceeds the limit only by what the timeout for a frozen gateway adds to
+/// [`PING_TIMEOUT`]. A working one can be silent for as long, and check 3 forbids ending that.
+fn waited_for_hang(timeline: &Timeline<'_>, span: Span) -> bool {
+    let extra = timeline.plan.setup.hang_timeout() - PING_TIMEOUT;
     timeline.any(span, |freeze| {
-        let stanzas = unread_burst(timeline, freeze) + unanswered_burst(timeline, freeze);
-        let extra = (SECOND * stanzas).saturating_sub(PING_TIMEOUT / 2);
         let frozen = Span(freeze.span.0.max(span.0), freeze.span.1.min(span.1));
-        !extra.is_zero()
+        matches!((freeze.host, freeze.fault), (Host::Copy(_), Fault::Frozen))
             && timeline.time_not_busy(span) <= SERVICE_LIMIT + extra.min(frozen.length())
-    })
-}
-
-/// The stanzas that came in the first moment of `freeze`, or at once before its timeout had passed.
-fn unread_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
-    let (mut unread, mut joins) = (Vec::new(), Vec::new());
-    let entries = timeline.entries.iter();
-    for (at, event) in entries.filter(|(at, _)| freeze.span.contains(*at)) {
-        let is_frozen = |run: &Run| (run.host, Fault::Frozen) == (freeze.host, freeze.fault);
-        let has_uplink = || timeline.uplinks.iter().any(|(_, open)| open.contains(*at));
-        match event {
-            Event::Unread(run, stanzas) if timeline.runs.get(run).is_some_and(is_frozen) => {
-                unread.push((*at, *stanzas));
-            }
-            // The joins of a crowd fill the socket, and the rest of them waits in front of it.
-            Event::Believes(_, Belief::Joining) if !unread.is_empty() && has_uplink() => {
-                joins.push((*at, 1));
-            }
-            _ => {}
-        }
-    }
-    let carriers = Carriers::new(timeline);
-    // The timeout runs only while a node listens.
-    let mut heard = Span(freeze.span.0, freeze.span.1.min(timeline.end))
-        .steps()
-        .filter(|time| !carriers.failed(&[freeze.host], Span(*time, *time)));
-    let steps = (IDLE_PING_INTERVAL + PING_TIMEOUT).div_duration_f64(STEP);
-    let timeout = heard.nth(steps as usize).unwrap_or(timeline.end);
-    let in_bursts = |inputs: &[(Duration, u32)]| -> u32 {
-        let counted = inputs.iter().filter(|(at, _)| {
-            let together = inputs.iter().filter(|other| other.0.abs_diff(*at) <= STEP);
-            *at <= freeze.span.0 + SECOND + STEP
-                || *at <= timeout && together.map(|(_, stanzas)| stanzas).sum::<u32>() > BURST
-        });
-        counted.map(|(_, stanzas)| stanzas).sum()
-    };
-    in_bursts(&unread).max(in_bursts(&joins))
-}
-
-/// The bounces that a gateway read at once just before `freeze`, including those that end the joins of
-/// lost sessions. It writes nothing for them, so it may still be handling them.
-fn unanswered_burst(timeline: &Timeline<'_>, freeze: &Outage) -> u32 {
-    let recently = Span::before(freeze.span.0, BURST_MEMORY);
-    let is_offline = |session, time| {
-        let offline = Event::Believes(session, Belief::Offline);
-        (timeline.entries.iter()).any(|(at, event)| *at <= time && *event == offline)
-    };
-    let bounces = timeline.entries.iter().filter(|(at, event)| {
-        recently.contains(*at)
-            && match event {
-                Event::Bounced(message, _) => message.is_reply,
-                Event::Dismissed(session, _) => is_offline(*session, *at),
-                _ => false,
-            }
-    });
-    let bounces = Vec::from_iter(bounces.map(|(at, _)| *at));
-    let together = |at: &Duration| {
-        let others = bounces.iter().filter(|other| other.abs_diff(*at) <= STEP);
-        others.count() as u32
-    };
-    let is_gateway = matches!((freeze.host, freeze.fault), (Host::Copy(_), Fault::Frozen));
-    let burst = bounces.iter().filter(|at| together(at) > BURST);
-    burst.count() as u32 * u32::from(is_gateway)
-}
-
-/// The same for a gateway that froze in a batch, wherever those messages had waited. A burst that
-/// waits behind the batch adds to it.
-fn waited_for_batch(timeline: &Timeline<'_>, span: Span) -> bool {
-    timeline.any(span, |outage| {
-        let froze = outage.span.0;
-        let batch = timeline.busy.iter().find(|busy| busy.contains(froze));
-        let Some(batch) = batch.filter(|_| outage.fault == Fault::Frozen) else {
-            return false;
-        };
-        let recently = Span(batch.0.min(froze.saturating_sub(BURST_MEMORY)), froze);
-        let arrivals = timeline.entries.iter().filter(|(at, event)| {
-            recently.contains(*at)
-                && matches!(event, Event::Arrived(_, Place::Gateway(run)) if timeline.runs[run].host == outage.host)
-        });
-        let stanzas = arrivals.count() as u32 + unread_burst(timeline, outage);
-        let granted = outage.span.length().min(SECOND * stanzas);
-        timeline.time_not_busy(span) <= SERVICE_LIMIT + granted
     })
 }
 
@@ -282,6 +169,51 @@ fn has_lost_only_its_join(timeline: &Timeline<'_>, session: Session, span: Span)
         && timeline.entries.iter().any(|(at, event)| {
             Span(span.0, span.0 + SERVICE_LIMIT).contains(*at)
                 && matches!(event, Event::Discarded(message, _) if message.session == session)
+        })
+}
+
+/// Whether a crash can have lost a change of the record of joins.
+fn is_unsaved(timeline: &Timeline<'_>, changed: Duration) -> bool {
+    let can_save_at = |node| {
+        let stalls = timeline.outages.iter().filter(|outage| {
+            outage.host == Host::Node(node)
+                && matches!(outage.fault, Fault::StalledDisk | Fault::FullDisk)
+                && outage.span.overlaps(Span(changed, changed + SECOND))
+        });
+        stalls.fold(changed, |at, stall| at.max(stall.span.1))
+    };
+    let saved = (0..timeline.plan.setup.nodes).map(can_save_at).min();
+    let saving = Span(
+        changed.saturating_sub(TRANSIT),
+        saved.unwrap_or(changed) + 2 * SECOND,
+    );
+    let soon = Span(saving.0, changed + 2 * SECOND);
+    let mut nodes = (0..timeline.plan.setup.nodes).map(Host::Node);
+    timeline.crashed(Span(saving.0, changed + TRANSIT), Host::is_node)
+        || timeline.crashed(soon, Host::is_node)
+            && !timeline.time_without_quorum(&[], soon).is_zero()
+        || nodes.all(|node| timeline.crashed(saving, |host| host == node))
+        || crashed_in_isolation(timeline, changed)
+}
+
+/// Whether the holder that read a change crashed before it could reach a peer or lose its lease.
+fn crashed_in_isolation(timeline: &Timeline<'_>, changed: Duration) -> bool {
+    let mut uplinks = timeline.uplinks.iter();
+    timeline.plan.setup.nodes > 1
+        && uplinks.any(|(uplink, open)| {
+            timeline.outages.iter().any(|outage| {
+                let mut meanwhile = Span(changed, outage.span.0).steps();
+                outage.is_crash()
+                    && outage.host == Host::Node(uplink.node)
+                    && open.contains(changed)
+                    && Span(changed, open.1.min(changed + FAILOVER)).contains(outage.span.0)
+                    && meanwhile.all(|time| {
+                        let mut peers = (0..timeline.plan.setup.nodes).map(Host::Node);
+                        peers.all(|peer| {
+                            peer == outage.host || timeline.are_separated(outage.host, peer, time)
+                        })
+                    })
+            })
         })
 }
 

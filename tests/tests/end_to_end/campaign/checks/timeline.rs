@@ -317,29 +317,6 @@ impl<'a> Timeline<'a> {
             .filter(|run| run.exit == Some(Exit::Poisoned))
     }
 
-    /// The longest part of `span` in which service was possible and nothing new went wrong.
-    pub(super) fn longest_calm(&self, span: Span) -> Span {
-        let faults: Vec<_> = self
-            .outages
-            .iter()
-            .map(|outage| outage.span.0)
-            .chain(self.poisonings().map(|run| run.span.1))
-            .collect();
-        let (mut start, mut longest) = (span.0, Span(span.0, span.0));
-        for time in span.steps() {
-            if !self.can_serve(time)
-                || faults
-                    .iter()
-                    .any(|at| Span::before(time, STEP).contains(*at))
-            {
-                start = time;
-            } else if time - start > longest.length() {
-                longest = Span(start, time);
-            }
-        }
-        longest
-    }
-
     /// When a gateway has handled the input that it had at `time`, and reads again.
     pub(super) fn end_of_backlog(&self, time: Duration) -> Duration {
         self.busy

@@ -1,5 +1,6 @@
 //! A gateway that replies to every message. Like biboumi, it keeps its rooms only in memory, takes
-//! time to accept a join, and silently discards the room messages that come before that.
+//! time to accept a join, and silently discards the room messages that come before that. Its rooms
+//! always exist for disco#info, and refuse the self-ping of anybody who is not in them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -17,6 +18,8 @@ use crate::campaign::config::{DOMAIN, Port, SECRET, SERVED_HOST};
 use crate::campaign::plan::{Behaviour, Gateway, SECOND};
 use crate::campaign::record::{Event, Exit, Message, Place, Record, RunId, Session};
 
+const DISCO: &str = "http://jabber.org/protocol/disco#info";
+const PING: &str = "urn:xmpp:ping";
 const SLOW_MESSAGE_TIME: Duration = Duration::from_millis(200);
 const BATCH_MESSAGE_TIME: Duration = Duration::from_millis(300);
 /// Without a connector, the gateway pings a node that has been silent for this long. It waits as
@@ -92,7 +95,7 @@ impl Run {
                 has_pinged = true;
                 self.output += &format!(
                     "<iq from='{DOMAIN}' to='{SERVED_HOST}' id='keepalive' type='get'>\
-                     <ping xmlns='urn:xmpp:ping'/></iq>"
+                     <ping xmlns='{PING}'/></iq>"
                 );
             }
             self.accept_joins();
@@ -180,12 +183,16 @@ impl Run {
         {
             return;
         }
-        self.output += &match (iq.child("ping"), sender) {
-            (None, _) => bounce(iq, "feature-not-implemented"),
-            (_, Some(session)) if !self.occupants.contains(&session) => {
-                bounce(iq, "not-acceptable")
+        let to = iq.attribute("to");
+        let is_inside = sender.is_some_and(|session| self.occupants.contains(&session));
+        self.output += &match iq.children.first().map(|query| &*query.namespace) {
+            Some(DISCO) if to.contains('@') => {
+                let features = format!("<query xmlns='{DISCO}'><feature var='{MUC}'/></query>");
+                response(iq, "result", &features)
             }
-            _ => response(iq, "result", ""),
+            Some(PING) if to.contains('/') && !is_inside => bounce(iq, "not-acceptable"),
+            Some(PING) => response(iq, "result", ""),
+            _ => bounce(iq, "feature-not-implemented"),
         };
     }
 

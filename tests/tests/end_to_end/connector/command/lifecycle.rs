@@ -37,7 +37,7 @@ fn contract_c7_only_the_active_copy_runs_and_its_exit_promotes_the_standby() -> 
 }
 
 #[test]
-fn contract_j2_messages_wait_for_the_replayed_join_while_a_command_starts_slowly() -> Result<()> {
+fn contract_j4_messages_wait_for_the_replayed_join_while_a_command_starts_slowly() -> Result<()> {
     simulate!();
     const MUC: &str = "http://jabber.org/protocol/muc";
     let (amy, room) = ("amy@user.test/r", format!("room@{BOT}"));
@@ -45,8 +45,9 @@ fn contract_j2_messages_wait_for_the_replayed_join_while_a_command_starts_slowly
     let joined = format!(
         "<presence from='{room}/amy' to='{amy}'><x xmlns='{MUC}#user'><status code='110'/></x></presence>"
     );
-    let message =
-        |from, body| format!("<message from='{from}' to='{room}'><body>{body}</body></message>");
+    let message = |from, body| {
+        format!("<message type='groupchat' from='{from}' to='{room}'><body>{body}</body></message>")
+    };
     start(1, &(replicas("standby") + "\nrejoin = true"))?.run(|cluster| {
         let mut user = cluster[0].connect("user.test")?;
         let (mut first, mut second) = (Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?);
@@ -60,12 +61,16 @@ fn contract_j2_messages_wait_for_the_replayed_join_while_a_command_starts_slowly
         second.next_run(true)?;
 
         user.send(&message(amy, "held"))?;
-        // Longer than stanzas wait for a silent instance that is not a command.
-        thread::sleep(Duration::from_secs(5));
+        thread::sleep(Duration::from_secs(3));
         user.send(&message("bob@user.test/r", "not an occupant"))?;
         let mut service = second.connector.connect(BOT)?;
-        ensure!(service.receive()?.name == "presence");
-        service.receive_message("not an occupant")?;
+        let mut awaited = vec![("presence", ""), ("message", "not an occupant")];
+        while !awaited.is_empty() {
+            let stanza = service.receive()?;
+            let seen = (&*stanza.name, stanza.body());
+            ensure!(seen.0 == "iq" || awaited.contains(&seen), "{stanza}");
+            awaited.retain(|it| *it != seen);
+        }
         service.send(&joined)?;
         service.receive_message("held").map(drop)
     })

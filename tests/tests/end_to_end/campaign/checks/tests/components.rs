@@ -30,19 +30,6 @@ fn only_a_gateway_that_outlives_a_join_restarts_its_count_of_crashes() {
 }
 
 #[test]
-fn a_handover_from_a_faulty_node_excuses_only_the_crashes_during_it() {
-    let with_handover = |second| {
-        let mut added = [40, 42, 50, 60].map(poisoning).concat();
-        added.push((20, Event::Fault(Host::Node(0), Fault::StalledDisk)));
-        added.push((second, Event::UplinkClosed(UPLINK)));
-        added.push((second, Event::UplinkOpened(Uplink { node: 1, port: 1 })));
-        report(|_, _| false, &added)
-    };
-    assert!(!with_handover(48).contains("violation: one input"));
-    assert_finds(&with_handover(44), "one input");
-}
-
-#[test]
 fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
     let ending_at = |second| {
         let added = [
@@ -65,39 +52,6 @@ fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
 }
 
 #[test]
-fn a_gap_of_the_uplink_excuses_only_the_crashes_during_it() {
-    let with_gap_until = |second| {
-        let mut added = [40, 42, 50, 60].map(poisoning).concat();
-        added.push((45, Event::UplinkClosed(UPLINK)));
-        added.push((second, Event::UplinkOpened(Uplink { node: 0, port: 2 })));
-        report(|_, _| false, &added)
-    };
-    assert!(!with_gap_until(51).contains("violation: one input"));
-    assert_finds(&with_gap_until(49), "one input");
-}
-
-#[test]
-fn a_newer_join_takes_the_blame_for_one_crash_only_after_an_uncounted_one() {
-    let with = |crashes: &[u32], joins| {
-        let mut added = Vec::from_iter(crashes.iter().copied().flat_map(poisoning));
-        added.extend([
-            (29, Event::UplinkClosed(UPLINK)),
-            (31, Event::UplinkOpened(Uplink { node: 0, port: 2 })),
-            (joins, Event::Believes(USER, Belief::Joining)),
-            (50, Event::Believes(USER, Belief::Removed)),
-            (60, Event::Believes(USER, Belief::Removed)),
-        ]);
-        report(|_, _| false, &added)
-    };
-    for joins in [29, 41] {
-        assert!(!with(&[30, 40, 50, 60, 70], joins).contains("violation: one input"));
-    }
-    assert_finds(&with(&[30, 40, 50, 60, 70], 28), "one input");
-    assert_finds(&with(&[40, 50, 60, 70], 41), "one input");
-    assert_finds(&with(&[30, 40, 50, 60, 70, 80], 41), "one input");
-}
-
-#[test]
 fn a_crash_behind_a_partition_does_not_count_only_if_its_node_is_lost_first() {
     let with = |killed, second| {
         let mut added = [30, 32, 40, 80].map(poisoning).concat();
@@ -113,4 +67,21 @@ fn a_crash_behind_a_partition_does_not_count_only_if_its_node_is_lost_first() {
     assert!(!with(1, 50).contains("violation: one input"));
     assert_finds(&with(2, 50), "one input");
     assert_finds(&with(1, 57), "one input");
+}
+
+#[test]
+fn a_gateway_may_be_ended_only_after_a_silence_as_long_as_the_timeout() {
+    let with = |batch: u32, freeze: u32| {
+        let added = [
+            (40, Event::Busy(RUN, batch * SECOND)),
+            (41, Event::Fault(Host::Copy(0), Fault::Frozen)),
+            (41 + freeze, Event::Healed(Host::Copy(0), Fault::Frozen)),
+            (75, Event::Ended(RUN, Exit::Terminated)),
+        ];
+        report(|_, _| false, &added)
+    };
+    for (batch, freeze) in [(30, 0), (0, 30), (15, 15)] {
+        assert!(with(batch, freeze).contains("for the whole timeout"));
+        assert_finds(&with(batch * 4 / 5, freeze * 4 / 5), "a working gateway");
+    }
 }

@@ -36,7 +36,7 @@ fn the_crash_of_a_gateways_node_excuses_only_what_waited_there() {
     };
     let freeze = |second| [(second, Event::Fault(Host::Copy(0), Fault::Frozen))];
     assert!(with(&freeze(49)).contains("then its node was lost"));
-    assert!(with(&poisoning(1)).contains("by J2"));
+    assert!(with(&poisoning(1)).contains("by J4"));
     assert_finds(&with(&freeze(53)), "lost");
     assert_finds(&with(&[]), "lost");
     let with_holder_frozen_until = |thaws| {

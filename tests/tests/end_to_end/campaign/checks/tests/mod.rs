@@ -149,7 +149,6 @@ fn one_wrong_event_is_found() {
             Event::Bounced(message(50), String::new()),
             "arrived and bounced",
         ),
-        (Event::Discarded(message(50), RUN), "discarded"),
         (Event::Dismissed(USER, RUN), "out of the room"),
         (Event::Believes(USER, Belief::Removed), "in the room"),
         (

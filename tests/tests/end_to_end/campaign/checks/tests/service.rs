@@ -51,84 +51,6 @@ fn an_outage_counts_unless_the_quorum_is_lost() {
 }
 
 #[test]
-fn a_burst_excuses_only_the_wait_for_a_gateway_that_froze_with_it() {
-    let is_missing =
-        |second, event: &Event| (50..90).contains(&second) && matches!(event, Event::Arrived(..));
-    let with_freeze = |from, until| {
-        let added = [
-            (from, Event::Fault(Host::Copy(0), Fault::Frozen)),
-            (until, Event::Healed(Host::Copy(0), Fault::Frozen)),
-        ];
-        report(is_missing, &added)
-    };
-    assert!(!with_freeze(50, 90).contains("violation: not served"));
-    assert!(!with_freeze(40, 90).contains("violation: not served"));
-    for (from, until) in [(50, 55), (55, 90), (39, 90)] {
-        assert_finds(&with_freeze(from, until), "not served");
-    }
-}
-
-#[test]
-fn unread_stanzas_excuse_a_wait_only_if_they_came_at_once_and_before_the_timeout() {
-    let with = |inputs: &[(u32, u32)], more: &[(u32, Event)]| {
-        let mut added = vec![(20, Event::Fault(Host::Copy(0), Fault::Frozen))];
-        added.extend(
-            inputs
-                .iter()
-                .map(|&(at, count)| (at, Event::Unread(RUN, count))),
-        );
-        added.extend_from_slice(more);
-        report(
-            |second, event| (20..60).contains(&second) && matches!(event, Event::Arrived(..)),
-            &added,
-        )
-    };
-    for inputs in [[(20, 8), (21, 8)], [(25, 9), (32, 9)]] {
-        assert!(with(&inputs, &[]).contains("froze with a burst"));
-    }
-    for inputs in [[(20, 7), (21, 7)], [(25, 8), (26, 8)], [(25, 9), (33, 90)]] {
-        assert_finds(&with(&inputs, &[]), "not served");
-    }
-    let with_frozen = |node| {
-        let freeze = [
-            (2, Event::Attached { copy: 0, node: 1 }),
-            (22, Event::Fault(Host::Node(node), Fault::Frozen)),
-            (40, Event::Healed(Host::Node(node), Fault::Frozen)),
-        ];
-        with(&[(40, 90)], &freeze)
-    };
-    assert!(with_frozen(1).contains("froze with a burst"));
-    assert_finds(&with_frozen(2), "not served");
-}
-
-#[test]
-fn bounces_excuse_a_wait_only_if_they_came_at_once_and_just_before_the_freeze() {
-    let with = |seconds: &[u32], each: usize, host| {
-        let reply = Message {
-            is_reply: true,
-            ..message(19)
-        };
-        let bounces = seconds
-            .iter()
-            .flat_map(|second| vec![(*second, Event::Bounced(reply, String::new())); each]);
-        let freeze = (30, Event::Fault(host, Fault::Frozen));
-        report(
-            |second, event| (30..70).contains(&second) && matches!(event, Event::Arrived(..)),
-            &Vec::from_iter(bounces.chain([freeze])),
-        )
-    };
-    assert!(with(&[29], 18, Host::Copy(0)).contains("froze with a burst"));
-    for report in [
-        with(&[29], 9, Host::Copy(0)),
-        with(&[23], 18, Host::Copy(0)),
-        with(&[27, 28, 29], 8, Host::Copy(0)),
-        with(&[29], 18, Host::Node(2)),
-    ] {
-        assert_finds(&report, "not served");
-    }
-}
-
-#[test]
 fn a_crash_excuses_only_the_wait_for_a_join_of_its_last_moment() {
     let with_crash = |second| {
         let added = [
@@ -164,24 +86,6 @@ fn a_frozen_start_excuses_only_the_time_until_the_connectors_timeout() {
 }
 
 #[test]
-fn a_gateway_that_freezes_in_a_batch_gets_a_second_for_each_of_its_messages() {
-    let with = |freezes, messages: u32| {
-        let mut added = vec![
-            (62, Event::Busy(RUN, 3 * SECOND)),
-            (freezes, Event::Fault(Host::Copy(0), Fault::Frozen)),
-        ];
-        added.extend((50..50 + messages).map(|sent| (62, Event::Arrived(message(sent), GATEWAY))));
-        report(
-            |second, event| (50..90).contains(&second) && matches!(event, Event::Arrived(..)),
-            &added,
-        )
-    };
-    assert!(!with(64, 10).contains("violation: not served"));
-    assert_finds(&with(64, 5), "not served");
-    assert_finds(&with(66, 10), "not served");
-}
-
-#[test]
 fn a_crash_is_a_first_failure_only_if_it_came_just_before_the_wait() {
     let with = |crash, last_served| {
         let mut added = poisoning(crash).to_vec();
@@ -212,40 +116,6 @@ fn a_command_that_freezes_is_undetectable_only_before_its_first_read() {
 }
 
 #[test]
-fn a_burst_behind_the_batch_in_which_a_gateway_froze_adds_to_it() {
-    let with = |batch: u32, unread| {
-        let mut added = vec![(20, Event::Fault(Host::Copy(0), Fault::Frozen))];
-        added.extend((batch > 0).then_some((19, Event::Busy(RUN, batch * SECOND))));
-        added.push((20, Event::Unread(RUN, unread)));
-        report(
-            |second, event| (20..70).contains(&second) && matches!(event, Event::Arrived(..)),
-            &added,
-        )
-    };
-    assert!(!with(2, 18).contains("violation: not served"));
-    assert_finds(&with(0, 18), "not served");
-    assert_finds(&with(2, 9), "not served");
-}
-
-#[test]
-fn joins_in_front_of_a_full_socket_excuse_a_wait_only_as_a_burst_before_the_timeout() {
-    let with = |second: fn(u32) -> u32| {
-        let mut added = vec![
-            (20, Event::Fault(Host::Copy(0), Fault::Frozen)),
-            (22, Event::Unread(RUN, 4)),
-        ];
-        added.extend((0..20).map(|n| (second(n), Event::Believes(USER, Belief::Joining))));
-        report(
-            |second, event| (20..60).contains(&second) && matches!(event, Event::Arrived(..)),
-            &added,
-        )
-    };
-    assert!(with(|_| 25).contains("froze with a burst"));
-    assert!(!with(|_| 35).contains("froze with a burst"));
-    assert!(!with(|n| 23 + n / 3).contains("froze with a burst"));
-}
-
-#[test]
 fn a_full_disk_is_a_second_failure_only_if_it_ends_a_gateway() {
     let with = |node| {
         let (run, exit) = (RunId(2), Exit::Disconnected(String::new()));
@@ -267,22 +137,6 @@ fn a_full_disk_is_a_second_failure_only_if_it_ends_a_gateway() {
 }
 
 #[test]
-fn only_the_ends_of_lost_sessions_count_as_bounces_before_a_freeze() {
-    let session = Session { user: 9, login: 0 };
-    let with = |belief| {
-        let mut added = vec![(29, Event::Dismissed(session, RUN)); 18];
-        added.push((25, Event::Believes(session, belief)));
-        added.push((30, Event::Fault(Host::Copy(0), Fault::Frozen)));
-        report(
-            |second, event| (30..70).contains(&second) && matches!(event, Event::Arrived(..)),
-            &added,
-        )
-    };
-    assert!(with(Belief::Offline).contains("froze with a burst"));
-    assert_finds(&with(Belief::Left(Some(UPLINK))), "not served");
-}
-
-#[test]
 fn a_crash_excuses_a_lost_join_only_just_after_the_gateway_got_it() {
     let is_missing = |second, event: &Event| second > 50 && matches!(event, Event::Arrived(..));
     for (admitted, is_excused) in [(50, true), (40, false)] {
@@ -301,4 +155,22 @@ fn a_crash_excuses_a_lost_join_only_just_after_the_gateway_got_it() {
             "{report}"
         );
     }
+}
+
+#[test]
+fn a_frozen_gateway_extends_the_limit_only_by_the_rest_of_its_timeout() {
+    let with = |host, thaws, served| {
+        let added = [
+            (30, Event::Fault(host, Fault::Frozen)),
+            (thaws, Event::Healed(host, Fault::Frozen)),
+        ];
+        report(
+            |second, event| (30..served).contains(&second) && matches!(event, Event::Arrived(..)),
+            &added,
+        )
+    };
+    assert!(with(Host::Copy(0), 99, 78).contains("got the whole timeout"));
+    assert_finds(&with(Host::Copy(0), 99, 82), "not served");
+    assert_finds(&with(Host::Copy(0), 40, 78), "not served");
+    assert_finds(&with(Host::Node(2), 99, 78), "not served");
 }
