@@ -84,11 +84,6 @@ impl Kernel {
         }
     }
 
-    pub(super) fn sockets_of(&self, process: u32) -> impl Iterator<Item = &Socket> {
-        let sockets = self.sockets.iter().filter_map(Option::as_deref);
-        sockets.filter(move |socket| socket.process == process)
-    }
-
     /// The machine of the newest socket with this local address.
     pub(super) fn machine_at(&self, address: SocketAddr) -> Option<MachineId> {
         let sockets = self.sockets.iter().rev().flatten();

@@ -10,10 +10,7 @@ use crate::events;
 /// Restarts the service on the next node whenever it crashes, for a minute. Returns the last run,
 /// and the number of crashes.
 fn supervise(scene: &Scene<'_>, joins: Joins) -> Result<(Service, usize)> {
-    let model = Model {
-        joins,
-        ..Model::default()
-    };
+    let model = Model::from(joins);
     let (mut service, mut crashes) = (scene.connect(0, model.clone())?, 0);
     for _ in 0..120 {
         thread::sleep(SECOND / 2);
@@ -56,11 +53,7 @@ fn contract_j5_a_join_that_crashes_the_service_ends_after_two_replays() -> Resul
 fn contract_j5_counted_joins_wait_10_seconds_and_go_singly() -> Result<()> {
     simulate!();
     play(1, "standby", |scene| {
-        let joins = Joins::Ignored;
-        let silent = Model {
-            joins,
-            ..Model::default()
-        };
+        let silent = Model::from(Joins::Ignored);
         let first = scene.replace(scene.populate(0, &["amy", "bob"])?, silent.clone())?;
         first.expect(&["room: amy joins", "room: bob joins"])?;
         let start = Instant::now();

@@ -47,14 +47,7 @@ fn contract_j1_the_record_follows_nicknames_status_leaves_and_removals() -> Resu
 fn contract_j1_only_a_confirmed_request_is_recorded() -> Result<()> {
     simulate!();
     play(1, "standby", |scene| {
-        let joins = Joins::Ignored;
-        let old = scene.connect(
-            0,
-            Model {
-                joins,
-                ..Model::default()
-            },
-        )?;
+        let old = scene.connect(0, Joins::Ignored.into())?;
         for user in ["unanswered", "bare", "plain"] {
             scene.request_join(user, "room", "")?;
             old.expect(&[&format!("room: {user} joins with history")])?;

@@ -62,6 +62,15 @@ pub(crate) struct Service {
     pub(super) questions: Receiver<String>,
 }
 
+impl From<Joins> for Model {
+    fn from(joins: Joins) -> Self {
+        Self {
+            joins,
+            ..Self::default()
+        }
+    }
+}
+
 impl Model {
     pub(super) fn with(mut self, user: &str, occupant: &str) -> Self {
         self.occupants.insert(occupant.to_owned(), user.to_owned());

@@ -203,16 +203,9 @@ fn contract_j3_an_owner_who_returns_as_owner_stays() -> Result<()> {
 #[test]
 fn contract_j3_a_refusal_is_passed_on_and_ends_the_join_at_once() -> Result<()> {
     simulate!();
-    let joins = Joins::Forbidden;
     for (model, condition) in [
         (Model::default().with("eve", "room/amy"), "conflict"),
-        (
-            Model {
-                joins,
-                ..Model::default()
-            },
-            "forbidden",
-        ),
+        (Joins::Forbidden.into(), "forbidden"),
     ] {
         play(1, "standby", |scene| {
             let new = scene.replace(scene.populate(0, &["amy"])?, model)?;

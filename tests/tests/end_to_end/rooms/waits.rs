@@ -12,14 +12,7 @@ const BOUNCE: &str = "amy: message fails with remote-server-timeout";
 /// Replaces `old` by a service that has yet to respond to Amy's replay.
 fn stall(scene: &Scene<'_>, old: Service, node: usize) -> Result<Service> {
     drop(old);
-    let joins = Joins::Ignored;
-    let new = scene.connect(
-        node,
-        Model {
-            joins,
-            ..Model::default()
-        },
-    )?;
+    let new = scene.connect(node, Joins::Ignored.into())?;
     new.expect(&["room: amy joins"])?;
     Ok(new)
 }
