@@ -378,9 +378,11 @@ impl<'a> Timeline<'a> {
     }
 
     /// Whether a gateway hung during `span` that had never replied to a ping, and no other could show
-    /// that it should (contract B6). A standby's command does not run.
+    /// that it should (contract B6). A standby's command does not run, and by default a sole copy
+    /// without a connector gets no pings.
     pub(super) fn has_undetectable_hang(&self, span: Span) -> bool {
         let (setup, gateway) = (self.plan.setup, self.plan.gateway);
+        let is_pinged = setup.copies > 1 || setup.has_connectors || setup.has_written_timeout();
         self.any(span, |outage| {
             let was_loading = self.runs.values().any(|run| {
                 let loading = Span(run.connected, run.connected + gateway.load_time);
@@ -388,6 +390,7 @@ impl<'a> Timeline<'a> {
             });
             matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
                 && (gateway.behaviour == Behaviour::DeafToPings
+                    || !is_pinged
                     || was_loading && setup.has_connectors && setup.is_standby())
         })
     }
