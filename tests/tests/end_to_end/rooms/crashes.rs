@@ -25,15 +25,11 @@ fn supervise(scene: &Scene<'_>, joins: Joins) -> Result<(Service, usize)> {
 #[test]
 fn contract_j5_a_join_that_crashes_the_service_ends_after_two_replays() -> Result<()> {
     simulate!();
-    // A crash after the confirmation also counts against the joins that were confirmed beside it.
-    for (joins, others) in [
-        (Joins::Fatal, &["amy"][..]),
-        (Joins::FatalOnceConfirmed, &[]),
-    ] {
+    for joins in [Joins::Fatal, Joins::FatalOnceConfirmed] {
         play(3, "standby", |scene| {
-            let old = scene.populate(0, others)?;
+            let old = scene.populate(0, &["amy"])?;
             scene.join(&old, "eve", POISON)?;
-            scene.wait_for_record(others.len() + 1)?;
+            scene.wait_for_record(2)?;
             drop(old);
             let (last, crashes) = supervise(scene, joins)?;
             ensure!(crashes == 2, "{crashes}");
@@ -42,8 +38,8 @@ fn contract_j5_a_join_that_crashes_the_service_ends_after_two_replays() -> Resul
             ensure!(told == ["eve: has lost poison/eve"], "{told:?}");
             events::expect(&scene.cluster[0], "join_dropped", &[POISON])?;
             drop(last);
-            scene.wait_for_record(others.len())?;
-            scene.expect_replay(&scene.connect(0, Model::default())?, others)
+            scene.wait_for_record(1)?;
+            scene.expect_replay(&scene.connect(0, Model::default())?, &["amy"])
         })?;
     }
     Ok(())

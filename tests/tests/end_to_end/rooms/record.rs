@@ -28,7 +28,7 @@ fn contract_j1_the_record_follows_nicknames_status_leaves_and_removals() -> Resu
         drop(old);
         scene.cluster[1].wait_until_forgotten(ROOMS, TIMEOUT)?;
         scene.leave("late", "room")?;
-        scene.wait_for_record(3)?;
+        ensure!(scene.hear(QUIET).is_none());
         let new = scene.connect(1, Model::default())?;
         scene.expect(&[
             "zoe: is room/zoe",

@@ -238,7 +238,10 @@ fn contract_j3_a_service_gets_30_seconds_to_log_in() -> Result<()> {
         quick.expect(&["room: amy joins"])?;
         scene.expect_nothing(&quick, QUIET)?;
         let (_slow, start) = (scene.replace(quick, logging_in(60))?, Instant::now());
-        scene.expect(&["amy: has lost room/amy"])?;
+        scene.expect(&[
+            "amy: presence fails with recipient-unavailable",
+            "amy: has lost room/amy",
+        ])?;
         ensure_elapsed(start, 28_000..33_000)?;
         scene.wait_for_record(0)
     })
