@@ -42,17 +42,6 @@ impl Resumable {
         self.send(uncertain)
     }
 
-    /// Drops the connection without ending the stream. The result resumes at an address.
-    pub(crate) fn drop_connection(self) -> impl FnOnce(SocketAddr) -> Result<Self> {
-        let resume = format!("<resume xmlns='{SM}' previd='{}' h='0'/>", self.token);
-        let domain = self.component.domain().to_owned();
-        move |address| {
-            eventually("a resumption", TIMEOUT, || {
-                Self::open(address, &domain, &resume)
-            })
-        }
-    }
-
     fn open(address: SocketAddr, domain: &str, request: &str) -> Result<Self> {
         let stream = Component::open(address, domain, " resumption='1'")?;
         let mut component = stream.preceded_by(request)?.authenticate(SECRET)?;
