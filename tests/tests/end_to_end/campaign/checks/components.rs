@@ -141,6 +141,7 @@ fn was_silent_for_timeout(timeline: &Timeline<'_>, run: &Run) -> bool {
     freezes.chain(batches).any(|silence| {
         let silence = Span(silence.0, silence.1.min(run.span.1));
         silence.length() + UNRECORDED >= timeline.plan.setup.hang_timeout()
+            && run.span.1 <= timeline.end_of_backlog(silence.1 + SECOND) + UNRECORDED
     })
 }
 

@@ -71,17 +71,15 @@ fn a_crash_behind_a_partition_does_not_count_only_if_its_node_is_lost_first() {
 
 #[test]
 fn a_gateway_may_be_ended_only_after_a_silence_as_long_as_the_timeout() {
-    let with = |batch: u32, freeze: u32| {
+    let with = |batch: u32, ends| {
         let added = [
-            (40, Event::Busy(RUN, batch * SECOND)),
-            (41, Event::Fault(Host::Copy(0), Fault::Frozen)),
-            (41 + freeze, Event::Healed(Host::Copy(0), Fault::Frozen)),
-            (75, Event::Ended(RUN, Exit::Terminated)),
+            (70 - batch, Event::Busy(RUN, batch * SECOND)),
+            (ends, Event::Ended(RUN, Exit::Terminated)),
         ];
-        report(|_, _| false, &added)
+        report_with_default_timeout(|_, _| false, &added)
     };
-    for (batch, freeze) in [(30, 0), (0, 30), (15, 15)] {
-        assert!(with(batch, freeze).contains("for the whole timeout"));
-        assert_finds(&with(batch * 4 / 5, freeze * 4 / 5), "a working gateway");
+    assert!(with(30, 70).contains("for the whole timeout"));
+    for report in [with(25, 70), with(30, 60), with(30, 80)] {
+        assert_finds(&report, "a working gateway");
     }
 }

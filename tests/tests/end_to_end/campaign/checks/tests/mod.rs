@@ -85,10 +85,7 @@ fn report_with_nodes(
     removed: impl Fn(u32, &Event) -> bool,
     added: &[(u32, Event)],
 ) -> String {
-    let added = added
-        .iter()
-        .map(|(second, event)| (*second * SECOND, event.clone()));
-    report_with_entries(nodes, removed, added)
+    report_with_entries(nodes, removed, in_seconds(added))
 }
 
 fn report_with_entries(
@@ -96,11 +93,31 @@ fn report_with_entries(
     removed: impl Fn(u32, &Event) -> bool,
     added: impl IntoIterator<Item = Entry>,
 ) -> String {
+    report_with_key("ping_timeout = 10000", nodes, removed, added)
+}
+
+fn report_with_default_timeout(
+    removed: impl Fn(u32, &Event) -> bool,
+    added: &[(u32, Event)],
+) -> String {
+    report_with_key("", 3, removed, in_seconds(added))
+}
+
+fn in_seconds(events: &[(u32, Event)]) -> impl Iterator<Item = Entry> {
+    (events.iter()).map(|(second, event)| (*second * SECOND, event.clone()))
+}
+
+fn report_with_key(
+    key: &'static str,
+    nodes: usize,
+    removed: impl Fn(u32, &Event) -> bool,
+    added: impl IntoIterator<Item = Entry>,
+) -> String {
     let mut plan = Plan::from_seed(0);
     (plan.setup.nodes, plan.setup.has_connectors) = (nodes, true);
-    (plan.setup.key, plan.setup.stale) = ("", None);
+    (plan.setup.key, plan.setup.stale) = (key, None);
     (plan.gateway.behaviour, plan.traffic.end) = (Behaviour::Prompt, 100 * SECOND);
-    (plan.setup.copies, plan.traffic.burst) = (2, Some(52 * SECOND));
+    plan.setup.copies = 2;
     let mut events = flawless();
     events.retain(|(second, event)| !removed(*second, event));
     let mut entries: Vec<Entry> = events

@@ -164,7 +164,7 @@ fn a_frozen_gateway_extends_the_limit_only_by_the_rest_of_its_timeout() {
             (30, Event::Fault(host, Fault::Frozen)),
             (thaws, Event::Healed(host, Fault::Frozen)),
         ];
-        report(
+        report_with_default_timeout(
             |second, event| (30..served).contains(&second) && matches!(event, Event::Arrived(..)),
             &added,
         )
