@@ -219,7 +219,7 @@ async def broken_room(scene: Scene, habit: str) -> None:
     text = next(IDS)
     to_room, to_contact = anna.write(scene.room), anna.write(scene.contact, text, "chat")
     await scene.wait("the contact gets the message", lambda: text in scene.service.private)
-    scene.require_time("the contact gets the message", scene.service.private[text] - to_contact.sent, 0, CONTACT_SECONDS)
+    scene.require_time("it arrives", scene.service.private[text] - to_contact.sent, 0, CONTACT_SECONDS)
     if scene.route != DIRECT:
         await scene.wait("the message to the room bounces", lambda: to_room.bounce)
         expect(to_room.bounce, "remote-server-timeout")

@@ -67,7 +67,8 @@ async def run(deployment: ComparisonDeployment, names: list[str], check: Checks)
     own = {route: [await start_own_node(deployment, route)] for route in OWN_NODES if ALONE in names}
 
     async def play(name: str, route: str) -> dict[str, int]:
-        scene = Scene(deployment, route, Service(domain(name, route), (shared | own if name == ALONE else shared)[route]))
+        addresses = shared | own if name == ALONE else shared
+        scene = Scene(deployment, route, Service(domain(name, route), addresses[route]))
         try:
             await scene.start()
             await SITUATIONS[name](scene)
@@ -77,7 +78,7 @@ async def run(deployment: ComparisonDeployment, names: list[str], check: Checks)
 
     async def compare(harms: dict[str, asyncio.Task[dict[str, int]]], route: str) -> None:
         harm, direct = await harms[route], await harms[DIRECT]
-        worse = {what: f"{count}, but at Prosody {direct[what]}" for what, count in harm.items() if count > direct[what]}
+        worse = [f"{count} {what}, at Prosody {direct[what]}" for what, count in harm.items() if count > direct[what]]
         assert not worse, worse
 
     def begin(name: str) -> list[asyncio.Task[bool]]:
