@@ -35,7 +35,7 @@ class Rooms:
         return [("two jabber-muc copies share the rooms and keep each one whole", self.fill)]
 
     def component_failures(self):
-        return [("when one jabber-muc is killed, its rooms move with their occupants", self.kill)]
+        return [("when one jabber-muc is killed, the occupants of its rooms are told and meet again on the other", self.kill)]
 
     def conversations(self):
         """One busy room on each copy."""
@@ -102,17 +102,19 @@ class Rooms:
 
     async def kill(self):
         survivor, victim = COPIES
-        moved = {room for room, host in self.hosts.items() if host == victim}
+        lost = {room for room, host in self.hosts.items() if host == victim}
         seen = {user: len(user.received) for user in self.users}
 
-        async def rejoined():
+        async def told():
             for user, start in seen.items():
-                joined = {it.get("from").partition("/")[0] for it in user.received[start:] if "110" in codes(it)}
-                expect(joined, moved)
+                own = [(it.get("from").partition("/")[0], codes(it)) for it in user.received[start:] if codes(it)]
+                expect(sorted(own), [(room, ["110", "333"]) for room in sorted(lost)])
 
         self.deployment.kill(self.copies[victim])
-        await eventually(rejoined)
+        await eventually(told)
         await self.deployment.instances(self.domain, "active")
+        for room in lost:
+            await self.enter(room)
         await self.connect_observers()
         for room in self.hosts:
             expect(await self.observe(room), survivor)
