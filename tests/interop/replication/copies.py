@@ -10,12 +10,14 @@ from collections.abc import Awaitable, Callable
 from driver import servers
 from driver.endpoints import eventually
 from driver.ledger import Ledger
-from driver.report import expect
+from driver.report import PATIENCE, expect
 
 from .conversation import LOSSY, Conversation
 from .deployment import LoopbackDeployment
 
 Step = tuple[str, Callable[[], Awaitable[None]]]
+# The default `ping_timeout`, after which a suspended copy is replaced.
+HANG_SECONDS = 30
 
 
 class Copies:
@@ -79,7 +81,7 @@ class Copies:
             expect(len(self.pids(new)), runs + 1)
 
         began, happening = time.monotonic(), asyncio.create_task(event(old))
-        await eventually(started)
+        await eventually(started, HANG_SECONDS + PATIENCE)
         start = time.monotonic() - began
         assert not os.path.exists(f"/proc/{old_pids[-1]}"), "two copies run at once"
         await conversation.flows()
