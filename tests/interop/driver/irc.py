@@ -74,6 +74,18 @@ class User:
             self.writer.close()
 
 
+async def wait_until_gone(server, nicks, seconds):
+    """Waits until the server has freed these nicknames."""
+    visitor = User("visitor", "#visitors")
+    await visitor.join(server)
+    async with asyncio.timeout(seconds):
+        while True:
+            visitor.send(f"ISON {' '.join(nicks)}")
+            if not (await visitor.expect(r" 303 \S+ :(.*)"))[1].strip():
+                return visitor.leave()
+            await asyncio.sleep(1)
+
+
 def free_address():
     start = os.getpid() % 250
     candidates = (f"127.73.{start}.{last}" for last in range(1, 250))

@@ -114,7 +114,7 @@ async def stale_connection(trial: Trial) -> None:
     await trial.check("the loss is reported", wait_until_none(
         lambda: [] if any("is losing stanzas" in it.log.read_text() for it in deployment.nodes.values()) else [DOMAIN],
         "loss is not reported", LOSS_SECONDS))
-    # Longer than a replayed join waits for a response.
+    # Long enough for a replay without a response to end.
     await asyncio.sleep(30)
     trial.note("the operator closes the stale connection")
     address = deployment.machines[holder].address

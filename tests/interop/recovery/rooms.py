@@ -1,6 +1,5 @@
-"""The standby is a jabber-muc, which has none of the rooms."""
+"""Two copies of jabber-muc share their spool, so the standby has the persistent rooms, without occupants."""
 
-import asyncio
 import functools
 import os
 import shutil
@@ -8,7 +7,7 @@ import signal
 
 from comparison.rooms import codes, join, say
 from driver import page
-from driver.endpoints import Client, body, condition
+from driver.endpoints import Client
 from driver.report import expect
 from replication import rooms
 from replication.deployment import SECRET
@@ -18,87 +17,90 @@ from .deployment import CONNECTOR_PORT, DOMAIN, GATEWAYS, USERS
 from .trial import Scenario, Trial, within
 
 ROOM = f"lobby@{DOMAIN}"
-INSTANT_ROOM = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'/></query>"
+PASSWORD = "the password of the lobby"
 
 
-async def start(trial: Trial, locks: bool) -> list[Client]:
+async def start(trial: Trial, locks: bool = False) -> list[Client]:
     deployment = trial.deployment
     await trial.start_nodes()
     await deployment.start_server()
+    home = deployment.directory / "muc"
+    home.mkdir()
+    shutil.chown(home, "_biboumi")
+    config = rooms.CONFIG.format(
+        domain=DOMAIN, address="127.0.0.1", port=CONNECTOR_PORT, secret=SECRET, home=home, node="a gateway")
+    # Debian's configuration lacks this element, so a new room is locked until its owner configures it.
+    (home / "muc.xml").write_text(page.changed(config, {"<defaults/>": ""}) if locks else config)
     for machine, roles in zip(GATEWAYS, [("active",), ("active", "standby")]):
-        home = deployment.directory / machine / "muc"
-        home.mkdir()
-        shutil.chown(home, "_biboumi")
-        config = rooms.CONFIG.format(
-            domain=DOMAIN, address="127.0.0.1", port=CONNECTOR_PORT, secret=SECRET, home=home, node=machine)
-        # Debian's configuration lacks this element, so a new room is locked until its owner configures it.
-        (home / "muc.xml").write_text(page.changed(config, {"<defaults/>": ""}) if locks else config)
         deployment.start_gateway(machine, ["/usr/sbin/mu-conference", "-c", f"{home}/muc.xml"])
         await deployment.instances(DOMAIN, *roles)
     return [await deployment.log_in(name) for name in USERS]
 
 
-async def enter(clients: list[Client]) -> None:
+async def enter(clients: list[Client], **fields: str) -> None:
     """The first creates and configures the room, as a client does."""
     for name, client in zip(USERS, clients):
         assert await join(client, ROOM, name), f"{name} cannot join"
         if client is clients[0]:
-            request = client.post("iq", ROOM, INSTANT_ROOM, type="set")
-            expect(condition(await client.expect_id("the configuration", request)), None)
+            await rooms.configure(client, ROOM, **fields)
     await say(clients[-1], ROOM, f"hello {len(clients[0].received)}", clients)
 
 
-async def takeover(trial: Trial, locks: bool) -> None:
-    clients = await start(trial, locks)
-    await enter(clients)
+async def kill(trial: Trial, clients: list[Client], are_told: bool) -> None:
     seen = {client: len(client.received) for client in clients}
 
-    def lacking(code: str) -> list[str]:
-        return [it.jid for it in clients if not any(code in codes(stanza) for stanza in it.received[seen[it]:])]
+    def others() -> list[tuple[str, list[list[str]]]]:
+        own = {it.jid: [codes(stanza) for stanza in it.received[seen[it]:] if "110" in codes(stanza)] for it in clients}
+        return [(jid, it) for jid, it in own.items() if ["333" in shown for shown in it] != [are_told]]
 
     killed = trial.note("jabber-muc is killed")
     for pid in trial.deployment.machines["gateway1"].pids("mu-conference"):
         os.kill(pid, signal.SIGKILL)
-    if locks:
-        await trial.check("all occupants are told within 20 s", within(20, killed, wait_until_none(
-            lambda: lacking("333"), "are not told")))
-        await trial.check("another of them can create the room again", enter(clients[::-1]))
-    else:
-        await trial.check("all occupants are back", wait_until_none(lambda: lacking("110"), "are not back"))
-        # Past the time that a new room has to prove that it is open.
-        await asyncio.sleep(7)
-        await trial.check("they talk", say(clients[0], ROOM, "still here", clients))
+    await trial.check(f"the occupants are {'told' if are_told else 'back'} within 10 s",
+                      within(10, killed, wait_until_none(others, "have got other status codes")))
 
 
-async def protected(trial: Trial, fields: dict[str, str]) -> None:
-    """The owner protects the room after entering it. This jabber-muc sends no status 201."""
-    owner, outsider, *_ = await start(trial, locks=False)
-    assert await join(owner, ROOM, "owner")
-    values = "".join(f"<field var='muc#roomconfig_{name}'><value>{it}</value></field>" for name, it in fields.items())
-    request = owner.post("iq", ROOM, INSTANT_ROOM.replace("/>", f">{values}</x>"), type="set")
-    expect(condition(await owner.expect_id("the configuration", request)), None)
+async def temporary(trial: Trial, locks: bool) -> None:
+    clients = await start(trial, locks)
+    await enter(clients)
+    await kill(trial, clients, are_told=True)
+    await trial.check("another of them can create the room again", enter(clients[::-1]))
+
+
+async def persistent(trial: Trial) -> None:
+    clients = await start(trial)
+    await enter(clients, persistentroom="1")
+    await kill(trial, clients, are_told=False)
+    await trial.check("they talk", say(clients[0], ROOM, "still here", clients))
+
+
+async def stays_out(outsider: Client) -> None:
     expect(await join(outsider, ROOM, "outsider"), None)
-    trial.note("jabber-muc is killed")
-    for pid in trial.deployment.machines["gateway1"].pids("mu-conference"):
-        os.kill(pid, signal.SIGKILL)
 
-    async def is_told() -> None:
-        notice = await owner.expect("a notice", lambda stanza: "110" in codes(stanza))
-        expect(codes(notice), ["110", "333"])
-        assert "password or members-only" in notice.findtext("{*}status")
 
-    async def keeps_secret() -> None:
-        assert await join(outsider, ROOM, "outsider")
-        secret = owner.post("message", ROOM, "<body>secret</body>", type="groupchat")
-        assert condition(await owner.expect_id("a bounce", secret)), "the room took the message"
-        assert "secret" not in map(body, outsider.received)
-    await trial.check("the owner is told why the room is gone", is_told())
-    await trial.check("an outsider reads nothing of the owner's", keeps_secret())
+async def members_only(trial: Trial) -> None:
+    owner, outsider, *_ = await start(trial)
+    await enter([owner], persistentroom="1", membersonly="1")
+    await kill(trial, [owner], are_told=False)
+    await trial.check("an outsider is still refused", stays_out(outsider))
+
+
+async def password(trial: Trial) -> None:
+    owner, guest, outsider, *_ = await start(trial)
+    await enter([owner], persistentroom="1", passwordprotectedroom="1", roomsecret=PASSWORD)
+    assert await join(guest, ROOM, "guest", PASSWORD), "the guest cannot join"
+    await kill(trial, [guest], are_told=True)
+    await trial.check("an outsider is still refused", stays_out(outsider))
+
+    async def returns() -> None:
+        assert await join(guest, ROOM, "guest", PASSWORD), "the guest is refused"
+    await trial.check("the guest can join again", returns())
 
 
 SCENARIOS: dict[str, Scenario] = {
-    "locked-room": functools.partial(takeover, locks=True),
-    "open-room": functools.partial(takeover, locks=False),
-    "password-room": functools.partial(protected, fields={"passwordprotectedroom": "1", "roomsecret": "sesame"}),
-    "members-room": functools.partial(protected, fields={"membersonly": "1"}),
+    "locked-room": functools.partial(temporary, locks=True),
+    "open-room": functools.partial(temporary, locks=False),
+    "persistent-room": persistent,
+    "members-room": members_only,
+    "password-room": password,
 }

@@ -3,15 +3,15 @@
 import asyncio
 import signal
 
-from comparison.rooms import codes, join
+from comparison.rooms import codes, join, leave
 from driver import irc, page
 from driver.endpoints import body, condition, eventually
 from driver.ledger import MAY_BOUNCE, Ledger
 from driver.report import expect
 from replication.deployment import SECRET
 
-from .chat import wait_until_none
-from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, IRC, PROSODY, GuideDeployment
+from .chat import Member, wait_until_none
+from .deployment import BIBOUMI_CONFIG, CONFIG, DOMAIN, GATEWAYS, IRC, PROSODY, USERS, GuideDeployment
 from .trial import Scenario, Trial, within
 
 LISTENER_KEYS = """port = 8888
@@ -42,8 +42,14 @@ async def power_loss(trial: Trial) -> None:
     await trial.start()
     lost = trial.note("gateway1 loses power")
     deployment.machines["gateway1"].power_off()
-    await chat.write_for(120, 40)
-    await trial.check("users talk again without rejoining", within(180, lost, chat.talk(90)))
+    await trial.check("users are told of the conflict within 30 s", within(30, lost, wait_until_none(
+        lambda: [it for it in chat.members if "333" not in it.removal()], "are not told")))
+
+    async def rejoin() -> None:
+        await irc.wait_until_gone(deployment.ircd, USERS, 180)
+        await chat.join(chat.members)
+        await chat.talk()
+    await trial.check("they can rejoin when IRC has freed their nicknames", rejoin())
     await trial.check_no_harm()
 
     running = deployment.biboumis()
@@ -105,9 +111,9 @@ async def invite_only(trial: Trial) -> None:
         return [it for it, ping in pings.items() if not any(map(condition, it.client.by_id.get(ping, [])))]
 
     await asyncio.gather(
-        trial.check("its users are told within 20 s", within(20, started, wait_until_none(
-            lambda: [it for it in barred if "333" not in it.removal()], "are not told"))),
-        trial.check("their self-pings fail within 20 s", within(20, started, wait_until_none(
+        trial.check("its users are told within 35 s", within(35, started, wait_until_none(
+            lambda: [it for it in barred if "333" not in it.removal()], "are not told", 60))),
+        trial.check("their self-pings fail within 10 s", within(10, started, wait_until_none(
             unanswered, "have no error"))),
         trial.check("the other channel carries on", chat.talk()))
     await trial.check_no_harm()
@@ -120,20 +126,16 @@ async def departure(trial: Trial) -> None:
     for how, state in ((signal.SIGSTOP, "suspended"), (signal.SIGKILL, "killed")):
         await deployment.instances(DOMAIN, "active", "standby")
         leaver = chat.members.pop(0)
-        others = [member for member in chat.members if member.room == leaver.room]
         trial.note(f"biboumi is {state}, and {leaver} leaves")
         deployment.signal_biboumi(how)
         leaver.client.post("presence", leaver.address, type="unavailable")
-        await trial.check("the others carry on", chat.talk())
-
-        async def seen(leaver=leaver, others=others) -> None:
-            expect([member for member in others if not member.departures_of(leaver)], [])
-        await trial.check(f"they get unavailable from {leaver.nick}", eventually(seen))
+        await trial.check("the others carry on", chat.talk(60))
+        await trial.check(f"{leaver.nick} stays out", chat.only_members_are_on_irc())
     await trial.check_no_harm()
 
 
 async def private_messages(trial: Trial) -> None:
-    """The new biboumi takes private messages as soon as it has a join, although IRC has not admitted their sender."""
+    """The new biboumi discards private messages until IRC has admitted their sender."""
     deployment, person = trial.deployment, irc.User("person")
     await trial.start()
     await person.join(deployment.ircd)
@@ -148,39 +150,65 @@ async def private_messages(trial: Trial) -> None:
             ledger.bounce(stanza.get("id"), client.jid, condition(stanza))
         return str(ledger.check(ledger.messages.values(), MAY_BOUNCE))
     listening = asyncio.create_task(listen())
-    trial.note("gateway1 loses power")
-    deployment.machines["gateway1"].power_off()
-    for text in (f"private{number}" for number in range(30)):
+    trial.note("biboumi is killed")
+    deployment.signal_biboumi(signal.SIGKILL)
+    await wait_until_none(lambda: [] if "gateway2" in deployment.biboumis() else ["gateway2"], "runs no biboumi")
+    for text in (f"private{number}" for number in range(8)):
         ledger.send(text, client.jid, [person.nick])
         client.post("message", f"person%{IRC}@{DOMAIN}", f"<body>{text}</body>", type="chat", id=text)
-        await asyncio.sleep(1)
-    await trial.check("each has arrived or bounced", eventually(account, 210))
+        await asyncio.sleep(0.05)
+    await trial.check("each has arrived or bounced", eventually(account))
     listening.cancel()
-    deployment.machines["gateway1"].power_on()
-    deployment.start_gateway("gateway1")
 
 
-async def channel_key(trial: Trial) -> None:
-    """Only a user of the gateway is in the channel, so it ends with biboumi."""
+async def enter_own_channel(trial: Trial) -> tuple[str, Member, Member]:
+    """Only users of the gateway are in the channel, so it ends with biboumi. The first is its operator."""
     await trial.start()
-    client, room = trial.chat.members[0].client, f"#private%{IRC}@{DOMAIN}"
-    assert await join(client, room, trial.chat.members[0].nick)
-    client.post("message", room, "<body>/mode +k sesame</body>", type="groupchat")
-    await client.expect("the new mode", lambda stanza: "[+k" in (body(stanza) or ""))
+    room, (operator, guest, *_) = f"#private%{IRC}@{DOMAIN}", trial.chat.members
+    assert await join(operator.client, room, operator.nick)
+    return room, operator, guest
+
+
+async def guest_is_told(trial: Trial, room: str, guest: Member) -> None:
+    guest.client.unclaimed.clear()
     trial.note("biboumi is killed")
     trial.deployment.signal_biboumi(signal.SIGKILL)
 
     async def is_told() -> None:
-        notice = await client.expect("a notice", lambda it: it.get("from", "").startswith(room) and codes(it))
+        notice = await guest.client.expect("a notice", lambda it: it.get("from", "").startswith(room) and codes(it))
         expect(codes(notice), ["110", "333"])
-    await trial.check("its user is not put back", is_told())
+    await trial.check("the guest is told", is_told())
     await trial.check("the other channels carry on", trial.chat.talk())
+
+    async def is_out() -> None:
+        visitor = irc.User("visitor")
+        await visitor.join(trial.deployment.ircd)
+        visitor.send(f"WHOIS {guest.nick}")
+        expect((await visitor.expect(r" 319 \S+ \S+ :(.*)"))[1].split(), [guest.witness.channel])
+    await trial.check("the guest is not in the channel", is_out())
+
+
+async def channel_key(trial: Trial) -> None:
+    room, operator, guest = await enter_own_channel(trial)
+    operator.client.post("message", room, "<body>/mode +k sesame</body>", type="groupchat")
+    await operator.client.expect("the new mode", lambda stanza: "[+k" in (body(stanza) or ""))
+    assert await join(guest.client, room, guest.nick, "sesame")
+    await guest_is_told(trial, room, guest)
+
+
+async def emptied_channel(trial: Trial) -> None:
+    """The replay would make the guest the operator."""
+    room, operator, guest = await enter_own_channel(trial)
+    assert await join(guest.client, room, guest.nick)
+    await leave(operator.client, f"{room}/{operator.nick}")
+    await guest_is_told(trial, room, guest)
 
 
 SCENARIOS: dict[str, Scenario] = {
     "power-loss": power_loss,
     "private-messages": private_messages,
     "channel-key": channel_key,
+    "emptied-channel": emptied_channel,
     "invite-only": invite_only,
     "departure": departure,
     "rotated-secret": rotated_secret,

@@ -2,7 +2,7 @@
 
 from comparison.deployment import connected
 from comparison.rooms import codes, join, say
-from driver.endpoints import body, eventually
+from driver.endpoints import Client, body, condition, eventually
 from driver.ledger import Ledger
 from driver.occupants import Occupant
 from driver.report import expect
@@ -24,6 +24,14 @@ CONFIG = """<jcr>
   </conference>
 </jcr>
 """
+
+
+async def configure(owner: Client, room: str, **fields: str) -> None:
+    """Submits the room's form, which also unlocks a new room."""
+    values = "".join(f"<field var='muc#roomconfig_{name}'><value>{it}</value></field>" for name, it in fields.items())
+    form = f"<x xmlns='jabber:x:data' type='submit'>{values}</x>"
+    form = f"<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>"
+    expect(condition(await owner.expect_id("the configuration", owner.post("iq", room, form, type="set"))), None)
 
 
 class Rooms:
