@@ -66,7 +66,7 @@ class XmppPerson(Person):
         self.endpoint = endpoint
 
     def say(self, flow: Flow) -> None:
-        if self.is_connected and flow in self.addresses:
+        if self.is_connected and flow in self.addresses and self.addresses[flow] not in self.removed_from:
             text = self.number(flow)
             self.endpoint.post("message", self.addresses[flow], f"<body>{text}</body>", id=text,
                                type="groupchat" if flow.is_room else "chat")

@@ -8,7 +8,7 @@ import time
 import urllib.request
 from collections.abc import Awaitable, Callable
 
-from driver import page, servers
+from driver import irc, page, servers
 from driver.report import expect
 from replication import connectors, rooms
 from replication.copies import Copies
@@ -51,7 +51,7 @@ def is_running(pid: int) -> bool:
 
 
 class Conference(Copies):
-    """Two copies of jabber-muc, as commands under `standby`."""
+    """Two copies of jabber-muc, as commands under `standby`. They share a spool, in which the room persists."""
 
     def __init__(self, deployment: LoopbackDeployment, route: str) -> None:
         super().__init__(deployment, route, f"rooms.{ZONES[route]}")
@@ -59,13 +59,15 @@ class Conference(Copies):
 
     def start(self, copy: int) -> servers.Program:
         home = self.deployment.directory / f"{self.domain}-{copy}"
-        home.mkdir(exist_ok=True)
+        spool = self.deployment.directory / self.domain
+        for directory in (home, spool):
+            directory.mkdir(exist_ok=True)
         line = page.changed(connectors.command(), {
             "irc.chat.example": self.domain,
             "biboumi /etc/biboumi/biboumi.cfg": f"/usr/sbin/mu-conference -c {home}/muc.xml"})
         address, port = connectors.address(self.deployment, line)
         (home / "muc.xml").write_text(
-            rooms.CONFIG.format(domain=self.domain, address=address, port=port, secret=SECRET, home=home, node=copy))
+            rooms.CONFIG.format(domain=self.domain, address=address, port=port, secret=SECRET, home=spool, node=copy))
         return connectors.spawn(self.deployment, home.name, line)
 
 
@@ -101,6 +103,9 @@ class World:
         flow = self.add_flow("the cluster", [*self.bots], False, None)
         for bot, other in zip(self.bots, reversed(self.bots)):
             bot.addresses[flow] = other.endpoint.jid
+        conference = gateways[-1]
+        await self.users[0].join(next(it for it in self.flows if it.name == conference.domain), conference.room)
+        await rooms.configure(self.users[0].endpoint, conference.room, persistentroom="1")
         await self.join(list(self.flows))
         self.speakers = [asyncio.create_task(self.speak(flow)) for flow in self.flows]
 
@@ -210,10 +215,19 @@ class World:
         fault.exited = time.monotonic()
         self.has_stale_joins &= not isinstance(gateway, Groups)
         await patiently(lambda: self.find_command(gateway))
-        fault.recovered = await self.recover(RECOVERY_SECONDS + NICKNAME_SECONDS * self.is_irc(gateway.domain))
+        if isinstance(gateway, Gateway):
+            await self.rejoin_after_conflict(gateway)
+        fault.recovered = await self.recover()
         await asyncio.to_thread(self.deployment.machines[connector.name].power_on)
         gateway.connectors[copy] = gateway.start(copy)
         await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
+
+    async def rejoin_after_conflict(self, gateway: Gateway) -> None:
+        nicks = [it.member.name for it in self.users]
+        await irc.wait_until_gone(gateway.ircd, nicks, NICKNAME_SECONDS + RECOVERY_SECONDS)
+        if untold := [it.member.name for it in self.users if gateway.room not in it.removed_from]:
+            self.ledger.fail("stranded user", f"{gateway.domain}: {', '.join(untold)} got no notice")
+        await self.join([flow for flow in self.flows if flow.name == gateway.domain])
 
     async def cut(self, fault: Fault) -> None:
         with network.cut_from_server():
@@ -238,12 +252,12 @@ class World:
         if not fault.is_kill and fault.kind != "server" and status != 0:
             self.ledger.fail("process", f"{program.name} ended with {status} after SIGTERM")
 
-    async def recover(self, seconds: float = RECOVERY_SECONDS) -> float:
+    async def recover(self) -> float:
         """Waits until every member hears every other without a backlog, and returns that time.
 
         Stranded users are reported, and then rejoin by hand so that the run can go on."""
         since = time.monotonic()
-        while (now := time.monotonic()) < since + seconds:
+        while (now := time.monotonic()) < since + RECOVERY_SECONDS:
             if not self.is_silent(max(since, now - IN_FLIGHT)):
                 return now
             await asyncio.sleep(0.25)
