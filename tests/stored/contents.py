@@ -121,7 +121,7 @@ def add_joins(nodes, server, expected):
     requested, replayed, joined, refused = phases
     left = f"left-{nodes.release}@users.test/r"
     rooms = Rooms(nodes.names[0], STANDBY, ROOMS).accepted()
-    expected["joins"][joined] = join_and_wait(server, rooms, joined, "room password")
+    expected["joins"][joined] = join_and_wait(server, rooms, joined, joins.PASSWORD)
     expected["joins"][replayed] = join_and_wait(server, rooms, replayed)
     rooms.close()
     rooms = Rooms(nodes.names[-1], STANDBY, ROOMS, ignores=[replayed, requested], refuses=[refused]).accepted()

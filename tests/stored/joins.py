@@ -6,6 +6,7 @@ from collections import defaultdict
 
 STOPPED, RUNNING = b"switchyard joins 1\n", b"switchyard joins 2\n"
 MARKER = b"\xff\xfeJ\xff"
+PASSWORD = "room password"
 PHASES = {1: "requested", 2: "replayed", 3: "joined", 4: "refused"}
 
 

@@ -93,15 +93,22 @@ class Instance(Stream):
 
 
 class Rooms(Instance):
-    """Accepts each join, except those of the users that it `ignores` or `refuses`."""
+    """Has every room, and accepts each join, except those of the users that it `ignores` or `refuses`.
+    It starts with these `occupants`."""
 
-    def __init__(self, node, port, domain, ignores=(), refuses=()):
-        self.ignores, self.refuses = ignores, refuses
-        self.joins = {}
+    def __init__(self, node, port, domain, occupants=(), ignores=(), refuses=()):
+        self.occupants, self.ignores, self.refuses = set(occupants), ignores, refuses
+        # The join of each user, and the address to which each has sent a self-ping.
+        self.joins, self.pings = {}, {}
         super().__init__(node, port, domain)
 
     def handle(self, element):
         user, join = element.get("from"), element.find(f"{{{MUC}}}x")
+        if element.find("{urn:xmpp:ping}ping") is not None and "/" in element.get("to"):
+            self.pings[user] = element.get("to")
+            if user not in self.occupants:
+                error = f"<error type='cancel'><not-acceptable xmlns='{STANZAS}'/></error>"
+                return self.send(f"<iq type='error' {Component.back(element)}>{error}</iq>")
         if name_of(element) != "presence" or join is None:
             return super().handle(element)
         self.joins[user] = {"to": element.get("to"), "password": join.findtext(f"{{{MUC}}}password")}
@@ -109,6 +116,7 @@ class Rooms(Instance):
             error = f"<x xmlns='{MUC}'/><error type='cancel'><forbidden xmlns='{STANZAS}'/></error>"
             self.send(f"<presence type='error' {Component.back(element)}>{error}</presence>")
         elif user not in self.ignores:
+            self.occupants.add(user)
             occupant = f"<x xmlns='{MUC}#user'><item affiliation='none' role='participant'/><status code='110'/></x>"
             self.send(f"<presence {Component.back(element)}>{occupant}</presence>")
 
