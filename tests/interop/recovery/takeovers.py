@@ -1,6 +1,7 @@
 """The standby takes over under difficult conditions."""
 
 import asyncio
+import functools
 import signal
 
 from comparison.rooms import codes, join, leave
@@ -134,7 +135,7 @@ async def departure(trial: Trial) -> None:
     await trial.check_no_harm()
 
 
-async def private_messages(trial: Trial) -> None:
+async def private_messages(trial: Trial, loses_power: bool) -> None:
     """The new biboumi discards private messages until IRC has admitted their sender."""
     deployment, person = trial.deployment, irc.User("person")
     await trial.start()
@@ -150,15 +151,23 @@ async def private_messages(trial: Trial) -> None:
             ledger.bounce(stanza.get("id"), client.jid, condition(stanza))
         return str(ledger.check(ledger.messages.values(), MAY_BOUNCE))
     listening = asyncio.create_task(listen())
-    trial.note("biboumi is killed")
-    deployment.signal_biboumi(signal.SIGKILL)
-    await wait_until_none(lambda: [] if "gateway2" in deployment.biboumis() else ["gateway2"], "runs no biboumi")
-    for text in (f"private{number}" for number in range(8)):
+    if loses_power:
+        trial.note("gateway1 loses power")
+        deployment.machines["gateway1"].power_off()
+    else:
+        trial.note("biboumi is killed")
+        deployment.signal_biboumi(signal.SIGKILL)
+        await wait_until_none(lambda: [] if "gateway2" in deployment.biboumis() else ["gateway2"], "runs no biboumi")
+    count, pause = (30, 1) if loses_power else (8, 0.05)
+    for text in (f"private{number}" for number in range(count)):
         ledger.send(text, client.jid, [person.nick])
         client.post("message", f"person%{IRC}@{DOMAIN}", f"<body>{text}</body>", type="chat", id=text)
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(pause)
     await trial.check("each has arrived or bounced", eventually(account))
     listening.cancel()
+    if loses_power:
+        deployment.machines["gateway1"].power_on()
+        deployment.start_gateway("gateway1")
 
 
 async def enter_own_channel(trial: Trial) -> tuple[str, Member, Member]:
@@ -206,7 +215,8 @@ async def emptied_channel(trial: Trial) -> None:
 
 SCENARIOS: dict[str, Scenario] = {
     "power-loss": power_loss,
-    "private-messages": private_messages,
+    "private-messages": functools.partial(private_messages, loses_power=False),
+    "private-power-loss": functools.partial(private_messages, loses_power=True),
     "channel-key": channel_key,
     "emptied-channel": emptied_channel,
     "invite-only": invite_only,

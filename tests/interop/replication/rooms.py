@@ -43,7 +43,7 @@ class Rooms:
         return [("two jabber-muc copies share the rooms and keep each one whole", self.fill)]
 
     def component_failures(self):
-        return [("when one jabber-muc is killed, the occupants of its rooms are told and meet again on the other", self.kill)]
+        return [("when one jabber-muc is killed, its occupants are told and meet again on the other", self.kill)]
 
     def conversations(self):
         """One busy room on each copy."""
