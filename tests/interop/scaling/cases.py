@@ -38,7 +38,10 @@ CASES = {
         "Idle CPU per node (%): 1,000 and 10,000 components", "idle_cpu_percent", *COMPONENTS, of_previous=0.2),
     "growth-tables": Case("Idle CPU per node (%): 1 and 10,000 unconnected tables", "idle_cpu_percent", *TABLES),
     "growth-status": Case("`status` (CPU ms): 1,000 and 10,000 components", "status_cpu_ms", *COMPONENTS, of_small=12),
-    "growth-takeover": Case("Takeover (s): 10,000 and 100,000 joins", "takeover_seconds", *TAKEOVERS, of_small=12),
+    "growth-takeover": Case(
+        "Takeover (s): 10,000 and 100,000 joins", "takeover_seconds", *TAKEOVERS, of_small=12, of_previous=1),
+    "growth-takeover-cpu": Case(
+        "Takeover (CPU s): 10,000 and 100,000 joins", "takeover_cpu_seconds", *TAKEOVERS, of_previous=1),
     "growth-storm": Case(
         "20,000 logins beside 30 busy loops (s): 500 at a time and all at once", "seconds",
         f"{STORM} --batch 500", STORM, of_small=1.5),

@@ -45,7 +45,7 @@ pub(crate) struct Load {
     /// Let the instances share a node, and balance over them by this policy, such as 'recipient'.
     #[arg(long, value_name = "POLICY", requires = "instances", conflicts_with_all = ["server", "uplink"], conflicts_with_all = NOT_ROUTING)]
     pub(crate) balance: Option<String>,
-    /// A line of TOML for the receivers' listener, such as 'hold = 0'. May be repeated.
+    /// A line of TOML for the receivers' listener or the gateway's table, such as 'hold = 0'. May be repeated.
     #[arg(long, value_name = "KEY = VALUE", conflicts_with = "server", conflicts_with_all = NOT_ROUTING)]
     pub(crate) listener_key: Vec<String>,
     /// Kill the gateway and measure how its standby gets the joins, with --gateway.
@@ -136,7 +136,7 @@ pub(crate) struct Mode {
     #[arg(long, value_name = "DOMAINS")]
     pub(crate) room: Option<usize>,
     /// Send messages to and from a declared room service with that many joins, behind a connector and an uplink.
-    #[arg(long, value_name = "JOINS", conflicts_with_all = ["latency", "listener_key", "international", "uplink", "instances"])]
+    #[arg(long, value_name = "JOINS", conflicts_with_all = ["latency", "international", "uplink", "instances"])]
     pub(crate) gateway: Option<u64>,
     /// Run the child process of --relay.
     #[arg(long, hide = true, value_name = "PAIRS")]

@@ -72,7 +72,7 @@ pub(crate) fn measure(load: &Load, joins: u64, runtime: &Runtime) -> Result<()> 
     }
     let (nodes, dir) = (load.nodes.unwrap_or(1), tempfile::tempdir()?);
     Cluster::prepare(nodes)?.run(|cluster| {
-        let uplink = start(cluster, dir.path())?;
+        let uplink = start(cluster, dir.path(), &load.listener_key)?;
         // With several nodes, each stanza crosses a link.
         let node = cluster[(uplink_node(cluster)? + 1) % nodes].config().spare;
         let ports = PortBlock::reserve()?;
@@ -98,7 +98,7 @@ pub(crate) fn measure(load: &Load, joins: u64, runtime: &Runtime) -> Result<()> 
 }
 
 /// Declares the service, and returns the server's end of its uplink.
-fn start(cluster: &mut Cluster, dir: &Path) -> Result<TcpStream> {
+fn start(cluster: &mut Cluster, dir: &Path, keys: &[String]) -> Result<TcpStream> {
     let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let (address, certificate) = (
         server.local_addr()?,
@@ -109,9 +109,10 @@ fn start(cluster: &mut Cluster, dir: &Path) -> Result<TcpStream> {
             config.more = format!(
                 "\n[[listen.component]]\nip_address = '{}'\nport = {}\n\
                  tls.verify_mode = 'none'\ntls.certfile = {certificate:?}\n\
-                 [[component]]\ndomain = '{ROOM_SERVICE}'\npassword = '{SECRET}'\nserver = '{address}'\n",
+                 [[component]]\ndomain = '{ROOM_SERVICE}'\npassword = '{SECRET}'\nserver = '{address}'\n{}\n",
                 config.spare.ip(),
                 config.spare.port(),
+                keys.join("\n"),
             );
         })?;
     }
@@ -137,7 +138,8 @@ fn run(load: &Load, joins: u64, topology: &Topology) -> Result<()> {
         users.endpoint.send(presences.collect::<String>().into())?;
         wait_for(&users.received.presences, end, [&users, &service])?;
     }
-    for node in &topology.metrics {
+    let is_recorded = !load.listener_key.iter().any(|it| it == "rejoin = false");
+    for node in topology.metrics.iter().filter(|_| is_recorded) {
         eventually("every join to be recorded", TIMEOUT, || {
             let recorded = http::metric(*node, "switchyard_room_joins")?;
             ensure!(recorded == joins, "{recorded} of {joins}");
@@ -271,7 +273,7 @@ impl Side {
     fn users(socket: &TcpStream) -> Result<Self> {
         Self::start(socket, |stanza, output| {
             if stanza.name == b"message" && stanza.head.ends_with(b"/") {
-                // A session check (contract J3) is empty too, and goes to its user.
+                // A session check (contract J6) is empty too, and goes to its user.
                 if stanza.attribute("type") != "groupchat" {
                     output.extend_from_slice(stanza.xml);
                 }
@@ -281,7 +283,8 @@ impl Side {
         })
     }
 
-    /// A room service that accepts each join, sends a message for each message, and replies to pings.
+    /// A room service that accepts each join, sends a message for each message, and replies to requests.
+    /// It has every room, and refuses self-pings as if it had forgotten the occupants.
     fn service(socket: &TcpStream, joins: u64) -> Result<Self> {
         let (script, mut sent) = (Script::gateway(joins, true), 0);
         Self::start(socket, move |stanza, output| {
@@ -294,6 +297,12 @@ impl Side {
                 b"presence" => format!(
                     "<presence {}><x xmlns='{MUC}#user'><item affiliation='none' role='participant'/>\
                      <status code='110'/></x></presence>",
+                    stanza.reversed()
+                ),
+                _ if stanza.attribute("to").contains('/') => format!(
+                    "<iq type='error' id='{}' {}><error type='cancel'>\
+                     <not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>",
+                    stanza.attribute("id"),
                     stanza.reversed()
                 ),
                 _ => format!(

@@ -13,6 +13,7 @@ const ROOMS: usize = 128;
 const OCCUPANTS: usize = 4096;
 const USERS: usize = 4096;
 const ROOMS_PER_USER: u64 = 10;
+const OCCUPANTS_PER_ROOM: u64 = 100;
 const ASCII: [&str; 6] = ["Renee", "Juergen", "Natasha", "Dmitri", "Tanaka", "Minjun"];
 const INTERNATIONAL: [&str; 6] = ["Renée", "Jürgen", "Наташа", "Дмитрий", "田中", "민준"];
 
@@ -154,7 +155,7 @@ impl Script {
 pub(super) fn occupant(join: u64, joins: u64) -> (String, String, String) {
     let users = joins.div_ceil(ROOMS_PER_USER);
     let (user, round) = (join % users, join / users);
-    let room = (user + round) % ROOMS as u64;
+    let room = (user + round) % (joins / OCCUPANTS_PER_ROOM).max(ROOMS as u64);
     (
         format!("user{user}@{}/phone", destination(0)),
         format!("room{room}@{ROOM_SERVICE}"),
