@@ -6,7 +6,7 @@ import dataclasses
 import itertools
 import time
 import xml.etree.ElementTree as ET
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Literal
 
 from comparison.topology import SECRET
@@ -126,7 +126,7 @@ class Service:
         for room in self.rooms.values() if self.habits.keeps == "rooms" else ():
             room.occupants.clear()
 
-    def later(self, seconds: float, action, *arguments: object) -> None:
+    def later(self, seconds: float, action: Callable[..., object], *arguments: object) -> None:
         """A crash cancels the action."""
         stream = self.stream
         asyncio.get_running_loop().call_later(seconds, lambda: self.stream is stream and action(*arguments))
