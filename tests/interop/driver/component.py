@@ -69,7 +69,10 @@ class Component:
 
     async def connect(self, address, secret, tls=None):
         self.address, self.secret = address, secret
-        self.reader, self.writer = await asyncio.open_connection(*address, ssl=tls)
+        await self.log_in_on(await asyncio.open_connection(*address, ssl=tls), secret)
+
+    async def log_in_on(self, connection, secret):
+        self.reader, self.writer = connection
         self.open_stream(f"xmlns='{ACCEPT}'")
         self.task = asyncio.create_task(self.read())
         await self.until(lambda: self.stream is not None)

@@ -18,7 +18,7 @@ from driver.report import PATIENCE
 from .service import CONTACT, MUC, Room, Service, account, bare
 
 ACCOUNTS = ("anna", "ben", "cleo", "dirk")
-ROUTES = DIRECT, NODE, CONNECTOR = ("direct", "node", "connector")
+DIRECT, NODE, CONNECTOR, COMMAND = "direct", "node", "connector", "command"
 # What a loaded machine may add to a time that the contract states.
 SLACK = 4
 
@@ -170,6 +170,10 @@ class Scene:
     def presences(self) -> list[ET.Element]:
         """Those that the service has received since it was replaced."""
         return [it for it in self.service.received[self.mark:] if kind(it) == "presence"]
+
+    def extras(self) -> list[dict[str, str]]:
+        """What the service has received since then, apart from people's messages and pings to its domain."""
+        return [it.attrib for it in self.service.received[self.mark:] if not body(it) and "@" in it.get("to")]
 
     def replays(self) -> list[str]:
         return [account(it.get("from")) for it in self.presences() if it.find(f"{{{MUC}}}x") is not None]

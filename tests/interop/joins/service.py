@@ -3,10 +3,9 @@
 import asyncio
 import contextlib
 import dataclasses
-import itertools
 import time
 import xml.etree.ElementTree as ET
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Literal
 
 from comparison.topology import SECRET
@@ -20,6 +19,8 @@ RESTART_SECONDS = 0.5
 CONTACT = "contact"
 # A message with this text crashes the service.
 POISON = "poison"
+
+Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 
 
 def bare(jid: str) -> str:
@@ -79,11 +80,8 @@ class Stream(Component):
 
 
 class Service:
-    """Each start uses the next of `addresses`."""
-
-    def __init__(self, domain: str, addresses: list[tuple[str, int]]) -> None:
-        self.domain, self.habits = domain, Habits()
-        self.addresses: Iterator[tuple[str, int]] = itertools.cycle(addresses)
+    def __init__(self, domain: str, connect: Connect) -> None:
+        self.domain, self.connect, self.habits = domain, connect, Habits()
         self.rooms: dict[str, Room] = {}
         self.stream: Stream | None = None
         self.task: asyncio.Task[None] | None = None
@@ -106,7 +104,7 @@ class Service:
             stream = Stream(self)
             try:
                 with contextlib.suppress(OSError):
-                    await stream.connect(next(self.addresses), SECRET)
+                    await stream.log_in_on(await self.connect(), SECRET)
                     await asyncio.wait({stream.task})
             finally:
                 if stream.writer:

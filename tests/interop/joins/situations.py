@@ -246,7 +246,7 @@ async def unrecorded(scene: Scene, anna: User) -> None:
     await scene.wait("the room gets the message", lambda: letter.bounce or letter.is_reflected)
     scene.require("the room's error", letter.bounce, "not-acceptable")
     await scene.linger(REPLAY_SECONDS + 5)
-    scene.require("what the service got", [it.attrib for it in scene.service.received[scene.mark:] if not body(it)], [])
+    scene.require("what else the service got", scene.extras(), [])
     scene.require("the notices", anna.notices[scene.room], [])
 
 
@@ -281,22 +281,29 @@ async def first_join(scene: Scene) -> None:
 
 @situation
 async def bridge(scene: Scene) -> None:
-    """a bridge that is an occupant of a server's room keeps hearing it"""
+    """a bridge that is an occupant of a server's rooms keeps hearing them"""
     room, own = f"bridged-{scene.route}@rooms.{PROSODY.domain}", f"{scene.contact}/bridge"
     [anna] = await scene.log_in("anna")
     await scene.join(anna, room)
     # The room is not the service's, so `harm` cannot judge it.
     anna.wanted.clear()
     scene.service.send("presence", own, f"{room}/bridge", f"<x xmlns='{MUC}'/>")
-    await scene.wait("the bridge sees anna", lambda: any(it.get("from") == f"{room}/anna" for it in scene.presences()))
+    # The other room repeats the join element in its occupants' presence, as jabber-muc does.
+    peer = scene.deployment.peers[PROSODY]
+    occupant = f"bridged@{peer.domain}/ben"
+    item = "<item affiliation='none' role='participant'/>"
+    peer.post("presence", own, f"<x xmlns='{MUC}'/><x xmlns='{MUC}#user'>{item}</x>", sender=occupant)
+    await scene.wait("the bridge sees both occupants",
+                     lambda: {it.get("from") for it in scene.presences()} >= {f"{room}/anna", occupant})
     await scene.replace()
     for age in (0, 10, REPLAY_SECONDS + 5):
         await scene.linger(age)
-        text = next(IDS)
-        letter = anna.write(room, text)
-        await scene.wait("the bridge hears anna", lambda text=text: text in scene.service.private)
-        scene.require_time("the bridge hears anna", scene.service.private[text] - letter.sent, 0, 0)
-    scene.require("what the bridge got", [it.attrib for it in scene.service.received[scene.mark:] if not body(it)], [])
+        texts = {next(IDS), next(IDS)}
+        letter = anna.write(room, min(texts))
+        peer.post("message", own, f"<body>{max(texts)}</body>", sender=occupant, type="groupchat")
+        await scene.wait("the bridge hears both", lambda texts=texts: texts <= scene.service.private.keys())
+        scene.require_time("it hears both", max(map(scene.service.private.get, texts)) - letter.sent, 0, 0)
+    scene.require("what else the bridge got", scene.extras(), [])
 
 
 async def shutdown(scene: Scene, *codes: int, has_110: bool) -> None:
@@ -369,6 +376,16 @@ async def restarts(scene: Scene) -> None:
         await scene.linger(age)
         await scene.replace()
         await scene.all_stay(*users)
+
+
+@situation
+async def frequent_restarts(scene: Scene) -> None:
+    """everybody stays through twelve restarts within a minute"""
+    users = await scene.enter("anna", "ben")
+    for _ in range(12):
+        await scene.replace()
+        await scene.all_stay(*users)
+        await asyncio.sleep(3)
 
 
 @situation

@@ -2,6 +2,7 @@
 No harm may be greater through Switchyard than at Prosody's port."""
 
 import asyncio
+import itertools
 import shutil
 
 from comparison.checks import Checks
@@ -10,8 +11,8 @@ from comparison.topology import NODE_PORT, NODES, PROSODY, SECRET
 from driver import page, servers
 from driver.endpoints import eventually
 
-from .scene import ACCOUNTS, CONNECTOR, DIRECT, NODE, ROUTES, Scene
-from .service import Service
+from .scene import ACCOUNTS, COMMAND, CONNECTOR, DIRECT, NODE, Scene
+from .service import Connect, Service
 from .situations import SITUATIONS
 
 NAMES = {f"joins:{name}": name for name in SITUATIONS}
@@ -20,6 +21,15 @@ CONNECTOR_PORT = 5348
 ALONE, OWN_NODES = "node-crash", {NODE: "127.0.0.14", CONNECTOR: "127.0.0.15"}
 # This one keeps Prosody busy, so it waits for those that measure time, which are all but the longest.
 HEAVY, LONGEST = "crowd", "restarts"
+# These also run as a connector's command, whose exit status shows the crash.
+CRASHES = ("crashing-join", "late-crash", "crashing-message")
+COMMAND_PORTS = itertools.count(5400)
+# That command relays between the connector and the service, and fails when the service closes.
+RELAY = 'exec 3<>"/dev/tcp/127.0.0.1/$0" 4<>"/dev/tcp/127.0.0.1/$1"; cat <&3 >&4 & cat <&4 >&3; exit 1'
+
+
+def routes(name: str) -> list[str]:
+    return [DIRECT, NODE, CONNECTOR, *([COMMAND] if name in CRASHES else [])]
 
 
 def domain(name: str, route: str) -> str:
@@ -28,7 +38,7 @@ def domain(name: str, route: str) -> str:
 
 def domains(names: list[str]) -> dict[str, bool]:
     """Each domain, and whether the cluster declares it."""
-    return {domain(name, route): route != DIRECT and name != ALONE for name in names for route in ROUTES}
+    return {domain(name, route): route != DIRECT and name != ALONE for name in names for route in routes(name)}
 
 
 async def start_connector(deployment: ComparisonDeployment, nodes: list[str]) -> tuple[str, int]:
@@ -37,6 +47,21 @@ async def start_connector(deployment: ComparisonDeployment, nodes: list[str]) ->
         "--node", ",".join(f"{it}:{NODE_PORT}" for it in nodes))
     await asyncio.to_thread(servers.wait_for_port, nodes[0], CONNECTOR_PORT, program)
     return nodes[0], CONNECTOR_PORT
+
+
+def in_turn(addresses: list[tuple[str, int]]) -> Connect:
+    remaining = itertools.cycle(addresses)
+    return lambda: asyncio.open_connection(*next(remaining))
+
+
+async def start_command(deployment: ComparisonDeployment, name: str) -> Connect:
+    relays, port = asyncio.Queue(), next(COMMAND_PORTS)
+    server = await asyncio.start_server(lambda *connection: relays.put_nowait(connection), "127.0.0.1")
+    deployment.start_connector(
+        name, "--listen", f"127.0.0.1:{port}", "--password-file", "bot.secret", "--domain", name,
+        "--node", ",".join(f"{it}:{NODE_PORT}" for it in NODES.values()),
+        "--", "bash", "-c", RELAY, port, server.sockets[0].getsockname()[1])
+    return relays.get
 
 
 async def start_own_node(deployment: ComparisonDeployment, route: str) -> tuple[str, int]:
@@ -67,8 +92,11 @@ async def run(deployment: ComparisonDeployment, names: list[str], check: Checks)
     own = {route: [await start_own_node(deployment, route)] for route in OWN_NODES if ALONE in names}
 
     async def play(name: str, route: str) -> dict[str, int]:
-        addresses = shared | own if name == ALONE else shared
-        scene = Scene(deployment, route, Service(domain(name, route), addresses[route]))
+        if route == COMMAND:
+            connect = await start_command(deployment, domain(name, route))
+        else:
+            connect = in_turn((shared | own if name == ALONE else shared)[route])
+        scene = Scene(deployment, route, Service(domain(name, route), connect))
         try:
             await scene.start()
             await SITUATIONS[name](scene)
@@ -82,9 +110,9 @@ async def run(deployment: ComparisonDeployment, names: list[str], check: Checks)
         assert not worse, worse
 
     def begin(name: str) -> list[asyncio.Task[bool]]:
-        harms = {route: asyncio.create_task(play(name, route)) for route in ROUTES}
+        harms = {route: asyncio.create_task(play(name, route)) for route in routes(name)}
         return [check(f"joins:{name} {route}", "it is played" if route == DIRECT else SITUATIONS[name].__doc__,
-                      compare(harms, route)) for route in ROUTES]
+                      compare(harms, route)) for route in routes(name)]
 
     running = {name: begin(name) for name in names if name != HEAVY}
     await asyncio.gather(*(task for name, tasks in running.items() if name != LONGEST for task in tasks))
