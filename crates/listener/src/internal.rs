@@ -1,12 +1,11 @@
 //! Export new items here if only the `node` crate needs them.
 
-pub use crate::command_exit::CommandExit;
 pub use crate::component::{
     CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
 };
 pub use crate::connector::{
-    COMPONENT_DROPPED, CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus,
-    ConnectorStep, SteppedConnector, boot_time,
+    CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus, ConnectorStep,
+    SteppedConnector, boot_time,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, UplinkEpochs, stanzas_in};

@@ -21,7 +21,8 @@ fuzz_target!(|input: &str| {
     let input = allocation::expand(input);
     allocation::bounded(input.len(), MULTIPLE, || {
         let (nick, rest) = input.split_once('\n').unwrap_or(("", &input));
-        let built = valid(rest.as_bytes()).filter_map(|it| room_stanzas(rest.as_bytes(), &it, nick));
+        let built =
+            valid(rest.as_bytes()).filter_map(|it| room_stanzas(rest.as_bytes(), &it, nick));
         for stanza in built.flatten() {
             let lengths: Vec<_> = valid(&stanza).map(|it| it.span.of(&stanza).len()).collect();
             assert_eq!(lengths, [stanza.len()], "{stanza:?}");
