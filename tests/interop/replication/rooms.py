@@ -2,7 +2,7 @@
 
 from comparison.deployment import connected
 from comparison.rooms import codes, join, say
-from driver.endpoints import body, eventually
+from driver.endpoints import Client, body, condition, eventually
 from driver.ledger import Ledger
 from driver.occupants import Occupant
 from driver.report import expect
@@ -26,6 +26,14 @@ CONFIG = """<jcr>
 """
 
 
+async def configure(owner: Client, room: str, **fields: str) -> None:
+    """Submits the room's form, which also unlocks a new room."""
+    values = "".join(f"<field var='muc#roomconfig_{name}'><value>{it}</value></field>" for name, it in fields.items())
+    form = f"<x xmlns='jabber:x:data' type='submit'>{values}</x>"
+    form = f"<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>"
+    expect(condition(await owner.expect_id("the configuration", owner.post("iq", room, form, type="set"))), None)
+
+
 class Rooms:
     def __init__(self, deployment, route):
         self.deployment, self.route, self.domain = deployment, route, f"rooms.{ZONES[route]}"
@@ -35,7 +43,7 @@ class Rooms:
         return [("two jabber-muc copies share the rooms and keep each one whole", self.fill)]
 
     def component_failures(self):
-        return [("when one jabber-muc is killed, its rooms move with their occupants", self.kill)]
+        return [("when one jabber-muc is killed, its occupants are told and meet again on the other", self.kill)]
 
     def conversations(self):
         """One busy room on each copy."""
@@ -102,17 +110,19 @@ class Rooms:
 
     async def kill(self):
         survivor, victim = COPIES
-        moved = {room for room, host in self.hosts.items() if host == victim}
+        lost = {room for room, host in self.hosts.items() if host == victim}
         seen = {user: len(user.received) for user in self.users}
 
-        async def rejoined():
+        async def told():
             for user, start in seen.items():
-                joined = {it.get("from").partition("/")[0] for it in user.received[start:] if "110" in codes(it)}
-                expect(joined, moved)
+                own = [(it.get("from").partition("/")[0], codes(it)) for it in user.received[start:] if codes(it)]
+                expect(sorted(own), [(room, ["110", "333"]) for room in sorted(lost)])
 
         self.deployment.kill(self.copies[victim])
-        await eventually(rejoined)
+        await eventually(told)
         await self.deployment.instances(self.domain, "active")
+        for room in lost:
+            await self.enter(room)
         await self.connect_observers()
         for room in self.hosts:
             expect(await self.observe(room), survivor)

@@ -1,278 +1,189 @@
-//! Shows [`Rooms`](super::Rooms) the presence that connections send, whatever becomes of it.
+//! Picks the stanzas that the state machine needs to see: those for an instance with `rejoin`, those that
+//! a connection sends, and those that bounce. Most stanzas take no lock, or one without any parsing.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
-use memchr::memmem;
-use parking_lot::MutexGuard;
-use switchyard_listener::{Delivery, Outbox, Stanza, StanzaCondition, StanzaKind};
+use switchyard_listener::{Decision, Delivery, Domain, Outbox, Stanza, jid};
 use tokio::time::Instant;
 
-use super::guards::bounced_leaves::BouncedLeave;
-use super::join::JoinId;
-use super::presence::{
-    Occupant, RoomNotice, RoomReport, UserRequest, is_own_removal, is_own_response,
-};
-use super::rejoin::{Rejoin, RoomRouter, concat};
-use super::undelivered::UncertainEnds;
-use crate::instances::{InstanceStreamId, LocalInstance};
-use crate::stanzas::stanzas_in;
+use super::driver::{Rejoin, RoomRouter};
+use super::join::Place;
+use super::xml::{Element, Occupant};
+use crate::instances::LocalInstance;
+use crate::stanzas::{FramedDelivery, split};
 use crate::undeliverable::Undeliverable;
 
-/// A connection whose presence is watched.
-pub(crate) struct PresenceSource {
-    /// `None` for a server.
-    outbox: Option<Arc<Outbox>>,
-    /// Present with `rejoin`, because the connection's last input can outlast its registration.
-    pub(super) instance: Option<Arc<LocalInstance>>,
-    ends: UncertainEnds,
-    /// An uplink's connection that was replaced. Its remaining input is old.
-    pub(crate) is_replaced: bool,
-}
+/// For so long after a resumption, a room can confirm a join that reached it through another node.
+const RESUMED_TIME: Duration = Duration::from_secs(30);
 
-impl PresenceSource {
-    /// Its outbox, if its listener has `rejoin`.
-    fn rejoining(&self) -> Option<&Outbox> {
-        let outbox = self.outbox.as_deref();
-        outbox.filter(|it| it.instance_options().rejoin)
-    }
+/// Takes over a delivery in place of an outbox.
+pub(crate) type Keep<'a> = &'a mut dyn FnMut(FramedDelivery);
+
+/// A connection whose stanzas are watched.
+pub(crate) struct RoomSource {
+    /// Present with `rejoin`. The connection's last input can outlast its registration.
+    instance: Option<Arc<LocalInstance>>,
+    resumed_at: Option<Instant>,
 }
 
 impl Rejoin {
-    /// `outbox` is that of a component, or `None` for a server.
-    pub(crate) fn source(&self, outbox: Option<Arc<Outbox>>) -> PresenceSource {
-        let mut source = PresenceSource {
-            outbox,
-            instance: None,
-            ends: UncertainEnds::default(),
-            is_replaced: false,
+    /// False if `delivery` can go to `instance` without [`Self::deliver`].
+    pub(crate) fn concerns(&self, instance: &LocalInstance, delivery: &FramedDelivery) -> bool {
+        let (bytes, stanzas) = (&delivery.bytes[..], delivery.stanzas());
+        let is_busy = |(domain, _): (Domain, _)| {
+            let stream = instance.stream().id(self.cluster.topology.own_node());
+            !self.read(|rooms| rooms.is_steady(&domain, stream))
         };
-        source.instance = source
-            .rejoining()
-            .and_then(|it| self.cluster.locals.owner_of(it));
-        source
+        let changes_join = |stanza| Element(bytes, stanza).may_change_join();
+        stanzas.iter().any(changes_join)
+            || self.recorded_joins() > 0 && runs(bytes, stanzas).any(is_busy)
+    }
+
+    /// Lets `push` queue `delivery` for `instance`, or give it to a [`Keep`] if some of it must wait.
+    /// `push` returns whether it has done so.
+    pub(crate) fn deliver<T>(
+        &self,
+        router: &dyn RoomRouter,
+        (instance, delivery): (&LocalInstance, FramedDelivery),
+        push: impl FnOnce(FramedDelivery, Option<Keep<'_>>) -> (bool, T),
+    ) -> T {
+        let (here, outbox) = (self.place_of(instance), &instance.outbox);
+        let (bytes, access) = (&delivery.bytes.clone()[..], outbox.access());
+        let is_denied =
+            |from| (access.as_ref()).is_some_and(|it| it.decide(from) == Decision::Deny);
+        // The lock is held throughout, so that the instance's response finds the user's request.
+        self.with_steps(router, |rooms, flush| {
+            let (mut changes, mut waits, mut busy) = (Vec::new(), Vec::new(), None);
+            for (domain, run) in runs(bytes, delivery.stanzas()) {
+                let is_steady = rooms.is_steady(&domain, here.stream);
+                for stanza in run.iter().filter(|it| !is_denied(it.sender_in(bytes))) {
+                    let element = Element(bytes, stanza);
+                    changes.extend(element.may_change_join().then_some(*stanza));
+                    let wait = (!is_steady).then(|| rooms.admit(&domain, &here, element));
+                    waits.extend(wait.flatten().map(|wait| (stanza.span.start, wait)));
+                }
+                busy = busy.or((!is_steady).then_some(domain));
+            }
+            flush(rooms);
+            // Questions and replays can fill the outbox, which must not make other stanzas bounce.
+            let is_kept = !waits.is_empty() || busy.is_some() && outbox.is_at_hard_limit();
+            let wait_of = |stanza: &Stanza| {
+                let index = waits.binary_search_by_key(&stanza.span.start, |(start, _)| *start);
+                let (element, wait) = (Element(bytes, stanza), waits[index.ok()?].1);
+                Some((Occupant::prepare(element.to(), element.from())?, wait))
+            };
+            let mut keep = |delivery| {
+                for (wait, part) in split(delivery, wait_of) {
+                    let own = wait.as_ref().and_then(|(occupant, _)| occupant.domain());
+                    if let Some(domain) = own.or_else(|| busy.clone()) {
+                        rooms.keep(&(domain, here.stream), wait, part);
+                    }
+                }
+            };
+            let (is_taken, result) = push(delivery, is_kept.then_some(&mut keep));
+            for stanza in changes.iter().filter(|_| is_taken) {
+                rooms.delivered(&here, Element(bytes, stanza));
+            }
+            result
+        })
+    }
+
+    pub(crate) fn source(&self, outbox: &Outbox) -> RoomSource {
+        let instance = self.cluster.locals.owner_of(outbox);
+        let instance = instance.filter(|instance| instance.rejoins());
+        let resumed = instance.as_ref().filter(|it| self.cluster.has_resumed(it));
+        RoomSource {
+            resumed_at: resumed.map(|_| Instant::now()),
+            instance,
+        }
     }
 
     /// Updates the record from the stanzas that `source` sends. If any are withheld, returns the
     /// remaining ones to route.
-    pub(crate) fn watch_presence(
+    #[inline]
+    pub(crate) fn watch(
         &self,
         router: &dyn RoomRouter,
-        source: &PresenceSource,
-        bytes: &Bytes,
-        stanzas: &[Stanza],
+        source: &RoomSource,
+        (bytes, stanzas): (&Bytes, &[Stanza]),
     ) -> Option<Vec<Stanza>> {
-        let (rejoins, is_replaying) = match source.rejoining() {
-            Some(_) => (true, self.is_replaying.load(Ordering::Acquire)),
-            None => (false, false),
+        let rejoins = source.instance.is_some();
+        let has_joins = rejoins && self.recorded_joins() > 0;
+        let is_watched = |it: Element<'_>| {
+            it.is_own() || rejoins && it.is_presence() || has_joins && it.is_private_message()
         };
-        let is_watched = |it: &Stanza| {
-            it.kind == StanzaKind::Presence || rejoins && RoomReport::may_be(bytes, it)
-        };
-        if !is_replaying && !stanzas.iter().any(is_watched) {
-            return None;
-        }
-        if self.recorded_joins() > 0 {
-            let leaving = stanzas
-                .iter()
-                .filter_map(|it| UserRequest::leaving_occupant(bytes, it));
-            let leaving: Vec<_> = leaving.collect();
-            if !leaving.is_empty() {
-                let (revision, now) = (self.cluster.topology.revision(), Instant::now());
-                self.with_rooms(router, |joins| {
-                    for occupant in &leaving {
-                        joins.rooms.start_transit(occupant, revision, now);
-                    }
-                });
-            }
-        }
-        if source.is_replaced || source.outbox.is_none() && !self.cluster.topology.has_lease() {
-            let mut kept = stanzas.to_vec();
-            kept.retain(|stanza| !self.drop_late_join(router, bytes, stanza, source.is_replaced));
-            return Some(kept);
-        }
-        source.rejoining()?;
-        let notices = stanzas.iter().map(|it| self.notice_of(source, bytes, it));
-        let (notices, now): (Vec<_>, _) = (notices.collect(), Instant::now());
-        let own = self.cluster.topology.own_node();
-        let stream = source.instance.as_ref().map(|it| it.stream().id(own));
-        let (routed, withheld): (Vec<_>, Vec<_>) = self.with_rooms(router, |joins| {
-            let rooms = &mut joins.rooms;
-            let decisions = stanzas.iter().zip(notices).map(|(stanza, notice)| {
-                if let Some(report) = RoomReport::parse(bytes, stanza)
-                    && let Some(stream) = self.stream_of(source, &report.0)
-                {
-                    rooms.report(stream, report, now);
-                }
-                !is_own_response(bytes, stanza)
-                    && stream.is_none_or(|it| rooms.observe(it, (bytes, stanza), now))
-                    && notice.is_none_or(|(stream, notice)| rooms.notice(stream, notice, now))
-            });
-            let decided = stanzas.iter().zip(decisions);
-            decided.partition(|(_, is_routed)| *is_routed)
+        stanzas.iter().find(|it| is_watched(Element(bytes, it)))?;
+        let here = source.instance.as_deref().map(|it| self.place_of(it));
+        let resumed = source
+            .resumed_at
+            .is_some_and(|at| at.elapsed() < RESUMED_TIME);
+        let (routed, withheld): (Vec<Stanza>, Vec<Stanza>) = self.with_rooms(router, |rooms| {
+            let mut is_routed =
+                |it: Element<'_>| !is_watched(it) || rooms.sent(here.as_ref(), resumed, it);
+            stanzas.iter().partition(|it| is_routed(Element(bytes, it)))
         });
-        for (stanza, _) in &withheld {
+        for stanza in &withheld {
             let stanza = Delivery::reply(bytes.slice_ref(stanza.span.of(bytes)), 1);
-            router.discard(&stanza, "the user stays in the room");
+            router.refuse(&stanza, None);
         }
-        (!withheld.is_empty()).then(|| routed.into_iter().map(|it| *it.0).collect())
+        (!withheld.is_empty()).then_some(routed)
     }
 
-    /// Updates the record from the stanzas that `source` resends under `<uncertain/>`. Call
-    /// [`Self::end_uncertain`] after the last.
-    pub(crate) fn watch_uncertain(
-        &self,
-        router: &dyn RoomRouter,
-        source: &mut PresenceSource,
-        bytes: &[u8],
-        stanzas: &[Stanza],
-    ) {
-        let is_watched =
-            |it: &&Stanza| it.kind == StanzaKind::Presence && self.recorded_joins() > 0;
-        for stanza in stanzas.iter().filter(is_watched) {
-            let request = UserRequest::parse(bytes, stanza);
-            let request = request.filter(|_| stanza.type_in(bytes) != "error");
-            let notice = self.notice_of(source, bytes, stanza);
-            self.with_rooms(router, |joins| {
-                let (rooms, ends) = (&mut joins.rooms, &mut source.ends);
-                if let Some(request) = request {
-                    rooms.uncertain_request(request, ends);
-                }
-                if let Some((stream, notice)) = notice {
-                    rooms.uncertain_notice(stream, notice, ends, Instant::now());
-                }
-            });
-        }
-    }
-
-    /// Ends the joins that the uncertain stanzas of `source` have left ended.
-    pub(crate) fn end_uncertain(&self, router: &dyn RoomRouter, source: &mut PresenceSource) {
-        let ends = std::mem::take(&mut source.ends);
-        if !ends.is_empty() {
-            self.with_rooms(router, |it| it.rooms.end_uncertain(ends, Instant::now()));
-        }
-    }
-
-    /// Prepares the record for `source` to send the stanzas in `bytes` again after its move.
-    pub(crate) fn watch_recalled(
-        &self,
-        router: &dyn RoomRouter,
-        source: &PresenceSource,
-        bytes: &[u8],
-    ) {
-        for stanza in source
-            .rejoining()
-            .map_or_else(Vec::new, |_| stanzas_in(bytes))
-        {
-            if let Some((stream, notice)) = self.notice_of(source, bytes, &stanza) {
-                let now = Instant::now();
-                self.with_rooms(router, |it| it.rooms.recalled_notice(stream, notice, now));
-            }
-        }
-    }
-
-    /// Ends the requested joins among the `stanzas` of `delivery`, which are about to bounce or be
-    /// dropped. Returns the presence for the users who would miss that they are out of a room.
-    pub(crate) fn watch_bounces(
-        &self,
-        delivery: &Delivery,
-        stanzas: &[Stanza],
-        why: Undeliverable,
-        is_remote: impl Fn(&[u8]) -> bool,
-    ) -> Option<Delivery> {
-        use StanzaCondition::{NotAllowed, RemoteServerNotFound};
-        let (bytes, origin) = (&delivery.bytes, delivery.origin.as_ref());
+    /// The `stanzas` of `delivery` are about to bounce or be dropped. A user and a room would then
+    /// disagree on a leave, or on a self-presence.
+    pub(crate) fn watch_bounce(&self, delivery: &Delivery, stanzas: &[Stanza], why: Undeliverable) {
+        use Undeliverable::{PeerGone, PeerUnreachable, Unacknowledged, Uncertain, UplinkDown};
+        let is_fault = [
+            PeerGone,
+            PeerUnreachable,
+            Unacknowledged,
+            Uncertain,
+            UplinkDown,
+        ]
+        .contains(&why);
+        let origin = delivery.origin.as_ref();
         let rejoins = origin.is_some_and(|it| it.sender.outbox.instance_options().rejoin);
-        let is_reachable = !matches!(why.error().0, NotAllowed | RemoteServerNotFound);
-        let (mut removals, now) = (Vec::new(), Instant::now());
-        for stanza in stanzas.iter().filter(|it| it.kind == StanzaKind::Presence) {
-            let may_be_exit = is_reachable
-                && stanza.type_in(bytes) == "unavailable"
-                && memmem::find(stanza.span.of(bytes), b"110").is_some()
-                && (rejoins || !is_remote(stanza.sender_in(bytes)));
-            let notice = may_be_exit.then(|| RoomNotice::parse(bytes, stanza));
-            let notice = notice.flatten();
-            let notice = notice.filter(|it| it.1.bounces.is_none() || why.is_temporary());
-            // A leave may have ended the last join.
-            let is_watched = self.recorded_joins() > 0 || stanza.type_in(bytes) == "unavailable";
-            let request = is_watched.then(|| UserRequest::parse(bytes, stanza));
-            let rooms = || MutexGuard::map(self.state.lock(), |it| &mut it.rooms);
-            match (notice, request.flatten()) {
-                (Some(it), _) => removals.extend(rooms().replace_lost_notice(it, rejoins, now)),
-                (_, Some((user, UserRequest::Join(_)))) => {
-                    rooms().join_bounced(&user, delivery.is_fenced(), now)
-                }
-                (_, Some((user, UserRequest::Leave))) => {
-                    let leave = BouncedLeave {
-                        time: JoinId::time_before(delivery.since.elapsed()),
-                        revision: self.cluster.topology.revision(),
-                    };
-                    let mut rooms = rooms();
-                    rooms.end_transit(&user, now);
-                    rooms.notices.left(&user, None);
-                    if why.is_temporary() {
-                        rooms.bounced_leaves.add(Arc::clone(&user), leave);
-                        rooms.keep_leave(user, stanza.span.of(bytes), now);
-                    }
-                }
-                _ => continue,
+        for stanza in stanzas.iter().map(|it| Element(&delivery.bytes, it)) {
+            if is_fault && (rejoins || stanza.is_own()) && stanza.may_be_self_presence() {
+                self.lock().0.repeat_presence(stanza);
+            } else if self.recorded_joins() > 0 && stanza.has_type("unavailable") {
+                self.lock().0.end_join_of(stanza);
+            } else {
+                continue;
             }
-            // Wakes [`Self::run`], which sends any output.
             self.changes.raise();
-        }
-        if why.is_temporary() {
-            self.watch_session_ends(bytes, stanzas, now);
-        }
-        let (bytes, count) = concat(removals.iter());
-        (count > 0).then(|| Delivery::reply(bytes, count))
-    }
-
-    fn watch_session_ends(&self, bytes: &[u8], stanzas: &[Stanza], now: Instant) {
-        let errors = stanzas
-            .iter()
-            .filter(|it| it.kind == StanzaKind::Message && UserRequest::may_change_join(bytes, it));
-        let gone = errors.filter_map(|it| match UserRequest::parse(bytes, it)? {
-            (occupant, UserRequest::Gone | UserRequest::Leave) => Some(occupant),
-            _ => None,
-        });
-        let gone = Vec::from_iter(gone);
-        if !gone.is_empty() {
-            self.state.lock().rooms.session_ends_lost(&gone, now);
-            self.changes.raise();
+            self.timers.raise();
         }
     }
 
     /// Whether a room's presence or groupchat message must be dropped, because its bounce could
     /// make the room remove an occupant (contract C6). `is_outage` is true if an uplink has failed
     /// to take it.
-    pub(crate) fn spares(&self, bytes: &[u8], stanza: &Stanza, is_outage: bool) -> bool {
-        let is_own = is_own_removal(bytes, stanza);
-        let is_in_room = |it: Arc<Occupant>| self.state.lock().rooms.is_in_room(&it);
-        is_own || is_outage && Occupant::receiving(bytes, stanza).is_some_and(is_in_room)
+    pub(crate) fn spares(&self, stanza: Element<'_>, is_outage: bool) -> bool {
+        let occupant = is_outage.then(|| Occupant::prepare(stanza.from(), stanza.to()));
+        let is_recorded = |it: Occupant| self.read(|rooms| rooms.cx.record.find(&it).is_some());
+        stanza.is_own() || occupant.flatten().is_some_and(is_recorded)
     }
 
-    /// `stanza` as the presence of a room that `source` serves with `rejoin`, and its stream.
-    fn notice_of(
-        &self,
-        source: &PresenceSource,
-        bytes: &[u8],
-        stanza: &Stanza,
-    ) -> Option<(InstanceStreamId, (Arc<Occupant>, RoomNotice))> {
-        let notice = source
-            .rejoining()
-            .and_then(|_| RoomNotice::parse(bytes, stanza))?;
-        Some((self.stream_of(source, &notice.0)?, notice))
+    /// The place of a join that `instance` confirms now.
+    fn place_of(&self, instance: &LocalInstance) -> Place {
+        let topology = &self.cluster.topology;
+        Place {
+            moves: 0,
+            revision: topology.revision(),
+            stream: instance.stream().id(topology.own_node()),
+            connection: (topology.own_node(), instance.registration),
+            hold: instance.hold,
+            is_confirmed: true,
+        }
     }
+}
 
-    /// The stream of `source`, if it serves the room of `occupant` with `rejoin`.
-    fn stream_of(&self, source: &PresenceSource, occupant: &Occupant) -> Option<InstanceStreamId> {
-        let (outbox, cluster, domain) = (source.rejoining()?, &self.cluster, &occupant.domain);
-        let serves = |it: &Arc<LocalInstance>| cluster.domains_of(&it.name).any(|it| it == *domain);
-        let instance = cluster.locals.with_outbox(domain.as_str(), outbox);
-        let instance = instance
-            .or_else(|| cluster.locals.leaving_with(domain.as_str(), outbox))
-            .or_else(|| source.instance.clone().filter(serves))?;
-        Some(instance.stream().id(cluster.topology.own_node()))
-    }
+/// The runs of `stanzas` for one domain: usually one.
+fn runs<'a>(bytes: &'a [u8], all: &'a [Stanza]) -> impl Iterator<Item = (Domain, &'a [Stanza])> {
+    let spelling = |stanza: &Stanza| jid::domain_of(stanza.recipient_in(bytes));
+    let runs = all.chunk_by(move |a, b| spelling(a) == spelling(b));
+    runs.filter_map(move |run| Some((jid::prepared_domain(spelling(&run[0])).ok()?, run)))
 }

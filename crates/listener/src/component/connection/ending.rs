@@ -12,7 +12,7 @@ use super::causes::{CloseCause, EndFacts};
 use super::handler::ComponentHandler;
 use super::resumable::NoSession;
 use super::{ComponentConnection, RegisteredStream};
-use crate::command_exit::CommandExit;
+use crate::command_exit::is_exit;
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Suspension;
 use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
@@ -104,10 +104,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
             let has_left = has_write_failed || has_input_ended || ending.cause == CloseCause::Left;
-            let exit = (ending.open.outbox.explanation()).and_then(|it| CommandExit::parse(&it));
-            if pings.close(has_left, ends_start && !has_left, exit.is_some()) {
-                ending.writer.abandon();
-            }
+            let exit = (ending.open.outbox.explanation()).filter(|it| is_exit(it));
+            pings.close(has_left, ends_start && !has_left, exit.is_some());
         }
         let facts = EndFacts {
             at: system::now(),

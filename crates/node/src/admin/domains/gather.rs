@@ -3,7 +3,6 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::{self, HashMap, HashSet};
@@ -42,17 +41,19 @@ impl<'a> FactSource<'a> {
         let nodes = registry.routes().nodes().into_iter();
         let nodes = nodes.map(|(id, node)| (id, node.name.to_string()));
         let own = (registry.node_id(), registry.name().to_owned());
+        let rejoin = &switch.dispatcher.rejoin;
+        let (joins, (_, is_full)) = (rejoin.domains(), rejoin.usage());
         Self {
             switch,
             observer: &exchange.observer,
             reports: exchange.reports(),
             node_names: nodes.chain([own]).collect(),
             events,
-            // Their users have already waited for the takeover.
-            waiting_joins: HashMap::from_iter(
-                switch.dispatcher.rejoin.overdue_replays(Duration::ZERO),
+            at_join_limit: HashSet::from_iter(
+                joins.iter().filter(|_| is_full).map(|it| it.0.clone()),
             ),
-            at_join_limit: HashSet::from_iter(switch.dispatcher.rejoin.domains_at_limit()),
+            // Their users have already waited for the takeover.
+            waiting_joins: HashMap::from_iter(joins.into_iter().filter(|(_, count)| *count > 0)),
         }
     }
 
