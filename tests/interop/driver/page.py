@@ -12,6 +12,7 @@ TEAMS = DOCS / "guides/teams.md"
 API = DOCS / "guides/api.md"
 TLS = DOCS / "operations/tls.md"
 QUICKSTART = DOCS / "start/quickstart.md"
+PROSODY_MODULE = DOCS.parent / "deploy/prosody/mod_switchyard.lua"
 
 
 def sample(heading, language="toml", page=PAGE, skip=0):

@@ -196,6 +196,7 @@ class GuideDeployment(Launcher):
     def install_server(self) -> None:
         home = self.add_machine("server", PROSODY, "/etc/prosody")
         servers.Authority(home).issue(HOST)
+        shutil.copy(page.PROSODY_MODULE, home)
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'
         base = servers.PROSODY.format(dir=home, domain=HOST, address=PROSODY, secure="false")
         base = page.changed(base, {
