@@ -174,6 +174,11 @@ async def frozen(service, has_worked):
     service.signal(signal.SIGSTOP)
     if not has_worked:
         await service.start_copy("socket", 1)
+
+        # A sole copy gets no pings, so nothing bounces that it was sent before they began.
+        async def has_pings() -> None:
+            assert service.noted("iq"), "the standby has had no ping"
+        await eventually(has_pings)
     # The text of each message since then, by id. The greeting may bounce too, if no ping has confirmed it.
     sent, before = {}, len(service.replies())
     while len(service.replies()) == before:
