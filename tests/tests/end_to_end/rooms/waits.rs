@@ -135,6 +135,8 @@ fn contract_j4_hold_does_not_run_without_an_uplink_or_a_quorum() -> Result<()> {
     simulate!();
     play(3, "standby", |scene| {
         let old = scene.populate(0, &["amy"])?;
+        // A confirmation that no probe has followed would be repeated.
+        scene.host.wait_for_probes()?;
         scene.host.fail(HostFailure::Down);
         scene.host.hang_up()?;
         drop(old);

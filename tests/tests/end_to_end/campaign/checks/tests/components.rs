@@ -45,7 +45,7 @@ fn a_gateway_may_notice_the_loss_of_its_node_only_just_after_its_batch() {
             (42, Event::Healed(Host::Node(1), Fault::Killed)),
             (second, Event::Ended(RUN, Exit::Disconnected(String::new()))),
         ];
-        report(|_, _| false, &added)
+        report_with_default_timeout(|_, _| false, &added)
     };
     assert!(ending_at(61).contains("a connection ends with its node"));
     assert_finds(&ending_at(62), "a working gateway");
