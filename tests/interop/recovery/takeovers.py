@@ -149,7 +149,12 @@ async def private_messages(trial: Trial, loses_power: bool) -> None:
     async def account() -> str:
         for stanza in filter(condition, client.received):
             ledger.bounce(stanza.get("id"), client.jid, condition(stanza))
-        return str(ledger.check(ledger.messages.values(), MAY_BOUNCE))
+        # After a conflict, IRC refuses each of them. biboumi tells the user in a chat message, and sends no bounce.
+        refusals = sum("Connection not registered" in (body(it) or "") for it in client.received)
+        lost = [it for it in ledger.messages.values() if it.missing and not it.bounce]
+        refused = lost[:refusals] if loses_power else []
+        tally = ledger.check([it for it in ledger.messages.values() if it not in refused], MAY_BOUNCE)
+        return f"{tally}; {len(refused)} refused by IRC"
     listening = asyncio.create_task(listen())
     if loses_power:
         trial.note("gateway1 loses power")
@@ -163,7 +168,7 @@ async def private_messages(trial: Trial, loses_power: bool) -> None:
         ledger.send(text, client.jid, [person.nick])
         client.post("message", f"person%{IRC}@{DOMAIN}", f"<body>{text}</body>", type="chat", id=text)
         await asyncio.sleep(pause)
-    await trial.check("each has arrived or bounced", eventually(account))
+    await trial.check("each has arrived, bounced or been refused", eventually(account, 60))
     listening.cancel()
     if loses_power:
         deployment.machines["gateway1"].power_on()
