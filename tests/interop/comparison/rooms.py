@@ -22,11 +22,10 @@ def transcript(endpoint):
             for stanza in endpoint.received if kind(stanza) in ("message", "presence")]
 
 
-async def join(endpoint, room, nickname, password=None):
+async def join(endpoint, room, nickname, options=""):
     """Returns the occupant's address, or None if the join is refused."""
     endpoint.unclaimed.clear()
-    secret = f"<password>{password}</password>" if password else ""
-    endpoint.post("presence", f"{room}/{nickname}", f"<x xmlns='http://jabber.org/protocol/muc'>{secret}</x>")
+    endpoint.post("presence", f"{room}/{nickname}", f"<x xmlns='http://jabber.org/protocol/muc'>{options}</x>")
     reply = await endpoint.expect(f"its presence in {room}", lambda stanza: condition(stanza) or "110" in codes(stanza))
     return None if condition(reply) else reply.get("from")
 

@@ -48,7 +48,7 @@ class Member(Occupant):
         self.address, self.joined_at = f"{self.room}/{nick}", 0
 
     async def join(self) -> None:
-        assert await join(self.client, self.room, self.nick), f"{self} cannot join"
+        assert await join(self.client, self.room, self.nick, "<history maxchars='0'/>"), f"{self} cannot join"
         self.joined_at = len(self.client.received)
 
     def departures_of(self, other: "Member") -> list[ET.Element]:

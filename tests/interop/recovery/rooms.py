@@ -88,12 +88,12 @@ async def members_only(trial: Trial) -> None:
 async def password(trial: Trial) -> None:
     owner, guest, outsider, *_ = await start(trial)
     await enter([owner], persistentroom="1", passwordprotectedroom="1", roomsecret=PASSWORD)
-    assert await join(guest, ROOM, "guest", PASSWORD), "the guest cannot join"
+    assert await join(guest, ROOM, "guest", f"<password>{PASSWORD}</password>"), "the guest cannot join"
     await kill(trial, [guest], are_told=True)
     await trial.check("an outsider is still refused", stays_out(outsider))
 
     async def returns() -> None:
-        assert await join(guest, ROOM, "guest", PASSWORD), "the guest is refused"
+        assert await join(guest, ROOM, "guest", f"<password>{PASSWORD}</password>"), "the guest is refused"
     await trial.check("the guest can join again", returns())
 
 

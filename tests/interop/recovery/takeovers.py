@@ -206,7 +206,7 @@ async def channel_key(trial: Trial) -> None:
     room, operator, guest = await enter_own_channel(trial)
     operator.client.post("message", room, "<body>/mode +k sesame</body>", type="groupchat")
     await operator.client.expect("the new mode", lambda stanza: "[+k" in (body(stanza) or ""))
-    assert await join(guest.client, room, guest.nick, "sesame")
+    assert await join(guest.client, room, guest.nick, "<password>sesame</password>")
     await guest_is_told(trial, room, guest)
 
 
