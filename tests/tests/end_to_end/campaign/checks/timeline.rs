@@ -317,29 +317,6 @@ impl<'a> Timeline<'a> {
             .filter(|run| run.exit == Some(Exit::Poisoned))
     }
 
-    /// The longest part of `span` in which service was possible and nothing new went wrong.
-    pub(super) fn longest_calm(&self, span: Span) -> Span {
-        let faults: Vec<_> = self
-            .outages
-            .iter()
-            .map(|outage| outage.span.0)
-            .chain(self.poisonings().map(|run| run.span.1))
-            .collect();
-        let (mut start, mut longest) = (span.0, Span(span.0, span.0));
-        for time in span.steps() {
-            if !self.can_serve(time)
-                || faults
-                    .iter()
-                    .any(|at| Span::before(time, STEP).contains(*at))
-            {
-                start = time;
-            } else if time - start > longest.length() {
-                longest = Span(start, time);
-            }
-        }
-        longest
-    }
-
     /// When a gateway has handled the input that it had at `time`, and reads again.
     pub(super) fn end_of_backlog(&self, time: Duration) -> Duration {
         self.busy
@@ -401,9 +378,11 @@ impl<'a> Timeline<'a> {
     }
 
     /// Whether a gateway hung during `span` that had never replied to a ping, and no other could show
-    /// that it should (contract B6). A standby's command does not run.
+    /// that it should (contract B6). A standby's command does not run, and by default a sole copy
+    /// without a connector gets no pings.
     pub(super) fn has_undetectable_hang(&self, span: Span) -> bool {
         let (setup, gateway) = (self.plan.setup, self.plan.gateway);
+        let is_pinged = setup.copies > 1 || setup.has_connectors || setup.has_written_timeout();
         self.any(span, |outage| {
             let was_loading = self.runs.values().any(|run| {
                 let loading = Span(run.connected, run.connected + gateway.load_time);
@@ -411,6 +390,7 @@ impl<'a> Timeline<'a> {
             });
             matches!((outage.host, outage.fault), (Host::Copy(_), Fault::Frozen))
                 && (gateway.behaviour == Behaviour::DeafToPings
+                    || !is_pinged
                     || was_loading && setup.has_connectors && setup.is_standby())
         })
     }
