@@ -6,7 +6,7 @@ import itertools
 import sys
 import time
 
-from comparison.rooms import join
+from comparison.rooms import codes, join
 from driver import servers
 from driver.endpoints import Client, body, condition
 from driver.report import expect
@@ -73,9 +73,14 @@ async def start_slidge(deployment: GuideDeployment) -> list[Client]:
     for client in clients:
         request = client.post("iq", DOMAIN, groups.REGISTRATION, type="set")
         expect(condition(await client.expect_id("its registration", request)), None)
-        while not await join(client, ROOM, "guest"):
-            await asyncio.sleep(0.2)
+        await enter(client)
     return clients
+
+
+async def enter(client: Client) -> None:
+    """slidge refuses a join until it has logged the user in."""
+    while not await join(client, ROOM, "guest"):
+        await asyncio.sleep(0.2)
 
 
 async def logged(program: servers.Program, words: str, count: int = 1) -> None:
@@ -114,13 +119,20 @@ async def stale_connection(trial: Trial) -> None:
     await trial.check("the loss is reported", wait_until_none(
         lambda: [] if any("is losing stanzas" in it.log.read_text() for it in deployment.nodes.values()) else [DOMAIN],
         "loss is not reported", LOSS_SECONDS))
-    # Long enough for a replay without a response to end.
+    # slidge logs nobody in meanwhile, so the replays can run out of time.
     await asyncio.sleep(30)
     trial.note("the operator closes the stale connection")
     address = deployment.machines[holder].address
     deployment.machines["server"].run("ss", "-K", "dst", address, "sport", "=", ":5347")
     await trial.check("slidge is restarted when the loss has ended", logged(standby, "Command connected", 2))
-    await trial.check("users talk without rejoining", all_talk(clients, "after"))
+    await logged(standby, STARTED)
+
+    async def rejoin() -> None:
+        told = [it for it in clients if any("333" in codes(stanza) for stanza in it.received)]
+        for client in told:
+            await enter(client)
+        await all_talk(clients, "after")
+    await trial.check("users talk, after rejoining only if they were told", rejoin())
 
 
 SCENARIOS: dict[str, Scenario] = {
