@@ -128,6 +128,9 @@ fn run(load: &Load, joins: u64, topology: &Topology) -> Result<()> {
     }
     let users = Side::users(&topology.senders[0])?;
     let service = Side::service(&topology.receivers[0], joins)?;
+    // The standby reads from the start, because it would hang if it left a ping open.
+    let standby = topology.receivers.get(1);
+    let standby = standby.map(|it| Side::service(it, joins)).transpose()?;
     let resident = usage::memory_kib(&topology.pids[..1])?;
     for first in (0..joins).step_by(JOINS_IN_FLIGHT as usize) {
         let end = joins.min(first + JOINS_IN_FLIGHT);
@@ -146,8 +149,8 @@ fn run(load: &Load, joins: u64, topology: &Topology) -> Result<()> {
             Ok(())
         })?;
     }
-    if load.takeover {
-        return take_over(load, topology, joins, [users, service], resident);
+    if let Some(standby) = standby {
+        return take_over(load, topology, joins, [users, service, standby], resident);
     }
     let report = chat(load, joins, topology, [&users, &service])?;
     match load.json {
@@ -212,10 +215,9 @@ fn take_over(
     load: &Load,
     topology: &Topology,
     joins: u64,
-    [users, service]: [Side; 2],
+    [users, service, standby]: [Side; 3],
     resident: u64,
 ) -> Result<()> {
-    let standby = Side::service(&topology.receivers[1], joins)?;
     let growth = |kib: u64| kib.saturating_sub(resident) / 1024;
     let recorded = growth(usage::memory_kib(&topology.pids[..1])?);
     let charged = http::metric(topology.metrics[0], "switchyard_room_record_bytes")? >> 20;
