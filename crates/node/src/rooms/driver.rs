@@ -13,7 +13,6 @@ use switchyard_listener::{Delivery, Domain, LogLimit};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::join::JoinId;
 use super::machine::{Output, Recipient, Rooms};
 use super::view::DomainView;
 use crate::instances::{ClusterView, RouteGeneration};
@@ -127,10 +126,7 @@ impl Rejoin {
 
     /// Each domain that has joins, with the number that have moved and are not confirmed yet.
     pub(crate) fn domains(&self) -> Vec<(Domain, usize)> {
-        let record = &self.state.lock().0.cx.record;
-        let joins = |domain| record.of_domain(domain, JoinId::MIN);
-        let count = |domain| joins(domain).filter(|it| !it.place.is_confirmed).count();
-        record.domains().map(|it| (it.clone(), count(it))).collect()
+        self.read(|rooms| rooms.cx.record.domains())
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Rooms) -> T) -> T {

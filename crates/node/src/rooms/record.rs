@@ -20,8 +20,7 @@ pub(crate) struct Record {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
     by_occupant: BTreeMap<Occupant, JoinId>,
-    /// The joins of each domain, and how many each of its streams has.
-    by_domain: HashMap<Domain, (BTreeSet<JoinId>, BTreeMap<InstanceStreamId, usize>)>,
+    by_domain: HashMap<Domain, DomainJoins>,
     /// Each with the stream that needs no leave.
     ended: HashMap<JoinId, InstanceStreamId>,
     /// The positions of the ends in `log`, oldest first.
@@ -40,6 +39,14 @@ pub(crate) struct Record {
     /// The joins that are new at their place, and those that have left it. The latter name the stream
     /// that needs no leave.
     pub(crate) events: VecDeque<(Join, Option<InstanceStreamId>)>,
+}
+
+#[derive(Default)]
+struct DomainJoins {
+    ids: BTreeSet<JoinId>,
+    /// How many each stream has.
+    streams: BTreeMap<InstanceStreamId, usize>,
+    unconfirmed: usize,
 }
 
 impl Record {
@@ -66,18 +73,20 @@ impl Record {
     /// The joins of `domain` from `first` on, oldest first.
     pub(crate) fn of_domain(&self, domain: &Domain, first: JoinId) -> impl Iterator<Item = &Join> {
         let joins = self.by_domain.get(domain).into_iter();
-        let ids = joins.flat_map(move |(ids, _)| ids.range(first..));
+        let ids = joins.flat_map(move |joins| joins.ids.range(first..));
         ids.filter_map(|id| self.get(*id))
     }
 
     /// The streams that have joins of `domain`.
     pub(crate) fn streams(&self, domain: &Domain) -> impl Iterator<Item = &InstanceStreamId> {
         let joins = self.by_domain.get(domain).into_iter();
-        joins.flat_map(|(_, streams)| streams.keys())
+        joins.flat_map(|joins| joins.streams.keys())
     }
 
-    pub(crate) fn domains(&self) -> impl Iterator<Item = &Domain> {
-        self.by_domain.keys()
+    /// Each domain that has joins, with the number that have moved and are not confirmed yet.
+    pub(crate) fn domains(&self) -> Vec<(Domain, usize)> {
+        let domains = self.by_domain.iter();
+        Vec::from_iter(domains.map(|(domain, joins)| (domain.clone(), joins.unconfirmed)))
     }
 
     /// The changes after position `seen`, each with its position.
@@ -158,14 +167,19 @@ impl Record {
 
     /// Adds `join` to its domain, or takes it out.
     fn count(&mut self, join: &Join, change: isize) {
-        let (ids, streams) = self.by_domain.entry(join.domain.clone()).or_default();
+        let joins = self.by_domain.entry(join.domain.clone()).or_default();
         match change > 0 {
-            true => ids.insert(join.id),
-            false => ids.remove(&join.id),
+            true => joins.ids.insert(join.id),
+            false => joins.ids.remove(&join.id),
         };
-        let count = streams.entry(join.place.stream).or_default();
+        let unconfirmed = change * isize::from(!join.place.is_confirmed);
+        joins.unconfirmed = joins.unconfirmed.saturating_add_signed(unconfirmed);
+        let count = joins.streams.entry(join.place.stream).or_default();
         *count = count.saturating_add_signed(change);
-        if *count == 0 && streams.remove(&join.place.stream).is_some() && streams.is_empty() {
+        if *count == 0 {
+            joins.streams.remove(&join.place.stream);
+        }
+        if joins.ids.is_empty() {
             self.by_domain.remove(&join.domain);
         }
     }
@@ -174,5 +188,75 @@ impl Record {
         self.head += 1;
         self.log.insert(self.head, id);
         self.head
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use switchyard_registry::{NodeId, RegistrationId};
+
+    use super::*;
+    use crate::rooms::join::Place;
+    use crate::rooms::xml::Presence;
+
+    /// Versions of eight joins of four clients, and ends.
+    fn random_change(rng: &mut fastrand::Rng) -> JoinChange {
+        let (time, stream) = (rng.u64(..8), InstanceStreamId(1, rng.u64(..3)));
+        let id = JoinId(time, NodeId(1));
+        if rng.u8(..12) == 0 {
+            return JoinChange::End(id, stream);
+        }
+        let place = Place {
+            moves: rng.u32(..3),
+            revision: 1,
+            stream,
+            connection: (NodeId(1), RegistrationId(stream.1)),
+            hold: Duration::ZERO,
+            is_confirmed: rng.bool(),
+        };
+        let edits = rng.u32(..3);
+        let occupant = Occupant::new("room@muc.test", &format!("u@users.test/{}", time % 4));
+        let presence = Presence::plain(&occupant, "n".repeat(edits as usize + 1).into());
+        let mut join = Join::new(occupant, presence.unwrap(), place).unwrap();
+        (join.id, join.edit.0) = (id, edits);
+        JoinChange::Put(join)
+    }
+
+    fn merge(record: &mut Record, change: JoinChange) {
+        match change {
+            JoinChange::Put(join) => record.put(join),
+            JoinChange::End(id, stream) => record.end(id, stream),
+        }
+    }
+
+    #[test]
+    fn contract_j1_copies_agree_whatever_the_order_of_the_changes() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut records: [Record; 3] = Default::default();
+            for _ in 0..30 {
+                merge(&mut records[rng.usize(..3)], random_change(&mut rng));
+            }
+            for (from, to) in [(0, 1), (1, 2), (2, 0), (0, 1), (1, 2)].repeat(2) {
+                let mut changes = Vec::from_iter(records[from].since(0).map(|it| it.1));
+                rng.shuffle(&mut changes);
+                (changes.into_iter()).for_each(|change| merge(&mut records[to], change));
+            }
+            let joins = |record: &Record| Vec::from_iter(record.within("room@muc.test").cloned());
+            let expected = joins(&records[0]);
+            let unconfirmed = expected.iter().filter(|it| !it.place.is_confirmed).count();
+            for record in &records {
+                assert!(joins(record) == expected, "seed {seed}");
+                assert_eq!(record.len(), expected.len(), "seed {seed}");
+                assert_eq!(
+                    record.usage.bytes,
+                    expected.iter().map(Join::size).sum::<usize>()
+                );
+                let counted = record.domains().into_iter().map(|(_, count)| count);
+                assert_eq!(counted.sum::<usize>(), unconfirmed, "seed {seed}");
+            }
+        }
     }
 }

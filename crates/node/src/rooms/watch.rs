@@ -36,9 +36,11 @@ impl Rejoin {
             let stream = instance.stream().id(self.cluster.topology.own_node());
             !self.read(|rooms| rooms.is_steady(&domain, stream))
         };
+        // Only a subdomain's name stands for several domains.
+        let samples = stanzas.get(..1).filter(|_| !instance.name.is_subdomain);
+        let has_busy = || runs(bytes, samples.unwrap_or(stanzas)).any(is_busy);
         let changes_join = |stanza| Element(bytes, stanza).may_change_join();
-        stanzas.iter().any(changes_join)
-            || self.recorded_joins() > 0 && runs(bytes, stanzas).any(is_busy)
+        stanzas.iter().any(changes_join) || self.recorded_joins() > 0 && has_busy()
     }
 
     /// Lets `push` queue `delivery` for `instance`, or give it to a [`Keep`] if some of it must wait.
@@ -165,6 +167,12 @@ impl Rejoin {
         let occupant = is_outage.then(|| Occupant::prepare(stanza.from(), stanza.to()));
         let is_recorded = |it: Occupant| self.read(|rooms| rooms.cx.record.find(&it).is_some());
         stanza.is_own() || occupant.flatten().is_some_and(is_recorded)
+    }
+
+    /// Whether `instance` has yet to respond to a user's join.
+    pub(crate) fn owes_response(&self, instance: &LocalInstance) -> bool {
+        let stream = instance.stream().id(self.cluster.topology.own_node());
+        instance.rejoins() && self.read(|rooms| rooms.owes_response(stream))
     }
 
     /// The place of a join that `instance` confirms now.

@@ -1,7 +1,5 @@
 //! The methods of [`Registry`] for stopping a node, and for state that it keeps across a restart.
 
-use std::io;
-
 use tonic::transport::Channel;
 
 use super::Registry;
@@ -58,19 +56,5 @@ impl Registry {
         let stored = self.core.replica.read(|state| state.membership.clone());
         let is_up = |id: &u64| self.routes().node(NodeId(*id)).is_some();
         stored.voter_ids().filter(is_up).count() * 2 > stored.voter_ids().count()
-    }
-
-    /// What [`Self::latest_boot`] was when the data directory was opened.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn boot_at_start(&self) -> u64 {
-        self.core.last_boot
-    }
-
-    /// A counter in the data directory, which every release raises before it joins.
-    #[doc(hidden)]
-    pub async fn latest_boot(&self) -> io::Result<u64> {
-        let boot = self.core.store.read(|db| db.last_boot()).await;
-        boot.map_err(io::Error::other)
     }
 }

@@ -212,13 +212,16 @@ impl Observer {
             }
             now - *seen < LINGER
         });
+        let rejoin = &self.switch.dispatcher.rejoin;
         for instance in instances {
             let (id, meter) = (instance.registration, instance.outbox.meter());
             if instance.token.is_some() {
                 memory.newest_resumable = memory.newest_resumable.max(id.0);
             }
             let quiet = match (meter.ping_standing(), memory.quiet.remove(&id)) {
-                (PingStanding::Unknown, earlier) => Quiet::of(instance, earlier, now),
+                (PingStanding::Unknown, earlier) => {
+                    Quiet::of(instance, earlier, rejoin.owes_response(instance), now)
+                }
                 _ => None,
             };
             memory.quiet.extend(quiet.map(|quiet| (id, quiet)));
@@ -327,10 +330,15 @@ impl Observer {
 }
 
 impl Quiet {
-    fn of(instance: &LocalInstance, earlier: Option<Self>, now: Instant) -> Option<Self> {
+    fn of(
+        instance: &LocalInstance,
+        earlier: Option<Self>,
+        owes_join: bool,
+        now: Instant,
+    ) -> Option<Self> {
         let counts = LazyCell::new(|| instance.outbox.meter().counts());
         let lasting = earlier.filter(|quiet| quiet.stanzas_in == counts.stanzas_in);
-        let is_watched = instance.state.lock().owes_responses(now);
+        let is_watched = owes_join || instance.state.lock().owes_responses(now);
         is_watched.then(|| Self {
             since: lasting.map_or(now, |quiet| quiet.since),
             stanzas_in: counts.stanzas_in,

@@ -24,7 +24,7 @@ pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Queries {
     /// The start of the current query for each name, and whether it has found a replacement.
     open: BTreeMap<(Name, PingStanding), (Instant, bool)>,
-    /// Until when a name with many instances is not searched again, after a search in vain.
+    /// Until when a name with many instances is not searched again, after a search that found nothing.
     paused: BTreeMap<(Name, PingStanding), Instant>,
 }
 

@@ -259,7 +259,7 @@ impl LinkDriver {
         let Some(Frame::Welcome(welcome)) = first.frame else {
             return Err(LinkError::Frame);
         };
-        self.welcome(&welcome, own.incarnation)?;
+        self.welcome(&welcome)?;
         Ok(LinkConnection {
             channel,
             responses,
@@ -267,12 +267,12 @@ impl LinkDriver {
         })
     }
 
-    fn welcome(&self, welcome: &Welcome, own: Incarnation) -> Result<(), LinkError> {
+    fn welcome(&self, welcome: &Welcome) -> Result<(), LinkError> {
         let peer = self.link.peer();
         if welcome.incarnation != peer.incarnation.0 {
             return Err(LinkError::PeerRejoined(Incarnation(welcome.incarnation)));
         }
-        self.link.on_welcome(welcome, own)?;
+        self.link.on_welcome(welcome)?;
         debug!(peer = peer.name, node = %peer.node, last_seq = welcome.last_seq, "Link is open");
         Ok(())
     }

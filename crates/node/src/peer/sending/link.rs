@@ -365,13 +365,8 @@ impl PeerLink {
         self.update(|state| state.begin_stream(stream))
     }
 
-    pub(crate) fn on_welcome(
-        &self,
-        welcome: &proto::Welcome,
-        own: Incarnation,
-    ) -> Result<(), SequenceViolation> {
-        let result =
-            self.update_and_return(|state, returned| state.on_welcome(welcome, own, returned));
+    pub(crate) fn on_welcome(&self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
+        let result = self.update_and_return(|state, returned| state.on_welcome(welcome, returned));
         self.counters.opened.add(1);
         result
     }

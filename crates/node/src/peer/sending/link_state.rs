@@ -3,7 +3,7 @@
 use std::task::Waker;
 use std::time::Duration;
 
-use switchyard_registry::{Incarnation, Name, RegistrationId};
+use switchyard_registry::{Name, RegistrationId};
 use tokio::time::Instant;
 
 use super::window::{SendWindow, SequenceViolation};
@@ -32,8 +32,6 @@ pub(crate) struct LinkState {
     /// starts one. Stream numbers are unique in the process, so a link to a later incarnation of
     /// the same node cannot be mistaken for this one.
     session: Option<u64>,
-    /// The incarnation of this node that last opened the link.
-    opened_by: Option<Incarnation>,
 }
 
 /// The connection state of a link.
@@ -68,7 +66,6 @@ impl LinkState {
             reroute_timeout,
             returns_in_progress: 0,
             session: None,
-            opened_by: None,
         }
     }
 
@@ -133,12 +130,11 @@ impl LinkState {
         }
     }
 
-    /// Handles the peer's welcome for this node's incarnation `own`. It reports the outcomes of
-    /// earlier batches. Adds returned batches to `returned`, even on error.
+    /// Handles the peer's welcome, which reports the outcomes of earlier batches. Adds returned
+    /// batches to `returned`, even on error.
     pub(crate) fn on_welcome(
         &mut self,
         welcome: &proto::Welcome,
-        own: Incarnation,
         returned: &mut Vec<Returned>,
     ) -> Result<(), SequenceViolation> {
         // It can be the response to a stream that was given up.
@@ -152,11 +148,6 @@ impl LinkState {
         }
         self.window.on_resume(welcome)?;
         returned.push((self.window.drain_fenced(), ReturnReason::PeerGone));
-        // This node was declared dead, so a server has sent newer stanzas through another. The
-        // router decides which of the old ones may still go (contract J1).
-        if self.opened_by.replace(own).is_some_and(|last| last != own) {
-            returned.push((self.window.drain_overtakable(), ReturnReason::Unreachable));
-        }
         self.phase = LinkPhase::Open;
         Ok(())
     }

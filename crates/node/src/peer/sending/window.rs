@@ -332,15 +332,6 @@ impl SendWindow {
         self.drain_unsent_if(|batch, _| batch.delivery.is_fenced())
     }
 
-    /// Removes the unsent batches of the senders that can also reach their recipients through another node.
-    /// Those have no open outbox here: servers, and components that have left.
-    pub(crate) fn drain_overtakable(&mut self) -> Vec<LinkBatch> {
-        self.drain_unsent_if(|batch, _| {
-            let origin = batch.delivery.origin.as_ref();
-            origin.is_some_and(|origin| origin.sender.outbox.close_reason().is_some())
-        })
-    }
-
     /// Removes the unsent batches from the connection of `outbox` that nothing has overtaken.
     pub(crate) fn recall(&mut self, outbox: &Arc<Outbox>) -> Vec<LinkBatch> {
         self.drain_unsent_if(|batch, flows| {

@@ -334,7 +334,7 @@ impl World {
             Some(Frame::Welcome(welcome)) => {
                 let mut returned = Vec::new();
                 self.sender
-                    .on_welcome(&welcome, Incarnation(1), &mut returned)
+                    .on_welcome(&welcome, &mut returned)
                     .expect("an honest welcome");
                 for (batches, reason) in returned {
                     self.take_back(batches, reason);
@@ -610,7 +610,7 @@ fn contract_u13_a_batch_that_has_bounced_is_not_sent_again() {
     assert!(link.window.take_frame(4096).is_some());
     senders[0].outbox.fence();
     let mut returned = Vec::new();
-    link.on_welcome(&proto::Welcome::default(), Incarnation(1), &mut returned)
+    link.on_welcome(&proto::Welcome::default(), &mut returned)
         .unwrap();
     let batches = returned.iter().flat_map(|(batches, _)| batches);
     assert!(batches.map(|batch| id(&batch.delivery.bytes)).eq([1]));

@@ -1,10 +1,11 @@
 //! The joins that users have sent to this node's instances, until the room confirms them (contract J1).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use switchyard_listener::internal::system::HashMap;
 
+use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};
 use crate::rooms::usage::JoinUsage;
 use crate::rooms::xml::Occupant;
@@ -18,12 +19,15 @@ pub(super) struct Requests {
     /// Each with the time at which it expires. Their ids only count them.
     order: BTreeMap<JoinId, (Duration, Occupant)>,
     pub(super) usage: JoinUsage,
+    /// The streams that have sent no presence since they got a request.
+    pub(super) silent: BTreeSet<InstanceStreamId>,
 }
 
 impl Requests {
     pub(super) fn add(&mut self, mut join: Join, now: Duration) {
         self.remove(&join.occupant);
         join.id.0 = self.order.keys().next_back().map_or(0, |last| last.0 + 1);
+        self.silent.insert(join.place.stream);
         self.usage.add(join.id, &join.occupant, join.size());
         (self.order).insert(join.id, (now + TIMEOUT, join.occupant.clone()));
         self.by_occupant.insert(join.occupant.clone(), join);
@@ -52,6 +56,9 @@ impl Requests {
         {
             evicted += u64::from(expired.is_none());
             self.remove(&occupant);
+        }
+        if self.order.is_empty() {
+            self.silent.clear();
         }
         evicted
     }

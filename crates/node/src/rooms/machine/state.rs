@@ -64,6 +64,11 @@ impl Rooms {
             && local.is_none_or(|it| it.is_steady())
     }
 
+    /// Whether `stream` has got a user's join, and has sent no presence since.
+    pub(crate) fn owes_response(&self, stream: InstanceStreamId) -> bool {
+        self.cx.requests.silent.contains(&stream)
+    }
+
     /// This node has started, and has filled its record from its own file or from another node.
     pub(crate) fn note_start(&mut self, is_from_file: bool) {
         for service in self.services.values_mut() {

@@ -182,7 +182,9 @@ impl Rooms {
     /// Returns whether the user gets it. `None` if it concerns no join.
     fn room_presence(&mut self, here: &Place, resumed: bool, stanza: Element<'_>) -> Option<bool> {
         let cx = &mut self.cx;
-        if cx.record.len() + cx.requests.usage.bytes + cx.leaves.len() == 0 && !resumed {
+        cx.requests.silent.remove(&here.stream);
+        let has_joins = cx.record.len() + cx.requests.usage.bytes > 0 || resumed;
+        if cx.leaves.is_empty() && !(has_joins && stanza.may_concern_recipient()) {
             return None;
         }
         let key = (here.stream, Occupant::prepare(stanza.from(), stanza.to())?);

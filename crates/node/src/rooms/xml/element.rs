@@ -106,6 +106,11 @@ impl<'a> Element<'a> {
         self.is_presence() && (self.contains("110'") || self.contains("110\""))
     }
 
+    /// False for a room's presence that cannot change its recipient's join, like most of an occupant list.
+    pub(crate) fn may_concern_recipient(self) -> bool {
+        !self.has_type("") || ["110", "admin", "owner"].iter().any(|it| self.contains(it))
+    }
+
     /// Whether it could be one occupant's message to another.
     pub(crate) fn is_private_message(self) -> bool {
         let kind = self.1.kind_attribute.map(|kind| kind.of(self.0));

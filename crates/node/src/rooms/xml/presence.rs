@@ -82,3 +82,44 @@ impl Presence {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESSES: &str = "from='u@users.test/r' to='room@muc.test/n'";
+
+    fn read(xml: &str) -> (String, bool) {
+        let (presence, is_join) = Presence::read(xml.as_bytes()).unwrap();
+        (String::from_utf8(presence.xml.to_vec()).unwrap(), is_join)
+    }
+
+    #[test]
+    fn contract_j1_a_recorded_join_keeps_its_status_and_loses_its_password() {
+        let replay = format!("<x xmlns='{MUC}'><history maxchars='0' maxstanzas='0'/></x>");
+        let long = format!("<status>{}</status>", "x".repeat(MAX_STANZA));
+        for (status, kept) in [("<show>away</show>", "<show>away</show>"), (&*long, "")] {
+            for join in [
+                format!("<x xmlns='{MUC}'><password>secret</password></x>"),
+                format!("<m:x xmlns:m='{MUC}'><m:password><![CDATA[secret]]></m:password></m:x>"),
+            ] {
+                let xml = format!("<presence {ADDRESSES}>{join}{status}</presence>");
+                assert!(Presence::has_password(xml.as_bytes()), "{join}");
+                let expected = format!("<presence {ADDRESSES}>{kept}{replay}</presence>");
+                assert_eq!(read(&xml), (expected, true));
+            }
+        }
+        let empty = format!("<presence {ADDRESSES}><x xmlns='{MUC}'><password/></x></presence>");
+        assert!(!Presence::has_password(empty.as_bytes()));
+    }
+
+    #[test]
+    fn contract_j1_neither_a_status_nor_the_presence_of_a_room_is_a_join() {
+        for content in [
+            format!("<status>{MUC}</status>"),
+            format!("<x xmlns='{MUC}'/><x xmlns='{MUC_USER}'/>"),
+        ] {
+            assert!(!read(&format!("<presence {ADDRESSES}>{content}</presence>")).1);
+        }
+    }
+}

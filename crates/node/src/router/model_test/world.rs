@@ -483,7 +483,7 @@ impl World {
             unwritten,
             ..Default::default()
         };
-        link.on_welcome(&welcome, Incarnation(1)).unwrap();
+        link.on_welcome(&welcome).unwrap();
     }
 
     /// A peer takes one frame from its link.
