@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use strum::VariantArray;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::{Backlog, Delivery, Meter, Outbox, Timestamp};
-use switchyard_registry::{Incarnation, Name, NodeId, PeerAddress, RegistrationId};
+use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
