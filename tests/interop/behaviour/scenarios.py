@@ -166,18 +166,18 @@ async def slow_joins(service):
 
 
 async def frozen(service, has_worked):
+    # A sole copy gets no pings, so nothing bounces that it was sent before they began.
+    async def has_pings() -> None:
+        assert service.noted("iq"), "no copy has had a ping"
     if has_worked:
         await service.start("socket")
         await greet(service)
+        await eventually(has_pings)
     else:
         await service.start_copy("socket", 0)
     service.signal(signal.SIGSTOP)
     if not has_worked:
         await service.start_copy("socket", 1)
-
-        # A sole copy gets no pings, so nothing bounces that it was sent before they began.
-        async def has_pings() -> None:
-            assert service.noted("iq"), "the standby has had no ping"
         await eventually(has_pings)
     # The text of each message since then, by id. The greeting may bounce too, if no ping has confirmed it.
     sent, before = {}, len(service.replies())
