@@ -383,13 +383,20 @@ pub(super) fn lost_reply(
         Some(Exit::Disconnected(reason)) => reason.starts_with(condition),
         _ => false,
     };
-    let was_ended_as_hung = has_ended_with("connection-timeout")
-        && timeline.outages.iter().any(|outage| {
-            (outage.host, outage.fault) == (run.host, Fault::Frozen)
-                && outage.span.length() >= PING_TIMEOUT
-                && Span(run.connected, span.0).contains(outage.span.0)
-                && timeline.end_of_backlog(timeline.read_after(outage)) + TRANSIT >= run.span.1
-        });
+    let was_in_long_batch = timeline.busy.iter().any(|batch| {
+        run.connected <= batch.0
+            && batch.length() >= timeline.plan.setup.hang_timeout()
+            && Span(batch.1, timeline.end_of_backlog(batch.1) + SECOND).contains(run.span.1)
+            && batch.1 <= span.0 + TRANSIT
+    });
+    let was_frozen = timeline.outages.iter().any(|outage| {
+        (outage.host, outage.fault) == (run.host, Fault::Frozen)
+            && outage.span.length() >= PING_TIMEOUT
+            && Span(run.connected, span.0).contains(outage.span.0)
+            && timeline.end_of_backlog(timeline.read_after(outage)) + TRANSIT >= run.span.1
+    });
+    let was_ended_as_hung =
+        has_ended_with("connection-timeout") && (was_frozen || was_in_long_batch);
     // So does one that was reset when the uplink returned (contract U6). Its writes can fail
     // before it reads that error.
     let was_reset = (has_ended_with("reset") || has_ended_with("Broken pipe"))

@@ -215,3 +215,22 @@ fn a_reply_that_a_failing_server_had_not_read_may_be_lost_only_with_the_holder()
         assert_finds(&report, "lost");
     }
 }
+
+#[test]
+fn a_batch_excuses_its_replies_only_if_it_outlasts_the_timeout() {
+    let reply = Message {
+        is_reply: true,
+        ..message(50)
+    };
+    let with = |batch: u32| {
+        let exit = Exit::Disconnected("connection-timeout".into());
+        let added = [
+            (50 - batch, Event::Busy(RUN, batch * SECOND)),
+            (50, Event::Busy(RUN, 5 * SECOND)),
+            (55, Event::Ended(RUN, exit)),
+        ];
+        report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
+    };
+    assert!(with(10).contains("as its stream ended"));
+    assert_finds(&with(9), "lost");
+}
