@@ -4,7 +4,7 @@ import asyncio
 import functools
 import signal
 
-from comparison.rooms import codes, join, leave
+from comparison.rooms import codes, join, leave, say
 from driver import irc, page
 from driver.endpoints import body, condition, eventually
 from driver.ledger import MAY_BOUNCE, Ledger
@@ -176,9 +176,10 @@ async def private_messages(trial: Trial, loses_power: bool) -> None:
 
 
 async def enter_own_channel(trial: Trial) -> tuple[str, Member, Member]:
-    """Only users of the gateway are in the channel, so it ends with biboumi. The first is its operator."""
+    """Only users of the gateway are in the channel, so it ends with biboumi. Returns it, its operator, and a
+    guest who has connected to IRC earlier."""
     await trial.start()
-    room, (operator, guest, *_) = f"#private%{IRC}@{DOMAIN}", trial.chat.members
+    room, (guest, operator, *_) = f"#private%{IRC}@{DOMAIN}", trial.chat.members
     assert await join(operator.client, room, operator.nick)
     return room, operator, guest
 
@@ -218,11 +219,27 @@ async def emptied_channel(trial: Trial) -> None:
     await guest_is_told(trial, room, guest)
 
 
+async def own_channel(trial: Trial) -> None:
+    """The guest would become the operator if the replays kept their order."""
+    room, operator, guest = await enter_own_channel(trial)
+    assert await join(guest.client, room, guest.nick)
+    guest.client.unclaimed.clear()
+    trial.note("biboumi is killed")
+    trial.deployment.signal_biboumi(signal.SIGKILL)
+
+    async def carry_on() -> None:
+        own = await guest.client.expect("its presence", lambda it: it.get("from", "").startswith(room) and codes(it))
+        expect((own.get("type"), own.find("{*}x/{*}item").get("affiliation")), (None, "none"))
+        await say(operator.client, room, "still here", [operator.client, guest.client])
+    await trial.check("both carry on, and the guest is no operator", carry_on())
+
+
 SCENARIOS: dict[str, Scenario] = {
     "power-loss": power_loss,
     "private-messages": functools.partial(private_messages, loses_power=False),
     "private-power-loss": functools.partial(private_messages, loses_power=True),
     "channel-key": channel_key,
+    "own-channel": own_channel,
     "emptied-channel": emptied_channel,
     "invite-only": invite_only,
     "departure": departure,
