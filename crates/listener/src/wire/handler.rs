@@ -108,6 +108,12 @@ pub trait RouteSession: Send + 'static {
         Weak::new()
     }
 
+    /// Like [`Self::checkpoint`], for a session that may need several markers.
+    #[doc(hidden)]
+    fn checkpoints(&mut self) -> Vec<Weak<Sender>> {
+        vec![self.checkpoint()]
+    }
+
     /// An origin number above those of the stanzas routed so far, and not above any later one.
     #[doc(hidden)]
     fn next_number(&self) -> u64 {
@@ -116,10 +122,6 @@ pub trait RouteSession: Send + 'static {
 
     /// Bounces stanzas that the client's previous node may or may not have delivered.
     fn bounce_uncertain(&mut self, _batch: StanzaBatch<'_>) {}
-
-    /// The last stanza of an `<uncertain/>` has been bounced.
-    #[doc(hidden)]
-    fn end_uncertain(&mut self) {}
 
     /// Prepares the client's move to another node: takes back, in order, its stanzas that still
     /// wait for their receivers, and waits briefly until later stanzas cannot overtake the rest.

@@ -17,7 +17,8 @@ use super::report::NodeReport;
 use crate::admin::traffic::slow_reason;
 use crate::admin::verdict::machine_at;
 use crate::admin::verdict::proto::{
-    CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkSymptom,
+    CommandState, ConfiguredDomains, InstanceSymptoms, NodeSymptoms, Responsiveness, UplinkHealth,
+    UplinkSymptom,
 };
 use crate::instances::{Changed, LocalInstance, survey_pause};
 use crate::router::Switch;
@@ -211,13 +212,16 @@ impl Observer {
             }
             now - *seen < LINGER
         });
+        let rejoin = &self.switch.dispatcher.rejoin;
         for instance in instances {
             let (id, meter) = (instance.registration, instance.outbox.meter());
             if instance.token.is_some() {
                 memory.newest_resumable = memory.newest_resumable.max(id.0);
             }
             let quiet = match (meter.ping_standing(), memory.quiet.remove(&id)) {
-                (PingStanding::Unknown, earlier) => Quiet::of(instance, earlier, now),
+                (PingStanding::Unknown, earlier) => {
+                    Quiet::of(instance, earlier, rejoin.owes_response(instance), now)
+                }
                 _ => None,
             };
             memory.quiet.extend(quiet.map(|quiet| (id, quiet)));
@@ -276,8 +280,11 @@ impl Observer {
         }
         for stream in self.uplinks.status_of(scope) {
             let failure = stream.failure.as_deref();
-            let symptom = UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure);
-            if symptom.is_fault() || self.has_stale_row(&stream, &last) {
+            let symptom = UplinkSymptom {
+                is_acknowledged: stream.is_acknowledged,
+                ..UplinkSymptom::new(stream.phase, stream.duration, stream.fault, failure)
+            };
+            if symptom.is_fault() || symptom.is_acknowledged || self.has_stale_row(&stream, &last) {
                 let (domain, server) = stream.endpoints.names();
                 symptoms.of(&domain).uplinks.insert(server, symptom);
             }
@@ -294,7 +301,8 @@ impl Observer {
         };
         let (uplinks, node) = (&self.switch.uplinks, self.switch.registry().node_id());
         let had_fault = (last.domains.get(own.as_str()))
-            .is_some_and(|found| found.uplinks.contains_key(server));
+            .and_then(|found| found.uplinks.get(server))
+            .is_some_and(|symptom| symptom.health() != UplinkHealth::Open);
         let group = uplinks.table.group_of(own);
         let mut all = group.iter().flat_map(|group| &group.all);
         (had_fault || stream.duration > HANDOVER)
@@ -322,10 +330,15 @@ impl Observer {
 }
 
 impl Quiet {
-    fn of(instance: &LocalInstance, earlier: Option<Self>, now: Instant) -> Option<Self> {
+    fn of(
+        instance: &LocalInstance,
+        earlier: Option<Self>,
+        owes_join: bool,
+        now: Instant,
+    ) -> Option<Self> {
         let counts = LazyCell::new(|| instance.outbox.meter().counts());
         let lasting = earlier.filter(|quiet| quiet.stanzas_in == counts.stanzas_in);
-        let is_watched = instance.state.lock().owes_responses(now);
+        let is_watched = owes_join || instance.state.lock().owes_responses(now);
         is_watched.then(|| Self {
             since: lasting.map_or(now, |quiet| quiet.since),
             stanzas_in: counts.stanzas_in,
