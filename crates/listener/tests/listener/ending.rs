@@ -124,10 +124,13 @@ async fn contract_s11_an_idle_stream_gets_whitespace_keepalives(setup: Setup) {
     let mut client = fixture.connect("a.example").await;
     client.send(message("a.example", "a.example", 0)).await;
     assert_eq!(client.element().await, message("a.example", "a.example", 0));
-    while client.unread().len() < 3 {
+    while !client.unread().ends_with(b"   ") {
         assert_ne!(client.read().await, 0);
     }
-    assert!(client.unread().iter().all(|byte| *byte == b' '));
+    // With `ping_timeout`, a ping can follow the message.
+    let unread = String::from_utf8_lossy(client.unread()).trim().to_owned();
+    let is_ping = setup == Setup::Recommended && unread.contains("urn:xmpp:ping");
+    assert!(unread.is_empty() || is_ping, "{unread}");
     // Whitespace from the component is ignored.
     client.send("  \n ").await;
     client.send(message("a.example", "a.example", 1)).await;
