@@ -66,7 +66,7 @@ impl Rejoin {
                     let wait = (!is_steady).then(|| rooms.admit(&domain, &here, element));
                     waits.extend(wait.flatten().map(|wait| (stanza.span.start, wait)));
                 }
-                busy = busy.or((!is_steady).then_some(domain));
+                busy = busy.or_else(|| (!is_steady).then_some(domain));
             }
             flush(rooms);
             // Questions and replays can fill the outbox, which must not make other stanzas bounce.

@@ -64,10 +64,7 @@ fn was_working(timeline: &Timeline<'_>, run: &Run) -> bool {
     let was_hit = timeline.outages.iter().any(|outage| {
         outage.host == run.host
             && run.span.contains(outage.span.0)
-            && match outage.fault {
-                Fault::CutFrom(_) | Fault::Frozen => false,
-                _ => true,
-            }
+            && !matches!(outage.fault, Fault::CutFrom(_) | Fault::Frozen)
     });
     run.connected < NEVER && run.exit != Some(Exit::Poisoned) && !was_hit
 }
