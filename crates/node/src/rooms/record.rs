@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
+use switchyard_registry::NodeId;
 
-use super::join::{Join, JoinChange, JoinId};
+use super::join::{Join, JoinChange, JoinId, NO_STREAM};
 use super::usage::JoinUsage;
 use super::xml::Occupant;
 use crate::instances::InstanceStreamId;
@@ -23,8 +24,10 @@ pub(crate) struct Record {
     by_domain: HashMap<Domain, DomainJoins>,
     /// Each with the stream that needs no leave.
     ended: HashMap<JoinId, InstanceStreamId>,
-    /// The positions of the ends in `log`, oldest first.
-    ends: VecDeque<u64>,
+    /// The positions of the ends in `log`, oldest first, with their occupants if the joins were known.
+    ends: VecDeque<(u64, Option<Occupant>)>,
+    /// The newest of those joins for each occupant.
+    last_ended: HashMap<Occupant, JoinId>,
     /// The newest join whose end is no longer remembered.
     forgotten: Option<JoinId>,
     /// The most joins that it has held. They can all end before another node hears of one.
@@ -34,7 +37,7 @@ pub(crate) struct Record {
     /// The position of the latest change.
     pub(crate) head: u64,
     /// The highest time in an id so far.
-    pub(crate) latest: u64,
+    latest: u64,
     pub(crate) usage: JoinUsage,
     /// The joins that are new at their place, and those that have left it. The latter name the stream
     /// that needs no leave.
@@ -89,6 +92,12 @@ impl Record {
         Vec::from_iter(domains.map(|(domain, joins)| (domain.clone(), joins.unconfirmed)))
     }
 
+    /// The id for a join that `node` sees at the wall-clock `time`.
+    pub(crate) fn new_id(&mut self, node: NodeId, time: u64) -> JoinId {
+        self.latest = time.max(self.latest.saturating_add(1));
+        JoinId(self.latest, node)
+    }
+
     /// The changes after position `seen`, each with its position.
     pub(crate) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, JoinChange)> {
         let later = self.log.range(seen.saturating_add(1)..);
@@ -122,6 +131,10 @@ impl Record {
                 _ if self.ended.contains_key(&id) => return,
                 Some((other, stream)) if other > id => return self.end(id, stream),
                 Some((other, _)) => self.end(other, place.stream),
+                // A node that was frozen or cut off can report a join late.
+                None if self.last_ended.get(&join.occupant) > Some(&id) => {
+                    return self.end(id, NO_STREAM);
+                }
                 None => {}
             }
             self.by_occupant.insert(join.occupant.clone(), id);
@@ -144,7 +157,9 @@ impl Record {
     /// Ends a join. `stream` needs no leave.
     pub(crate) fn end(&mut self, id: JoinId, stream: InstanceStreamId) {
         self.latest = self.latest.max(id.0);
+        let occupant = self.get(id).map(|join| join.occupant.clone());
         if let Some((join, position)) = self.joins.remove(&id) {
+            self.last_ended.insert(join.occupant.clone(), id);
             self.log.remove(&position);
             self.by_occupant.remove(&join.occupant);
             self.usage.remove(id);
@@ -156,10 +171,14 @@ impl Record {
         }
         self.ended.insert(id, stream);
         let position = self.append(id);
-        self.ends.push_back(position);
+        self.ends.push_back((position, occupant));
         if self.ends.len() > MIN_ENDED.max(self.most_joins)
-            && let Some(oldest) = self.ends.pop_front().and_then(|it| self.log.remove(&it))
+            && let Some((position, occupant)) = self.ends.pop_front()
+            && let Some(oldest) = self.log.remove(&position)
         {
+            if let Some(it) = occupant.filter(|it| self.last_ended.get(it) == Some(&oldest)) {
+                self.last_ended.remove(&it);
+            }
             self.ended.remove(&oldest);
             self.forgotten = self.forgotten.max(Some(oldest));
         }
@@ -195,7 +214,7 @@ impl Record {
 mod tests {
     use std::time::Duration;
 
-    use switchyard_registry::{NodeId, RegistrationId};
+    use switchyard_registry::RegistrationId;
 
     use super::*;
     use crate::rooms::join::Place;
@@ -229,6 +248,25 @@ mod tests {
             JoinChange::Put(join) => record.put(join),
             JoinChange::End(id, stream) => record.end(id, stream),
         }
+    }
+
+    #[test]
+    fn contract_j1_a_join_that_is_reported_after_a_later_one_has_ended_gets_a_leave() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut join = loop {
+            if let JoinChange::Put(join) = random_change(&mut rng) {
+                break join;
+            }
+        };
+        let mut record = Record::default();
+        join.id.0 = 20;
+        record.put(join.clone());
+        record.end(join.id, join.place.stream);
+        let (seen, late) = (record.head, JoinId(10, NodeId(2)));
+        record.put(Join { id: late, ..join });
+        assert_eq!(record.len(), 0);
+        let (_, change) = record.since(seen).next().unwrap();
+        assert!(matches!(change, JoinChange::End(id, NO_STREAM) if id == late));
     }
 
     #[test]

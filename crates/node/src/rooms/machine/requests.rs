@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Default)]
 pub(super) struct Requests {
     by_occupant: HashMap<Occupant, Join>,
-    /// Each with the time at which it expires. Their ids only count them.
+    /// Each with the time at which it expires.
     order: BTreeMap<JoinId, (Duration, Occupant)>,
     pub(super) usage: JoinUsage,
     /// The streams that have sent no presence since they got a request.
@@ -24,9 +24,8 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn add(&mut self, mut join: Join, now: Duration) {
+    pub(super) fn add(&mut self, join: Join, now: Duration) {
         self.remove(&join.occupant);
-        join.id.0 = self.order.keys().next_back().map_or(0, |last| last.0 + 1);
         self.silent.insert(join.place.stream);
         self.usage.add(join.id, &join.occupant, join.size());
         (self.order).insert(join.id, (now + TIMEOUT, join.occupant.clone()));

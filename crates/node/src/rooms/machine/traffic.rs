@@ -10,7 +10,7 @@ use switchyard_registry::{NodeId, Policy};
 use super::context::{Question, Recipient};
 use super::state::Rooms;
 use super::waiting::Wait;
-use crate::rooms::join::{Join, JoinId, Place};
+use crate::rooms::join::{Join, Place};
 use crate::rooms::proto::join::Affiliation;
 use crate::rooms::xml::{Element, MAX_STANZA, Notice, Occupant, Presence};
 use crate::rooms::xml::{Response, RoomPresence, UserStanza};
@@ -77,6 +77,7 @@ impl Rooms {
                 // Some clients repeat the join element in each presence, without the password.
                 new.had_password = inside.is_some_and(|join| join.had_password);
                 new.had_password |= Presence::has_password(stanza.xml());
+                new.id = cx.record.new_id(NodeId(cx.own), cx.clock);
                 cx.requests.add(new, cx.now);
                 // It cancels the questions and the replay.
                 (cx.record).end(join.as_ref().filter(|_| inside.is_none())?.id, stream);
@@ -212,22 +213,22 @@ impl Rooms {
         let mut new = if is_confirmation && request == Some(here.stream) {
             cx.requests.remove(occupant)?
         } else if is_confirmation && resumed && join.is_none() {
-            Join::new(
-                key.1.clone(),
-                Presence::plain(occupant, nick.clone())?,
-                *here,
-            )?
+            let presence = Presence::plain(occupant, nick.clone())?;
+            let mut new = Join::new(key.1.clone(), presence, *here)?;
+            new.id = cx.record.new_id(NodeId(cx.own), cx.clock);
+            new
         } else {
             let join = join.filter(|_| presence.is_self || has_own_nick)?.clone();
             return Some(self.self_presence(here, &join, (&nick, stanza.xml()), &presence));
         };
-        new.id = JoinId(
-            cx.clock.max(cx.record.latest.saturating_add(1)),
-            NodeId(cx.own),
-        );
         (new.place, new.affiliation) = (*here, presence.affiliation);
         new.presence.rename(&nick);
         cx.record.put(new.clone());
+        // The user has joined again since this request.
+        if cx.record.get(new.id).is_none() {
+            cx.send_leave(&new);
+            return Some(false);
+        }
         // If the room is new, the joins that have yet to be replayed are for an earlier one.
         let (service, cx) = self.service(presence.is_created.then_some(&new.domain)?);
         let is_whole = matches!(service.view.policy, Policy::Standby | Policy::Recipient);
