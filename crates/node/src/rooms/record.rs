@@ -2,12 +2,14 @@
 //! order they got them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use switchyard_listener::Domain;
 use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::NodeId;
 
 use super::join::{Join, JoinChange, JoinId, NO_STREAM};
+use super::proto::join::Affiliation;
 use super::usage::JoinUsage;
 use super::xml::Occupant;
 use crate::instances::InstanceStreamId;
@@ -22,6 +24,8 @@ pub(crate) struct Record {
     joins: BTreeMap<JoinId, (Join, u64)>,
     by_occupant: BTreeMap<Occupant, JoinId>,
     by_domain: HashMap<Domain, DomainJoins>,
+    /// How many admins and owners have each nickname.
+    pub(crate) admin_nicks: HashMap<Arc<str>, usize>,
     /// Each with the stream that needs no leave.
     ended: HashMap<JoinId, InstanceStreamId>,
     /// The positions of the ends in `log`, oldest first, with their occupants if the joins were known.
@@ -184,8 +188,15 @@ impl Record {
         }
     }
 
-    /// Adds `join` to its domain, or takes it out.
+    /// Adds `join` to the counts and to its domain, or takes it out.
     fn count(&mut self, join: &Join, change: isize) {
+        if join.affiliation >= Affiliation::Admin {
+            let nick = Arc::clone(&join.presence.nick);
+            let known = self.admin_nicks.remove(&nick).unwrap_or(0);
+            if let count @ 1.. = known.saturating_add_signed(change) {
+                self.admin_nicks.insert(nick, count);
+            }
+        }
         let joins = self.by_domain.entry(join.domain.clone()).or_default();
         match change > 0 {
             true => joins.ids.insert(join.id),

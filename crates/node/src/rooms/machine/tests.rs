@@ -9,6 +9,7 @@ use super::Rooms;
 use super::context::TICK;
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::Place;
+use crate::rooms::proto::join::Affiliation;
 use crate::rooms::view::{DomainView, RoomInstance};
 use crate::rooms::xml::Element;
 use crate::stanzas::stanzas_in;
@@ -180,4 +181,21 @@ fn contract_j2_item_not_found_means_a_changed_nickname_unless_a_stranger_gets_it
         assert_eq!(input.len(), replays);
         assert_eq!(node.rooms.cx.record.domains()[0].1, replays);
     }
+}
+
+#[test]
+fn contract_j1_the_affiliation_rises_and_falls_without_status_110() {
+    let mut node = Node::with_users(&["a"]);
+    for (name, expected) in [
+        ("admin", Affiliation::Admin),
+        ("none", Affiliation::Ordinary),
+    ] {
+        node.service_sends(&format!(
+            "<presence from='room@muc.test/a' to='a@users.test/r'>\
+             <x xmlns='{MUC}#user'><item affiliation='{name}'/></x></presence>"
+        ));
+        let join = node.rooms.cx.record.within("room@muc.test").next().unwrap();
+        assert_eq!(join.affiliation, expected);
+    }
+    assert!(node.rooms.cx.record.admin_nicks.is_empty());
 }

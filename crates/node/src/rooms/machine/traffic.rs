@@ -1,6 +1,7 @@
 //! Follows the stanzas between users and the rooms of this node's instances (contract J1, J3).
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -185,7 +186,10 @@ impl Rooms {
         let cx = &mut self.cx;
         cx.requests.silent.remove(&here.stream);
         let has_joins = cx.record.len() + cx.requests.usage.bytes > 0 || resumed;
-        if cx.leaves.is_empty() && !(has_joins && stanza.may_concern_recipient()) {
+        let is_admin = |nick: Arc<str>| cx.record.admin_nicks.contains_key(&nick);
+        let is_about_admin = || Presence::nick_in(stanza.from()).is_some_and(is_admin);
+        let matters = has_joins && (stanza.may_concern_recipient() || is_about_admin());
+        if !matters && cx.leaves.is_empty() {
             return None;
         }
         let key = (here.stream, Occupant::prepare(stanza.from(), stanza.to())?);

@@ -106,7 +106,8 @@ impl<'a> Element<'a> {
         self.is_presence() && (self.contains("110'") || self.contains("110\""))
     }
 
-    /// False for a room's presence that cannot change its recipient's join, like most of an occupant list.
+    /// False for a room's presence that can at most lower its recipient's affiliation, like most of an
+    /// occupant list.
     pub(crate) fn may_concern_recipient(self) -> bool {
         !self.has_type("") || ["110", "admin", "owner"].iter().any(|it| self.contains(it))
     }
