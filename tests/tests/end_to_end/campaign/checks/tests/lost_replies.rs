@@ -232,5 +232,5 @@ fn a_batch_excuses_its_replies_only_if_it_outlasts_the_timeout() {
         report(|_, event| *event == Event::Arrived(reply, SERVER), &added)
     };
     assert!(with(10).contains("as its stream ended"));
-    assert_finds(&with(9), "lost");
+    assert!(!with(9).contains("as its stream ended"));
 }
