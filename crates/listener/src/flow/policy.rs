@@ -242,13 +242,13 @@ impl Budget {
     }
 }
 
-/// Rule 12, rooms: what all gates hold together. A gate takes a delivery in place of an outbox, and
+/// Rule 12, rooms: the size of all stanzas that wait for a join. They wait in place of an outbox, and
 /// only if rule 9 does not find that congested or the sender is a peer.
 pub const GATE_BYTES: usize = 4 * MIB;
 const CLEAR_BYTES: usize = 64 * KIB;
 
 impl OutboxLoad {
-    /// Whether stanzas that can wait, such as the departures of occupants, may be sent now.
+    /// Whether stanzas that can wait, such as the notices of rooms, may be sent now.
     pub(crate) fn is_clear(self) -> bool {
         !self.is_congested && self.bytes < CLEAR_BYTES
     }

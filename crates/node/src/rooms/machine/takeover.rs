@@ -59,8 +59,8 @@ enum Asked {
 struct Room {
     disco: Asked,
     control: Asked,
-    /// The first admin that was replayed. biboumi opens a connection for each user, and whoever reaches an
-    /// emptied IRC channel first becomes its admin.
+    /// The first admin that was replayed. biboumi opens a connection for each user, and the first to reach an
+    /// emptied IRC channel becomes its admin.
     admin: Option<JoinId>,
 }
 
