@@ -1,11 +1,8 @@
 //! Export new items here if only the `node` crate needs them.
 
-pub use crate::component::{
-    CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, SteppedStream, uplink_check_name,
-};
+pub use crate::component::{CHECK_INTERVAL, ConnectorReport, OWN_CLUSTER_TEXT, uplink_check_name};
 pub use crate::connector::{
-    CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus, ConnectorStep,
-    SteppedConnector, boot_time,
+    CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus, boot_time,
 };
 pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, UplinkEpochs, stanzas_in};

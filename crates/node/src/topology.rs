@@ -13,8 +13,7 @@ use tokio::time::Instant;
 use crate::federation::Federation;
 use crate::peer::{LinkEvents, LinkPeer, PeerLink, Peers};
 
-/// The component table and the connections that lead out of this node. The model test simulates
-/// them.
+/// The component table and the connections that lead out of this node.
 pub(crate) trait Topology: Send + Sync {
     fn own_node(&self) -> NodeId;
 

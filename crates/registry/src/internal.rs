@@ -6,7 +6,6 @@ pub use crate::raft::disk::{RegistryEnvironment, replace_private_file, replace_p
 pub use crate::record::{Epoch, RecordKey, RecordRow, UplinkKey, UplinkRecord, UplinkTopic};
 pub use crate::registrations::{DeclaredNames, DomainClaims, NameVote, Ruling, Rulings};
 pub use crate::registry::ClusterMember;
-pub use crate::stepped::{LogEntry, SteppedLeader, SteppedReplica};
 pub use crate::table::{Delta, FullRow, IncarnationEnd, TableChange};
 pub use crate::table::{InstanceRow, NodeView, Precedence, Presence, RegistryTable};
 

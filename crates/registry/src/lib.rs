@@ -56,7 +56,6 @@ mod registry_test;
 mod service;
 #[cfg(test)]
 mod simulation;
-mod stepped;
 mod table;
 mod tasks;
 mod timers;

@@ -30,5 +30,4 @@ pub use fuzzing::ConnectorDriver;
 pub use secrets::SecretSource;
 pub use server::{Connector, ConnectorConfig};
 pub use status::{CheckResults, CommandStage, CommandStatus, ConnectorState, ConnectorStatus};
-pub use supervisor::{ConnectorStep, SteppedConnector};
 pub use suspend::boot_time;

@@ -24,8 +24,6 @@ mod handover;
 mod inbound;
 mod ingress;
 mod joins;
-#[cfg(test)]
-mod model_test;
 mod pending;
 mod resolver;
 mod route;

@@ -15,7 +15,7 @@ mod roster;
 mod transfer;
 
 pub(crate) use self::admission::AddressCheck;
-pub(crate) use self::holds::{HoldClock, expire_holds};
+pub(crate) use self::holds::expire_holds;
 pub(crate) use self::lease::LeaseTable;
 pub(crate) use self::liveness::{LeaseManager, RenewalOutcome, lease_ms};
 pub(crate) use self::membership::{MembershipManager, maintain_membership};

@@ -10,7 +10,6 @@ mod negotiation;
 mod open_stream;
 mod pings;
 mod resumable;
-mod stepped;
 
 use std::io;
 use std::net::SocketAddr;
@@ -44,7 +43,6 @@ use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::{NameRecords, Pings};
 
 pub(crate) use pings::{PingKey, PingReply};
-pub use stepped::SteppedStream;
 
 impl Listener {
     /// Serves components until `shutdown` is cancelled.

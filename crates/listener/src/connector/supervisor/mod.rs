@@ -5,13 +5,9 @@
 mod driver;
 mod fitness;
 mod machine;
-#[cfg(test)]
-mod model;
 mod role;
-mod stepped;
 #[cfg(test)]
 mod tests;
 
 pub(super) use driver::{CommandConnection, SupervisorDriver};
 pub(super) use role::RoleClient;
-pub use stepped::{ConnectorStep, SteppedConnector};

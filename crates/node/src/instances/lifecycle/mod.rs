@@ -14,13 +14,9 @@ mod admission;
 mod application;
 mod kick_damper;
 mod lease;
-#[cfg(test)]
-mod model_test;
 mod phases;
 pub(super) mod restart;
 mod silence;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

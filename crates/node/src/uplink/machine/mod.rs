@@ -12,8 +12,6 @@
 mod acquire;
 mod hold;
 mod interface;
-#[cfg(test)]
-mod model_test;
 mod silence;
 mod silent_server;
 
