@@ -160,11 +160,6 @@ const _: () = {
 
 // === Moving an uplink ===
 
-/// A holder gives up its uplinks this long before its lease ends, to write their last bounces.
-pub(crate) fn uplink_lease_margin(lease: Duration) -> Duration {
-    lease / 24
-}
-
 /// The longest delay before a node asks for an uplink that is in another node's share.
 pub(crate) const MAX_CLAIM_DELAY: Duration = Duration::from_millis(300);
 /// How long a holder that is cut off gets to see its successor, and to suspend its connection.
@@ -380,28 +375,6 @@ mod tests {
             let hold = Duration::from_secs(seconds);
             let lease = grantable(hold + LEASE_EXTENSION, &DEFAULT_TIMINGS);
             assert!(lease > hold + ELECTION + listener::TERM_MARGIN, "{hold:?}");
-        }
-    }
-
-    #[test]
-    fn contract_u1_an_election_closes_no_uplink_under_any_timings() {
-        for timings in allowed_timings() {
-            let (lease, election) = (timings.lease, registry::election_timeout(&timings));
-            let margin = uplink_lease_margin(lease);
-            assert!(
-                registry::longest_renewal_gap(lease, election) < lease - margin,
-                "{timings:?}"
-            );
-            // Connectors are sent away before the uplink closes.
-            assert!(margin < registry::isolation_margin(lease), "{timings:?}");
-        }
-    }
-
-    #[test]
-    fn contract_b4_an_uplink_is_claimed_within_two_seconds_of_any_lease() {
-        for Timings { lease, .. } in allowed_timings() {
-            let delay = registry::expiry_interval(lease) + MAX_CLAIM_DELAY;
-            assert!(delay < Duration::from_secs(2), "{lease:?}");
         }
     }
 

@@ -68,8 +68,7 @@ pub(crate) fn overdue_margin(lease: Duration) -> Duration {
 }
 
 /// With less than this left, a node tells its connectors to try the other nodes.
-#[must_use]
-pub fn isolation_margin(lease: Duration) -> Duration {
+pub(crate) fn isolation_margin(lease: Duration) -> Duration {
     lease / 5
 }
 
@@ -80,8 +79,7 @@ pub(crate) fn failsafe_margin(lease: Duration) -> Duration {
 
 /// The time between the leader's checks for expired leases. It delays every failover, so it is
 /// capped (contract B4).
-#[must_use]
-pub fn expiry_interval(lease: Duration) -> Duration {
+pub(crate) fn expiry_interval(lease: Duration) -> Duration {
     (lease / 100).clamp(Duration::from_millis(20), Duration::from_secs(1))
 }
 

@@ -166,19 +166,6 @@ fn contract_u1_r5_a_killed_node_loses_its_uplink_before_its_lease_expires() -> R
 }
 
 #[test]
-fn contract_u1_a_silent_node_loses_its_uplink_with_its_lease() -> Result<()> {
-    simulate!();
-    let host = Host::start_with("", SecondConnection::KickOld)?;
-    let (cluster, holder, [other, _]) = start(&host, "", SHORT_LEASE)?;
-    cluster.run(|cluster| {
-        cluster[holder].pause()?;
-        host.wait_for(GATEWAY, 2)?;
-        cluster[holder].kill();
-        round_trip(&host, &mut cluster[other].connect(GATEWAY)?)
-    })
-}
-
-#[test]
 fn contract_u6_each_gap_resets_the_domains_components_on_all_nodes() -> Result<()> {
     simulate!();
     for signal in [Signal::TERM, Signal::KILL] {

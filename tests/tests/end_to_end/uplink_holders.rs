@@ -163,10 +163,10 @@ fn contract_u13_a_bounce_outlasts_the_uplinks_hold_without_a_quorum() -> Result<
     })
 }
 
-/// The holder is cut off from the other nodes, and keeps the uplink for its own instance. Users
-/// continue to write to both instances until another node has the uplink.
+/// The holder is cut off from the other nodes, but not from the server. Users continue to write to its
+/// own instance and to another, until another node has the uplink.
 #[test]
-fn contract_u13_messages_for_other_nodes_bounce_before_a_kept_uplink_is_replaced() -> Result<()> {
+fn contract_u13_a_holder_that_is_cut_off_bounces_what_it_has_read_when_it_is_back() -> Result<()> {
     simulate!();
     let host = Host::start_with("", SecondConnection::KickOld)?;
     let mut cluster = Cluster::prepare_linked(3, "")?;
@@ -185,14 +185,15 @@ fn contract_u13_messages_for_other_nodes_bounce_before_a_kept_uplink_is_replaced
         for number in (0..300).take_while(|_| host.accepted() == accepted) {
             let id = number.to_string();
             host.send_message(&format!("{number}{USER}"), GATEWAY, &id)?;
-            match local.receive_within(Duration::from_millis(400))? {
+            match local.receive_within(Duration::from_millis(100))? {
                 Some(_) => served += 1,
                 None => ensure!(missing.insert(id)),
             }
         }
         ensure!(served > 5 && missing.len() > 5, "{served}, {missing:?}");
-        receive_bounces(&host, missing, &["remote-server-timeout"])?;
+        sleep(Duration::from_secs(60));
         cluster.heal()?;
+        receive_bounces(&host, missing, &["remote-server-timeout"])?;
         let repeated = host.receive_within(TIMEOUT);
         ensure!(repeated.is_none(), "{repeated:?}");
         Ok(())

@@ -89,7 +89,7 @@ impl UplinkRouter for Switch {
         session.origin()
     }
 
-    fn bounce_unreachable(&self, origin: &Arc<Outbox>, domain: &Domain) {
+    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) {
         let dispatcher = &self.dispatcher;
         let links = dispatcher.cluster.topology.busy_links();
         for delivery in links.iter().flat_map(|link| link.abandon(origin)) {
@@ -114,10 +114,6 @@ impl UplinkRouter for Switch {
                 Dispatcher::bounce(dispatcher, &batch.delivery, Undeliverable::Away);
             }
         }
-    }
-
-    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) {
-        self.bounce_unreachable(origin, domain);
         let pending = &self.dispatcher.pending;
         if !pending.is_blocked(domain) {
             for batch in pending.recall_from(&domain.clone().into(), origin) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
 use switchyard_registry::internal::{RecordKey, UplinkRecord, UplinkTopic};
-use switchyard_registry::{Name, NodeId, Registration, Registry};
+use switchyard_registry::{Incarnation, Name, NodeId, Registration, Registry};
 use tokio::time::{Instant, timeout_at};
 
 use super::table::{Outage, Uplink, UplinkGroup, Uplinks};
@@ -42,11 +42,7 @@ pub(crate) trait UplinkRouter: Router {
     fn origin_of(&self, session: &Self::Session) -> Arc<Outbox>;
 
     /// Bounces the stanzas from `origin` that are on a broken link, or wait for an instance of `domain`
-    /// that is awaited or out of reach.
-    fn bounce_unreachable(&self, origin: &Arc<Outbox>, domain: &Domain);
-
-    /// Like [`Self::bounce_unreachable`], and also those in the queue of `domain`, unless they only wait
-    /// for a full instance.
+    /// that is not just full.
     fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain);
 
     /// Whether `domain` is a served host, or a component has it or is expected to.
@@ -101,6 +97,11 @@ pub(crate) struct UplinkContext {
 }
 
 impl UplinkContext {
+    /// This node's incarnation, while it has a lease.
+    pub(super) fn incarnation(&self) -> Option<Incarnation> {
+        *self.registry.incarnation().borrow()
+    }
+
     /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has
     /// no uplink.
     pub(crate) fn server_of(&self, domain: &Domain) -> Option<Result<String, String>> {
@@ -223,7 +224,7 @@ impl UplinkContext {
             .any(|row| match row.node == topology.own_node() {
                 true => self.cluster.locals.outbox(&Destination::of(row)).is_some(),
                 false => {
-                    self.registry.incarnation().borrow().is_some()
+                    self.incarnation().is_some()
                         && topology.link(row).is_some_and(|it| !it.is_down())
                 }
             })

@@ -27,11 +27,10 @@ use super::backlog;
 use super::connection_task::ConnectionTask;
 use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::GapRecorder;
-use super::lease;
 use super::loop_check;
 use super::machine::{
-    Epoch, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord,
-    UplinkView,
+    Epoch, RowError, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine,
+    UplinkRecord, UplinkView,
 };
 use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};
@@ -79,8 +78,6 @@ struct DriverResources {
     /// The outbox of the next or the current connection.
     outbox: Option<Arc<Outbox>>,
     task: Option<ConnectionTask>,
-    /// While the connection is kept without a lease.
-    bouncing: Option<AbortOnDropHandle<()>>,
     /// The type of the server on the last connection.
     server: Option<ServerType>,
     /// The epoch in which the connection was listed as open.
@@ -130,7 +127,9 @@ impl UplinkDriver {
             .locals
             .by_domain
             .watch(DomainKey::prepared(rows.uplink.domain.clone()));
+        let mut _watched_holder;
         loop {
+            _watched_holder = rows.watch_holder();
             incarnation.mark_unchanged();
             quorum.mark_unchanged();
             if self.update_secrets(&mut secrets) {
@@ -154,7 +153,6 @@ impl UplinkDriver {
                 task.probes
                     .set_lenient(shares && !rows.forwards_probes() && rows.siblings() > 0);
             }
-            self.follow_lease(&router, &mut resources);
             // Other nodes can see the open row before its registration returns.
             let is_settled = resources.operation.is_none();
             event = tokio::select! {
@@ -184,18 +182,6 @@ impl UplinkDriver {
                 Ok(()) = incarnation.changed() => None,
                 Ok(()) = quorum.changed() => None,
             };
-        }
-    }
-
-    /// Runs [`lease::expect_takeover`] once for each lease that the connection outlasts.
-    fn follow_lease(&self, router: &Arc<impl UplinkRouter>, resources: &mut DriverResources) {
-        let cx = &self.rows.cx;
-        let may_be_replaced =
-            !resources.announced.is_empty() && cx.incarnation().is_none() && cx.may_be_cut_off();
-        let running = resources.bouncing.take();
-        if let Some(task) = resources.task.as_ref().filter(|_| may_be_replaced) {
-            let start = || lease::expect_takeover(&self.rows, Arc::clone(router), task);
-            resources.bouncing = Some(running.unwrap_or_else(start));
         }
     }
 
@@ -282,12 +268,6 @@ impl UplinkDriver {
                     sleep(pause).then(|()| checking).map(UplinkEvent::Checked),
                 ));
             }
-            UplinkCommand::WaitUntilRefused(node) => {
-                let refused = cx.table.refusals.of(&cx.registry, node);
-                resources.operation = Some(Box::pin(
-                    refused.map(|()| OperationResult::Event(UplinkEvent::PortRefused)),
-                ));
-            }
             UplinkCommand::Cancel => (resources.operation, resources.check) = (None, None),
             UplinkCommand::Start { inherits } => self.start(router, inherits, resources),
             UplinkCommand::Verify => resources.task.iter().for_each(|it| it.probes.verify()),
@@ -356,9 +336,14 @@ impl UplinkDriver {
                 if let StatusChange::Failed { failure, .. } = &change {
                     match failure {
                         // A node whose lease returns during the close has not bounced its stanzas.
-                        UplinkFailure::Expired => self.flush_backlog(router, resources),
-                        // A conflict means that the server has another node's connection.
-                        UplinkFailure::Ended { end, .. } if end.fault != HostFault::Conflict => {
+                        UplinkFailure::Expired | UplinkFailure::Row(RowError::Taken) => {
+                            self.flush_backlog(router, resources);
+                        }
+                        // The server has another node's connection.
+                        UplinkFailure::Ended { end, .. } if end.fault == HostFault::Conflict => {
+                            self.flush_backlog(router, resources);
+                        }
+                        UplinkFailure::Ended { .. } => {
                             let ended = resources.epoch.map(UplinkRecord::Ended);
                             resources.ended = ended.map(|record| self.flag(record, None));
                         }

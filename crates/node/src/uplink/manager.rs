@@ -16,7 +16,7 @@ use super::driver::{LatestSettings, UplinkDriver};
 use super::rows::UplinkRows;
 use super::status::StatusTracker;
 use super::table::Uplink;
-use super::{lease, listed, reset, restart};
+use super::{listed, reset, restart};
 use crate::config::{self, FromFiles};
 use crate::instances::Changed;
 use crate::task::spawn;
@@ -56,7 +56,6 @@ impl UplinkManager {
     ) -> Arc<Self> {
         spawn(reset::watch_gaps(cx.clone()));
         spawn(reset::watch_outages(cx.clone()));
-        spawn(lease::watch_lease(cx.clone()));
         spawn(listed::watch_table(cx.clone()));
         spawn(restart::watch_losses(cx.clone()));
         Arc::new(Self {

@@ -9,7 +9,10 @@ use switchyard_registry::{
 use tokio::time::Instant;
 
 use super::context::UplinkContext;
-use super::machine::{ListedRecord, RecordOwner, RowError, UplinkRecord, UplinkView};
+use super::holder_watch::{Observer, Verdict};
+use super::machine::{
+    HolderFailure, ListedRecord, RecordOwner, RowError, UplinkRecord, UplinkView,
+};
 use super::table::Uplink;
 use crate::instances::millis;
 
@@ -75,6 +78,17 @@ pub(super) struct UplinkRows {
 }
 
 impl UplinkRows {
+    /// Watches the holder, if that is another node, until the result is dropped.
+    pub(super) fn watch_holder(&self) -> Option<Arc<Verdict>> {
+        let cx = &self.cx;
+        let row = find(cx, &self.uplink.name).filter(|row| !is_own(cx, row))?;
+        Some(cx.table.holders.watch(row, || Observer {
+            registry: cx.registry.clone(),
+            cluster: Arc::clone(&cx.cluster),
+            meters: Arc::clone(&cx.meters),
+        }))
+    }
+
     fn listed(&self, name: &Name) -> Option<ListedRecord> {
         let row = find(&self.cx, name)?;
         Some(ListedRecord {
@@ -111,6 +125,10 @@ impl UplinkView for UplinkRows {
     fn is_secret_revoked(&self) -> bool {
         let declared = self.cx.registry.claims().declared();
         declared.is_revoked_here(self.uplink.domain.as_str())
+    }
+
+    fn failure_of(&self, holder: RecordOwner) -> Option<HolderFailure> {
+        self.cx.table.holders.verdict(holder)
     }
 
     fn is_joined(&self, (node, incarnation): RecordOwner) -> bool {

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::announcements::Announcements;
-use super::refusals::Refusals;
+use super::holder_watch::HolderWatch;
 use crate::config::{self, DEFAULT_MAX_STANZA_SIZE};
 use crate::instances::Changed;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
@@ -115,9 +115,7 @@ pub(crate) struct Uplinks {
     /// The uplinks of `groups`, by their server.
     by_server: ArcSwap<HashMap<String, Arc<[Arc<Uplink>]>>>,
     sources: Mutex<UplinkSources>,
-    /// See `lease.rs`.
-    pub(super) is_lease_ending: AtomicBool,
-    pub(super) refusals: Refusals,
+    pub(super) holders: HolderWatch,
     announced: ShardedMap<Domain, Vec<Arc<Announcements>>>,
     /// The handovers in which this node waits for the previous holder, by the name of the
     /// [`UplinkTopic::Successor`] row.

@@ -14,6 +14,7 @@ mod leader_search;
 mod member_search;
 mod pre_vote;
 mod quorum;
+mod reach;
 mod read_coalescer;
 mod round_trip;
 mod stalled_disk;

@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::membership::MembershipManager;
 use super::roster::TransferPlan;
 use crate::NodeId;
 use crate::cluster::not_the_leader;
 use crate::pb::peer as pb;
-use crate::pb::peer::membership_client::MembershipClient;
-use crate::timers::{MAX_WRITE_PAUSE, REACH_TIMEOUT, TRANSFER_TIMEOUT};
+use crate::timers::{MAX_WRITE_PAUSE, TRANSFER_TIMEOUT};
 
 /// While this node leads, transfers the leadership to a voter that reaches more members, if there
 /// is one. A member without contact to the leader is declared dead and receives no changes, even if
@@ -85,7 +83,7 @@ impl MembershipManager {
         let roster = self.roster();
         let reached = self.reached().await;
         let others = reached.iter().copied().filter(|id| *id != own);
-        let probes = others.map(|id| async move { Some((id, self.reach_of(id).await.ok()?)) });
+        let probes = others.map(|id| async move { Some((id, self.core.reach_of(id).await.ok()?)) });
         let probes = join_all(probes).await.into_iter().flatten();
         let mut reach: BTreeMap<u64, BTreeSet<u64>> = probes.collect();
         reach.insert(own, reached.clone());
@@ -103,21 +101,6 @@ impl MembershipManager {
                 tracing::debug!(%status, "Cannot transfer leadership to the node that reaches more members")
             }
         }
-    }
-
-    /// The members that `id` reaches.
-    async fn reach_of(&self, id: u64) -> Result<BTreeSet<u64>, Status> {
-        let mut client = self.client(id)?;
-        let header = Some(self.core.identity.header(id));
-        let response = timeout(REACH_TIMEOUT, client.reach(pb::ReachRequest { header })).await;
-        let response = response.map_err(|_| Status::deadline_exceeded("request timed out"))??;
-        Ok(response.into_inner().members.into_iter().collect())
-    }
-
-    fn client(&self, id: u64) -> Result<MembershipClient<Channel>, Status> {
-        let address = self.core.address(id, None);
-        let address = address.ok_or_else(|| Status::unavailable("its address is unknown"))?;
-        self.core.client_of(id, &address)
     }
 
     /// Transfers the leadership to `chosen`, or to the best candidate. Relies only on the members
@@ -164,7 +147,7 @@ impl MembershipManager {
         if has_all.await.is_err() || !self.core.is_leader() {
             return Err(not_the_leader());
         }
-        let mut client = self.client(successor)?;
+        let mut client = self.core.member_client(successor)?;
         let header = Some(self.core.identity.header(successor));
         let period = self.core.leading_period();
         let holds = self.holds.lock().running(period, Instant::now());

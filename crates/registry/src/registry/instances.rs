@@ -254,4 +254,9 @@ impl Registry {
             Ok(Ok(_))
         )
     }
+
+    /// Whether the member `node` fails to respond to a majority of the voters.
+    pub async fn is_silent_to_majority(&self, node: NodeId) -> bool {
+        self.core.majority_misses(node.0).await
+    }
 }

@@ -5,6 +5,7 @@ mod cuts;
 pub(crate) mod relay;
 mod replicas;
 mod servers;
+mod silent_holders;
 mod slow_lines;
 mod uplinks;
 

@@ -16,10 +16,11 @@ use hyper::rt::Executor;
 use switchyard_listener::WhenWoken;
 use switchyard_listener::internal::system;
 use switchyard_registry::keepalive::PEER_SILENCE;
-use switchyard_registry::{Connector, Dialer, Incarnation};
+use switchyard_registry::{Connector, Dialer, Incarnation, PeerAddress, PeerStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::io::InspectReader;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, warn};
@@ -32,6 +33,7 @@ use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{self, LinkRequest, LinkResponse, Welcome, link_request};
 use crate::peer::{LocalIncarnation, PeersConfig, config, frame, hello};
 use crate::task::spawn;
+use crate::telemetry::metrics::Count;
 
 /// Keeps one link connected until it is retired.
 pub(crate) struct LinkDriver {
@@ -236,7 +238,8 @@ impl LinkDriver {
                 via,
             }),
         };
-        Connector::new(dialer, self.link.peer_address())
+        let counting = CountingDialer(dialer, Arc::clone(&self.link.bytes_heard));
+        Connector::new(Arc::new(counting), self.link.peer_address())
     }
 
     async fn handshake(
@@ -332,6 +335,20 @@ impl LinkDriver {
             None => {}
         }
         Ok(())
+    }
+}
+
+/// Counts the bytes that arrive on the connections of another dialer.
+#[derive(Debug)]
+struct CountingDialer(Arc<dyn Dialer>, Arc<Count>);
+
+impl Dialer for CountingDialer {
+    fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
+        let (dialling, count) = (self.0.dial(peer), Arc::clone(&self.1));
+        Box::pin(async move {
+            let note = move |bytes: &[u8]| count.add(bytes.len() as u64);
+            Ok(Box::new(InspectReader::new(dialling.await?, note)) as Box<dyn PeerStream>)
+        })
     }
 }
 

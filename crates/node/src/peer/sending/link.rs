@@ -58,6 +58,8 @@ pub(crate) struct PeerLink {
     meter: Arc<Meter>,
     tls: Option<&'static str>,
     pub(super) current: Mutex<Option<OpenChannel>>,
+    /// The bytes that its connections have received. An idle peer sends some every second.
+    pub(crate) bytes_heard: Arc<Count>,
 }
 
 /// The connection of an open link.
@@ -118,6 +120,7 @@ impl PeerLink {
         state.window.charge_to(Arc::clone(&config.outboxes));
         Self {
             current: Mutex::default(),
+            bytes_heard: Arc::default(),
             peer,
             address: Mutex::new(address),
             state: Mutex::new(state),

@@ -7,8 +7,8 @@ use switchyard_registry::Claim;
 use tokio::time::Instant;
 
 use super::{
-    Acquiring, Availability, DialledConnection, Epoch, Listing, RecordOwner, RowError,
-    StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
+    Acquiring, Availability, DialledConnection, Epoch, HolderFailure, Listing, RecordOwner,
+    RowError, StartedConnection, State, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure,
     UplinkMachine, UplinkRecord, UplinkView,
 };
 use crate::timers::{
@@ -30,7 +30,7 @@ impl UplinkMachine {
         match step {
             Acquiring::Paused
             | Acquiring::AwaitingServer
-            | Acquiring::Watching(_)
+            | Acquiring::Watching
             | Acquiring::Comparing(..)
             | Acquiring::Delaying(_) => {
                 self.stand_by(step, is_due, view, now);
@@ -78,24 +78,19 @@ impl UplinkMachine {
             self.notify(StatusChange::Standby);
             if step == Acquiring::AwaitingServer {
                 self.command(UplinkCommand::Cancel);
-                self.step(Acquiring::Watching(None));
+                self.step(Acquiring::Watching);
             }
         }
         match step {
-            Acquiring::Paused if is_due => self.step(Acquiring::Watching(None)),
+            Acquiring::Paused if is_due => self.step(Acquiring::Watching),
             Acquiring::Delaying(availability) if is_due => self.acquire(availability, view),
             Acquiring::Comparing(holder, _)
                 if availability(view) != Some(Availability::CutOff(holder)) =>
             {
                 self.command(UplinkCommand::Cancel);
-                self.step(Acquiring::Watching(None));
+                self.step(Acquiring::Watching);
             }
-            Acquiring::Watching(checked) => match availability(view) {
-                Some(Availability::Orphaned(holder)) if checked == Some(holder) => {}
-                Some(Availability::Orphaned(holder)) => {
-                    self.command(UplinkCommand::WaitUntilRefused(holder.0));
-                    self.step(Acquiring::Watching(Some(holder)));
-                }
+            Acquiring::Watching => match availability(view) {
                 // Two addresses of one server would displace each other for ever.
                 Some(Availability::Free)
                     if self.is_displaced && view.is_open_at_other_address() => {}
@@ -113,10 +108,6 @@ impl UplinkMachine {
                     self.step(Acquiring::Comparing(holder, None));
                 }
                 Some(availability) => self.delay_claim(availability, view, now),
-                None if checked.is_some() => {
-                    self.command(UplinkCommand::Cancel);
-                    self.step(Acquiring::Watching(None));
-                }
                 None => {}
             },
             _ => {}
@@ -136,14 +127,11 @@ impl UplinkMachine {
                 .is_err_and(|error| error.fault == HostFault::Unreachable);
         }
         match (step, event) {
-            (Acquiring::Watching(Some(holder)), UplinkEvent::PortRefused) => {
-                self.delay_claim(Availability::Orphaned(holder), view, now);
-            }
             (Acquiring::AwaitingServer, UplinkEvent::Checked(outcome)) => match outcome {
                 Err(error) if error.fault == HostFault::Unreachable => {
                     self.await_server(error.into());
                 }
-                _ => self.step(Acquiring::Watching(None)),
+                _ => self.step(Acquiring::Watching),
             },
             (Acquiring::Comparing(holder, since), UplinkEvent::Checked(outcome)) => {
                 let since = outcome.ok().map(|()| since.unwrap_or(now));
@@ -167,7 +155,12 @@ impl UplinkMachine {
                         let step = Acquiring::Displacing(predecessor);
                         self.enter(State::Acquiring(step), Some(now + DISPLACE_DELAY));
                     }
-                    _ => self.claim(Claim::TakeOver),
+                    _ => {
+                        self.suspects_stale |= self.last_holder == Some(predecessor)
+                            && availability
+                                == Availability::Orphaned(predecessor, HolderFailure::Silent);
+                        self.claim(Claim::TakeOver);
+                    }
                 }
             }
             (Acquiring::DiallingEarly(predecessor, epoch), UplinkEvent::Dialled(Ok(server))) => {
@@ -277,10 +270,10 @@ impl UplinkMachine {
     fn acquire(&mut self, availability: Availability, view: &impl UplinkView) {
         self.incarnation = view.incarnation();
         match availability {
-            Availability::Free if view.holder().is_some() => self.step(Acquiring::Watching(None)),
+            Availability::Free if view.holder().is_some() => self.step(Acquiring::Watching),
             Availability::Free => self.claim(Claim::Exclusive),
             Availability::Offered(holder, _)
-            | Availability::Orphaned(holder)
+            | Availability::Orphaned(holder, _)
             | Availability::CutOff(holder) => {
                 self.command(UplinkCommand::Register(
                     UplinkRecord::Elected,
@@ -398,8 +391,7 @@ fn has_turn(view: &impl UplinkView, owner: RecordOwner) -> bool {
     view.holder().is_some_and(|it| it.owner == owner)
 }
 
-/// The holder's peer port must still confirm [`Availability::Orphaned`], and checks of the server
-/// [`Availability::CutOff`].
+/// Checks of the server must still confirm [`Availability::CutOff`].
 fn availability(view: &impl UplinkView) -> Option<Availability> {
     view.incarnation().filter(|_| view.has_quorum())?;
     let successor = view.successor();
@@ -410,8 +402,11 @@ fn availability(view: &impl UplinkView) -> Option<Availability> {
     if successor.is_some() || holder.is_own || !view.supports_handover() {
         return None;
     }
+    if let Some(failure) = view.failure_of(holder.owner) {
+        return Some(Availability::Orphaned(holder.owner, failure));
+    }
     if !holder.is_reachable {
-        return Some(Availability::Orphaned(holder.owner));
+        return None;
     }
     if view
         .unreachable()

@@ -20,9 +20,18 @@ pub(crate) struct ListedRecord {
     pub(crate) is_reachable: bool,
 }
 
+/// How the node that has an uplink has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HolderFailure {
+    /// Its peer port refuses connections, so its kernel has closed the uplink too.
+    Exited,
+    /// It responds to no majority of the voters. The server may still use its connection.
+    Silent,
+}
+
 /// This node's knowledge of the cluster. No method blocks or changes anything.
 pub(crate) trait UplinkView {
-    /// `None` without a lease, and just before that ends.
+    /// `None` without a lease.
     fn incarnation(&self) -> Option<Incarnation>;
     /// Without a quorum, this node might not learn that it has won the turn.
     fn has_quorum(&self) -> bool;
@@ -30,6 +39,8 @@ pub(crate) trait UplinkView {
     fn is_open_at_other_address(&self) -> bool;
     /// Whether most nodes have removed this node's secrets (contract L6).
     fn is_secret_revoked(&self) -> bool;
+    /// What has become of the uplink's `holder`, if that is another node and has failed.
+    fn failure_of(&self, holder: RecordOwner) -> Option<HolderFailure>;
     /// Whether `owner` has neither left nor lost its lease.
     fn is_joined(&self, owner: RecordOwner) -> bool;
     /// Whether this node has an instance of the domain to deliver to without a lease (contract R6),
@@ -60,8 +71,8 @@ pub(crate) trait UplinkView {
     fn forwards_probes(&self) -> bool;
 }
 
-/// An action for the driver. At most one *operation* runs at a time: `Register`, `Resume`,
-/// `Dial` or `WaitUntilRefused`. One `Check` can run beside it.
+/// An action for the driver. At most one *operation* runs at a time: `Register`, `Resume`
+/// or `Dial`. One `Check` can run beside it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum UplinkCommand {
     /// Results in [`UplinkEvent::Registered`]. After [`UplinkRecord::Ready`],
@@ -84,8 +95,6 @@ pub(crate) enum UplinkCommand {
     Suspend,
     /// Undoes `Suspend`. Results in [`UplinkEvent::Registered`].
     Resume(Epoch),
-    /// Results in [`UplinkEvent::PortRefused`] when the node's peer port refuses a connection.
-    WaitUntilRefused(NodeId),
     /// Drops the running operation and check.
     Cancel,
     /// Starts to read and write the dialled connection. `inherits`: first routes what its
@@ -139,7 +148,6 @@ pub(crate) enum UplinkEvent {
     Registered(Result<(), RowError>),
     Dialled(Result<ServerType, HostError>),
     Checked(Result<(), HostError>),
-    PortRefused,
     /// The predecessor has closed its connection.
     Reported,
     /// The server has handled everything that was written.

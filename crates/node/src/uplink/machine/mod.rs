@@ -26,8 +26,8 @@ use self::silent_server::SilentServer;
 use crate::timers::{REDIAL_PAUSE, SERVER_CHECK_PAUSE};
 
 pub(super) use interface::{
-    Epoch, ListedRecord, RecordOwner, RowError, StatusChange, UplinkCommand, UplinkEvent,
-    UplinkFailure, UplinkRecord, UplinkView,
+    Epoch, HolderFailure, ListedRecord, RecordOwner, RowError, StatusChange, UplinkCommand,
+    UplinkEvent, UplinkFailure, UplinkRecord, UplinkView,
 };
 
 /// A connection that has lasted this long counts as stable.
@@ -87,9 +87,8 @@ enum Acquiring {
     AwaitingServer,
     /// Keeps the turn until its next dial, because the server refuses it again and again.
     Refused,
-    /// Waits for the uplink to become available. Holds the unreachable holder whose peer port is
-    /// being checked, if any.
-    Watching(Option<RecordOwner>),
+    /// Waits for the uplink to become available.
+    Watching,
     /// Checks the server that this holder cannot reach. All checks have succeeded since the given
     /// time.
     Comparing(RecordOwner, Option<Instant>),
@@ -117,8 +116,8 @@ enum Availability {
     Free,
     /// The holder is stopping and has published an offer.
     Offered(RecordOwner, Option<Epoch>),
-    /// The holder's process is gone.
-    Orphaned(RecordOwner),
+    /// The holder has failed.
+    Orphaned(RecordOwner, HolderFailure),
     /// The holder cannot reach the server.
     CutOff(RecordOwner),
 }
@@ -192,7 +191,7 @@ enum Listing {
 impl UplinkMachine {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            state: State::Acquiring(Acquiring::Watching(None)),
+            state: State::Acquiring(Acquiring::Watching),
             deadline: None,
             commands: VecDeque::new(),
             random: fastrand::Rng::with_seed(seed),
