@@ -1,11 +1,12 @@
 //! An uplink moves to another node (contract U1, U6).
 
+use std::fs::{read_dir, read_to_string};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use rustix::process::Signal;
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use switchyard_tests::{
-    Cluster, Component, Host, HostFailure, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT,
+    Cluster, Component, Host, HostFailure, Node, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT,
     eventually, http,
 };
 
@@ -163,6 +164,61 @@ fn contract_u1_r5_a_killed_node_loses_its_uplink_before_its_lease_expires() -> R
         );
         Ok(())
     })
+}
+
+/// Only a real process has a watchdog.
+#[test]
+fn contract_u9_a_hung_node_does_not_keep_its_connection() -> Result<()> {
+    let host = Host::start_with("", SecondConnection::Share)?;
+    let (cluster, frozen, [other, _]) = start(&host, "", SHORT_LEASE)?;
+    cluster.run(|cluster| {
+        // The node replaces a watchdog that has died.
+        let first = eventually("the watchdog", TIMEOUT, || watchdog_of(&cluster[frozen]))?;
+        kill_process(first, Signal::KILL)?;
+        cluster[frozen].wait_for_log("watchdog process has failed")?;
+        let second = eventually("another watchdog", TIMEOUT, || {
+            let second = watchdog_of(&cluster[frozen])?;
+            let descriptors = read_dir(format!("/proc/{}/fd", second.as_raw_nonzero()))?;
+            let own: Vec<_> = descriptors
+                .filter_map(|it| it.ok()?.path().read_link().ok())
+                .collect();
+            let descriptors = read_dir(format!(
+                "/proc/{}/fd",
+                cluster[frozen].pid().unwrap_or_default()
+            ))?;
+            let mut shared = descriptors.filter_map(|it| it.ok()?.path().read_link().ok());
+            ensure!(
+                second != first
+                    && shared
+                        .any(|it| it.to_string_lossy().starts_with("socket:") && own.contains(&it))
+            );
+            Ok(second)
+        })?;
+        cluster[frozen].pause()?;
+        eventually("only the successor to be connected", TIMEOUT, || {
+            ensure!(host.accepted() >= 2 && host.connections(GATEWAY) == 1);
+            Ok(())
+        })?;
+        round_trip(&host, &mut cluster[other].connect(GATEWAY)?)?;
+        cluster[frozen].kill();
+        eventually("the watchdog to exit", TIMEOUT, || {
+            let command = read_to_string(format!("/proc/{}/cmdline", second.as_raw_nonzero()));
+            ensure!(!command.unwrap_or_default().contains("watchdog"));
+            Ok(())
+        })
+    })
+}
+
+fn watchdog_of(node: &Node) -> Result<Pid> {
+    let processes = read_dir("/proc")?.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+    let parent = format!("PPid:\t{}\n", node.pid().context("it does not run")?);
+    let is_child = |pid: &i32| {
+        read_to_string(format!("/proc/{pid}/status")).is_ok_and(|it| it.contains(&parent))
+    };
+    processes
+        .filter(is_child)
+        .find_map(Pid::from_raw)
+        .context("it has no child")
 }
 
 #[test]

@@ -34,10 +34,15 @@ use clap::Parser;
 use args::{Args, CliCommand};
 use exit::CommandError;
 
-use crate::process::print_usage;
+use crate::process::{SocketWatchdog, print_usage};
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
+    if let Some(interval) = SocketWatchdog::interval_of_this_process() {
+        return serve::run_watchdog(interval)
+            .map_or_else(CommandError::report, |()| 0)
+            .into();
+    }
     run(std::env::args_os().collect()).into()
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
 use super::exit::CommandError;
-use crate::process::{ProcessRuntime, is_simulated};
+use crate::process::{ProcessRuntime, SocketWatchdog, is_simulated};
 use crate::serve::{self, Signals, StartOptions};
 use crate::{allocator, config, logging};
 
@@ -55,6 +55,15 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
     };
     runtime.shut_down(EXIT_TIMEOUT);
     Ok(served?)
+}
+
+/// Runs the watchdog of a node's uplinks, until that node exits.
+pub(crate) fn run_watchdog(interval: Duration) -> Result<(), CommandError> {
+    let runtime = ProcessRuntime::start(&mut Builder::new_current_thread())?;
+    let _runtime = runtime.enter();
+    // A service manager may signal all processes of the service.
+    let _ignored = Signals::install()?;
+    Ok(SocketWatchdog::run(interval).context("the uplinks' watchdog has failed")?)
 }
 
 /// Completes when standard input is closed.

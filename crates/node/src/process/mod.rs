@@ -15,6 +15,7 @@ mod runtime;
 mod service_manager;
 mod sharded_map;
 mod signals;
+mod socket_watchdog;
 mod stdio;
 
 use switchyard_listener::internal::system::simulator;
@@ -24,10 +25,11 @@ pub(crate) use self::network::{
     with_repeatable_date,
 };
 pub(crate) use self::registry::open_registry;
-pub(crate) use self::runtime::{ProcessRuntime, run_on_own_thread, spawn_disk_job};
+pub(crate) use self::runtime::{ProcessRuntime, executable, run_on_own_thread, spawn_disk_job};
 pub(crate) use self::service_manager::notify_service_manager;
 pub(crate) use self::sharded_map::ShardedMap;
 pub(crate) use self::signals::SignalReceiver;
+pub(crate) use self::socket_watchdog::{SocketWatchdog, WatchedSocket};
 pub(crate) use self::stdio::{
     install_logger, print_stderr, print_usage, stderr_line, write_stdout,
 };

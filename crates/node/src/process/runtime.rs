@@ -1,5 +1,6 @@
 //! Runtimes and threads. A simulated process has one runtime, and tasks in place of threads.
 
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +62,15 @@ impl ProcessRuntime {
         if let Self::Real(runtime) = self {
             runtime.shutdown_timeout(limit);
         }
+    }
+}
+
+/// The path of this executable. On Linux it stays valid after a package upgrade has replaced the
+/// file.
+pub(crate) fn executable() -> io::Result<PathBuf> {
+    match cfg!(target_os = "linux") {
+        true => Ok("/proc/self/exe".into()),
+        false => std::env::current_exe(),
     }
 }
 

@@ -18,8 +18,11 @@ use super::host_session::HostSession;
 use super::machine::UplinkEvent;
 use super::overlap::{self, ConnectionOverlap};
 use super::rows::UplinkRows;
+use crate::process::WatchedSocket;
 use crate::stanzas::stanzas_in;
 use crate::task::spawn;
+
+pub(super) type DialledStream = (HostStream, Option<WatchedSocket>);
 
 pub(super) struct ConnectionTask {
     pub(super) server: ServerType,
@@ -41,7 +44,7 @@ impl ConnectionTask {
         router: &Arc<impl UplinkRouter>,
         server: ServerType,
         (metrics, outboxes): (Arc<ListenerMetrics>, &Arc<OutboxAccount>),
-        stream: HostStream,
+        (stream, watched): DialledStream,
         outbox: Arc<Outbox>,
         inherited: Bytes,
     ) -> Self {
@@ -67,6 +70,7 @@ impl ConnectionTask {
             let (router, outbox) = (Arc::clone(router), Arc::clone(&outbox));
             let (stop, abandon) = (stop.clone(), abandon.clone());
             async move {
+                let _watched = watched;
                 if !inherited.is_empty() {
                     let (bytes, stanzas) = (&inherited, &stanzas_in(&inherited));
                     session.route(StanzaBatch { bytes, stanzas }).await;

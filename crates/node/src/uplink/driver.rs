@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::backlog;
-use super::connection_task::ConnectionTask;
+use super::connection_task::{ConnectionTask, DialledStream};
 use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::GapRecorder;
 use super::loop_check;
@@ -38,6 +38,7 @@ use super::status::StatusTracker;
 use crate::config::{self, FromFiles};
 use crate::instances::LocalInstance;
 use crate::peer::Destination;
+use crate::process::SocketWatchdog;
 use crate::task::spawn;
 use crate::telemetry::meters::ConnectionKind;
 use crate::timers::{DIAL_TIMEOUT, QUICK_DIAL_TIMEOUT};
@@ -51,6 +52,7 @@ pub(super) struct UplinkDriver {
     pub(super) rows: UplinkRows,
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) outboxes: Arc<OutboxAccount>,
+    pub(super) watchdog: SocketWatchdog,
     pub(super) settings: config::UplinkSection,
     pub(super) latest: LatestSettings,
     pub(super) tracker: Arc<StatusTracker>,
@@ -74,7 +76,7 @@ struct DriverResources {
     reconnect: Option<oneshot::Receiver<()>>,
     /// The announcements that the previous connection received for the next one.
     inherited: Bytes,
-    dialled: Option<HostStream>,
+    dialled: Option<DialledStream>,
     /// The outbox of the next or the current connection.
     outbox: Option<Arc<Outbox>>,
     task: Option<ConnectionTask>,
@@ -96,7 +98,7 @@ impl DriverResources {
 /// The result of an operation.
 enum OperationResult {
     Event(UplinkEvent),
-    Accepted(Box<HostStream>),
+    Accepted(Box<DialledStream>),
 }
 
 /// Lets this node's router send to an outbox until it is dropped.
@@ -167,7 +169,7 @@ impl UplinkDriver {
                 }),
                 outcome = finish(&mut resources.operation) => Some(match outcome {
                     OperationResult::Accepted(stream) => {
-                        let guess = stream.server_type().or(resources.server);
+                        let guess = stream.0.server_type().or(resources.server);
                         let server = self.settings.server_type.or(guess).unwrap_or(ServerType::Prosody);
                         (resources.dialled, resources.server) = (Some(*stream), Some(server));
                         UplinkEvent::Dialled(Ok(server))
@@ -245,15 +247,22 @@ impl UplinkDriver {
             }
             UplinkCommand::Dial { is_quick } => {
                 self.tracker.connecting();
-                let cx = cx.clone();
+                let (cx, watchdog) = (cx.clone(), self.watchdog.clone());
                 let limit = if is_quick {
                     QUICK_DIAL_TIMEOUT
                 } else {
                     DIAL_TIMEOUT
                 };
                 let dialling = self.dial(limit, move |socket, dial, header_by| {
-                    let cx = cx.clone();
-                    async move { loop_check::log_in(&cx, socket, dial, header_by).await }
+                    let (cx, watched) = (cx.clone(), watchdog.watch(&socket));
+                    async move {
+                        let watched =
+                            watched.map_err(|error| DialError::Lost(error.to_string()))?;
+                        Ok((
+                            loop_check::log_in(&cx, socket, dial, header_by).await?,
+                            watched,
+                        ))
+                    }
                 });
                 resources.operation = Some(Box::pin(dialling.map(|outcome| match outcome {
                     Ok(stream) => OperationResult::Accepted(Box::new(stream)),

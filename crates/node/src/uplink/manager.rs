@@ -19,6 +19,7 @@ use super::table::Uplink;
 use super::{listed, reset, restart};
 use crate::config::{self, FromFiles};
 use crate::instances::Changed;
+use crate::process::SocketWatchdog;
 use crate::task::spawn;
 use crate::telemetry::meters::StreamStatus;
 
@@ -29,6 +30,7 @@ pub(crate) struct UplinkManager {
     run: Box<dyn Fn(UplinkDriver) -> BoxFuture<'static, ()> + Send + Sync>,
     metrics: Arc<ListenerMetrics>,
     outboxes: Arc<OutboxAccount>,
+    watchdog: SocketWatchdog,
     tasks: TaskTracker,
     stop: Mutex<CancellationToken>,
     handles: Mutex<Vec<DriverHandle>>,
@@ -59,6 +61,7 @@ impl UplinkManager {
         spawn(listed::watch_table(cx.clone()));
         spawn(restart::watch_losses(cx.clone()));
         Arc::new(Self {
+            watchdog: SocketWatchdog::start(cx.registry.view(|view| view.timings.lease)),
             cx,
             run: Box::new(move |driver| Box::pin(driver.run(Arc::clone(&router)))),
             metrics: Arc::default(),
@@ -154,6 +157,7 @@ impl UplinkManager {
             },
             metrics: Arc::clone(&self.metrics),
             outboxes: Arc::clone(&self.outboxes),
+            watchdog: self.watchdog.clone(),
             settings: settings.value.clone(),
             latest: Arc::clone(&handle.settings),
             tracker: Arc::clone(&handle.tracker),

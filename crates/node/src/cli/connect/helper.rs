@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use rustix::process::{Pid, getpid, getppid};
+
+use crate::process::executable;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Helper {
@@ -81,14 +82,5 @@ fn restore_huge_pages() {
     let parent = status(Pid::as_raw(getppid())).and_then(|connector| status(connector.ppid));
     if !parent.is_ok_and(|it| it.thp_enabled == Some(false)) {
         let _unsupported = rustix::thread::disable_transparent_huge_pages(false);
-    }
-}
-
-/// The path of this executable. On Linux it stays valid after a package upgrade has replaced the
-/// file.
-pub(super) fn executable() -> io::Result<PathBuf> {
-    match cfg!(target_os = "linux") {
-        true => Ok("/proc/self/exe".into()),
-        false => std::env::current_exe(),
     }
 }
