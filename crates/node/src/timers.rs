@@ -180,9 +180,6 @@ pub(crate) const HANDOVER_STEP_TIMEOUT: Duration = sum(&[
     QUICK_DIAL_TIMEOUT,
     Duration::from_secs(1),
 ]);
-/// How long stanzas wait for those on the former holder, which may be frozen or unable to withdraw
-/// its row.
-pub(crate) const BACKLOG_HEAD_START: Duration = Duration::from_secs(2);
 /// How long a configured uplink gets to move or reconnect before its stanzas take one that only
 /// another node has configured. That node may be the one with the wrong `server`.
 pub(crate) const FALLBACK_DELAY: Duration = Duration::from_secs(3);
@@ -212,8 +209,6 @@ const _: () = {
         &[ELECTION, REDIAL_PAUSE, MAX_CLAIM_DELAY],
         FALLBACK_DELAY
     ));
-    // B4: a backlog's head start is at most 2 seconds.
-    assert!(fits(&[BACKLOG_HEAD_START], Duration::from_secs(2)));
     // U14: a node that gets no header delays a failover by at most 2 seconds.
     assert!(fits(&[QUICK_DIAL_TIMEOUT], Duration::from_secs(2)));
     // A successor claims an offer before that ends.

@@ -11,7 +11,6 @@ use switchyard_registry::Name;
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
 use super::egress::Blocked;
-use super::pending::{QueueKey, QueueKind};
 use super::route::{ComponentTarget, RouteSink};
 use super::session::RouterSession;
 use super::switch::Switch;
@@ -89,37 +88,21 @@ impl UplinkRouter for Switch {
         session.origin()
     }
 
-    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) {
+    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) -> bool {
         let dispatcher = &self.dispatcher;
-        let links = dispatcher.cluster.topology.busy_links();
-        for delivery in links.iter().flat_map(|link| link.abandon(origin)) {
+        let topology = &dispatcher.cluster.topology;
+        let may_return = self.domains().is_in_flight(&topology.names_of(domain));
+        for delivery in topology
+            .busy_links()
+            .iter()
+            .flat_map(|link| link.abandon(origin))
+        {
             Dispatcher::bounce(dispatcher, &delivery, Undeliverable::PeerGone);
         }
-        for slow in dispatcher.pending.state(domain).slow {
-            let is_away =
-                |it: &ComponentTarget| it.connection == slow.connection && it.held.is_some();
-            if !dispatcher
-                .resolver
-                .instances(domain)
-                .components()
-                .any(is_away)
-            {
-                continue;
-            }
-            let key = QueueKey {
-                domain: domain.clone(),
-                kind: QueueKind::Instance(slow),
-            };
-            for batch in dispatcher.pending.recall_from(&key, origin) {
-                Dispatcher::bounce(dispatcher, &batch.delivery, Undeliverable::Away);
-            }
+        for batch in dispatcher.pending.recall(origin) {
+            Dispatcher::bounce(dispatcher, &batch.delivery, Undeliverable::Away);
         }
-        let pending = &self.dispatcher.pending;
-        if !pending.is_blocked(domain) {
-            for batch in pending.recall_from(&domain.clone().into(), origin) {
-                Dispatcher::bounce(&self.dispatcher, &batch.delivery, Undeliverable::Away);
-            }
-        }
+        may_return
     }
 
     fn is_local(&self, domain: &Domain) -> bool {
@@ -163,28 +146,6 @@ impl UplinkRouter for Switch {
 
     fn has_backlog(&self, domain: &Domain) -> bool {
         self.dispatcher.pending.has_backlog(domain)
-    }
-
-    fn has_any_queue(&self, domain: &Domain) -> bool {
-        let queues = self.dispatcher.pending.state(domain);
-        let topology = &self.dispatcher.cluster.topology;
-        let is_on_a_broken_link = topology.busy_links().iter().any(|link| {
-            !link.is_open() && !link.is_down() && link.has_in_flight(&topology.names_of(domain))
-        });
-        queues.has_backlog || !queues.slow.is_empty() || is_on_a_broken_link
-    }
-
-    fn is_blocked(&self, domain: &Domain) -> bool {
-        self.dispatcher.pending.is_blocked(domain)
-    }
-
-    fn is_on_a_link(&self, domain: &Domain) -> bool {
-        let names = self.dispatcher.cluster.topology.names_of(domain);
-        self.domains().is_in_flight(&names)
-    }
-
-    fn recall_unsent(&self, domain: &Domain) {
-        self.dispatcher.resolver.recall_unsent(domain);
     }
 
     fn count_refused(&self, bounced: Option<Undeliverable>) {

@@ -41,9 +41,9 @@ pub(crate) trait UplinkRouter: Router {
     /// The outbox that identifies the stanzas of `session`.
     fn origin_of(&self, session: &Self::Session) -> Arc<Outbox>;
 
-    /// Bounces the stanzas from `origin` that are on a broken link, or wait for an instance of `domain`
-    /// that is not just full.
-    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain);
+    /// Bounces the stanzas from `origin` that are queued or on a broken link. True if another node can
+    /// still return stanzas for `domain`.
+    fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) -> bool;
 
     /// Whether `domain` is a served host, or a component has it or is expected to.
     fn is_local(&self, domain: &Domain) -> bool;
@@ -69,19 +69,6 @@ pub(crate) trait UplinkRouter: Router {
 
     /// Whether stanzas are queued for `domain`.
     fn has_backlog(&self, domain: &Domain) -> bool;
-
-    /// Whether stanzas are queued for `domain` or for one of its instances.
-    /// That includes a broken link, which returns its stanzas at the end of its grace period.
-    fn has_any_queue(&self, domain: &Domain) -> bool;
-
-    /// Whether stanzas for `domain` wait for an instance that is full.
-    fn is_blocked(&self, domain: &Domain) -> bool;
-
-    /// Whether another node can still return stanzas for `domain`.
-    fn is_on_a_link(&self, domain: &Domain) -> bool;
-
-    /// Reroutes the stanzas for `domain` that wait on a broken link to an instance that has moved.
-    fn recall_unsent(&self, domain: &Domain);
 
     /// Counts a stanza that a connection has bounced itself, or with `None` has dropped.
     fn count_refused(&self, bounced: Option<Undeliverable>);

@@ -23,7 +23,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::backlog;
 use super::connection_task::{ConnectionTask, DialledStream};
 use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::GapRecorder;
@@ -43,6 +42,7 @@ use crate::task::spawn;
 use crate::telemetry::meters::ConnectionKind;
 use crate::timers::{DIAL_TIMEOUT, QUICK_DIAL_TIMEOUT};
 
+const BOUNCE_INTERVAL: Duration = Duration::from_millis(20);
 const FLAG_RETRY: Duration = Duration::from_secs(1);
 /// The delay before another TCP connection is tried in parallel with a pending one.
 const STAGGER: Duration = Duration::from_secs(1);
@@ -306,7 +306,7 @@ impl UplinkDriver {
                         report.into(),
                     );
                 }
-                self.flush_backlog(router, resources);
+                self.bounce_waiting(router, resources);
             }
             UplinkCommand::Notify(StatusChange::Opened) => {
                 if let Some(task) = &resources.task {
@@ -346,11 +346,11 @@ impl UplinkDriver {
                     match failure {
                         // A node whose lease returns during the close has not bounced its stanzas.
                         UplinkFailure::Expired | UplinkFailure::Row(RowError::Taken) => {
-                            self.flush_backlog(router, resources);
+                            self.bounce_waiting(router, resources);
                         }
                         // The server has another node's connection.
                         UplinkFailure::Ended { end, .. } if end.fault == HostFault::Conflict => {
-                            self.flush_backlog(router, resources);
+                            self.bounce_waiting(router, resources);
                         }
                         UplinkFailure::Ended { .. } => {
                             let ended = resources.epoch.map(UplinkRecord::Ended);
@@ -373,13 +373,18 @@ impl UplinkDriver {
         AbortOnDropHandle::new(spawn(flag(UplinkRows { cx, uplink }, record, since)))
     }
 
-    fn flush_backlog(&self, router: &Arc<impl UplinkRouter>, resources: &DriverResources) {
-        let (cx, uplink) = (self.rows.cx.clone(), Arc::clone(&self.rows.uplink));
-        spawn(backlog::flush(
-            UplinkRows { cx, uplink },
-            Arc::clone(router),
-            resources.task.as_ref().map(|task| Arc::clone(&task.origin)),
-        ));
+    /// Bounces the server's stanzas that still wait here, because those of the next holder would
+    /// overtake them (contract B4).
+    fn bounce_waiting(&self, router: &Arc<impl UplinkRouter>, resources: &DriverResources) {
+        let Some(origin) = resources.task.as_ref().map(|task| Arc::clone(&task.origin)) else {
+            return;
+        };
+        let (router, domain) = (Arc::clone(router), self.rows.uplink.domain.clone());
+        spawn(async move {
+            while router.bounce_waiting(&origin, &domain) {
+                sleep(BOUNCE_INTERVAL).await;
+            }
+        });
     }
 
     /// `outbox` receives the stanzas for the new row.

@@ -9,7 +9,6 @@
 //! the stanzas from the server.
 
 mod announcements;
-mod backlog;
 mod connection_task;
 mod context;
 mod driver;

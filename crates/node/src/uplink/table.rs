@@ -95,8 +95,6 @@ pub(crate) struct UplinkGroup {
     /// The connection that this node last sent on.
     pub(crate) in_use: Mutex<Option<ConnectionRef>>,
     pub(crate) outage: Arc<Mutex<Outage>>,
-    /// The active instances' connections and the `backlog` row, and when the wait for that ends.
-    pub(crate) head_start: Mutex<Option<(Vec<ConnectionRef>, Instant)>>,
 }
 
 /// What the groups are built from.
@@ -266,7 +264,6 @@ impl Uplinks {
                     all,
                     in_use,
                     outage,
-                    head_start: Mutex::default(),
                 }),
             )
         });

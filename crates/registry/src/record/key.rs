@@ -65,7 +65,7 @@ pub enum UplinkTopic {
     Silent,
     /// The holder cannot reach its silent server.
     Unreachable,
-    /// The server's stanzas wait on a former holder.
+    /// Only 0.4.0 writes it.
     Backlog,
     /// The server has ended a connection.
     Ended,

@@ -38,8 +38,6 @@ pub enum UplinkRecord {
     /// The holder cannot reach its silent server, or is refused. A node that has better prospects
     /// may take the turn.
     Unreachable,
-    /// A former holder still has stanzas from the server. A drain does not wait for them.
-    Backlog,
     /// The server has ended the last connection of this epoch, as in a restart.
     Ended(Epoch),
 }
@@ -71,7 +69,7 @@ impl UplinkRecord {
             UplinkTopic::Lossy => Self::Lossy,
             UplinkTopic::Silent => Self::Silent,
             UplinkTopic::Unreachable => Self::Unreachable,
-            UplinkTopic::Backlog => Self::Backlog,
+            UplinkTopic::Backlog => return None,
             UplinkTopic::Ended => Self::Ended(Epoch::new(row.hold_ms)?),
         })
     }
@@ -114,7 +112,6 @@ impl RecordRow {
             UplinkRecord::Lossy => (UplinkTopic::Lossy, true, None),
             UplinkRecord::Silent => (UplinkTopic::Silent, true, None),
             UplinkRecord::Unreachable => (UplinkTopic::Unreachable, true, None),
-            UplinkRecord::Backlog => (UplinkTopic::Backlog, true, None),
             UplinkRecord::Ended(epoch) => (UplinkTopic::Ended, true, Some(epoch)),
         };
         Self {

@@ -37,7 +37,7 @@ fn stored(row: &RecordRow) -> String {
     format!("{}{hidden}{internal} {}", row.name, row.hold_ms)
 }
 
-fn uplink_records(epoch: Option<Epoch>) -> [UplinkRecord; 11] {
+fn uplink_records(epoch: Option<Epoch>) -> [UplinkRecord; 10] {
     [
         UplinkRecord::Turn,
         UplinkRecord::Open(epoch),
@@ -49,7 +49,6 @@ fn uplink_records(epoch: Option<Epoch>) -> [UplinkRecord; 11] {
         UplinkRecord::Lossy,
         UplinkRecord::Silent,
         UplinkRecord::Unreachable,
-        UplinkRecord::Backlog,
     ]
 }
 
@@ -69,7 +68,6 @@ fn rows_keep_their_stored_form() {
             "lossy/uplink/[::1]:5347/a.test hidden internal 0",
             "silent/uplink/[::1]:5347/a.test hidden internal 0",
             "unreachable/uplink/[::1]:5347/a.test hidden internal 0",
-            "backlog/uplink/[::1]:5347/a.test hidden internal 0",
         ]
     );
     let mut lossy = row(UplinkRecord::Lossy);

@@ -13,11 +13,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchyard_listener::internal::flow::{Ceiling, PendingBudget, PendingLoad};
 use switchyard_listener::internal::system::{HashMap, HashSet};
-use switchyard_listener::{Domain, Outbox, OutboxAccount, Sender, Timestamp};
+use switchyard_listener::{Domain, Outbox, OutboxAccount, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::queue::{Queue, SenderKey, SenderLane, key_of, key_of_outbox, sender_of};
+use self::queue::{Queue, SenderKey, SenderLane, key_of_outbox, sender_of};
 use super::batch::{Envelope, RouteBatch};
 use super::route::RouteSink;
 use crate::config::WaitingLimits;
@@ -167,13 +167,6 @@ impl PendingQueues {
         }
     }
 
-    /// Whether stanzas for `domain` wait for a full receiver.
-    pub(crate) fn is_blocked(&self, domain: &Domain) -> bool {
-        let inner = self.inner.lock();
-        let queue = inner.queues.get(&domain.clone().into());
-        queue.is_some_and(|queue| queue.blocked_on.is_some()) || inner.slow.contains_key(domain)
-    }
-
     /// Whether stanzas for full receivers have used up their room.
     pub(crate) fn is_above(&self, ceiling: Ceiling) -> bool {
         self.budget(&self.inner.lock()).is_above(ceiling)
@@ -286,9 +279,9 @@ impl PendingQueues {
         self.put(&mut self.inner.lock(), &key, batch, SenderLane::insert);
     }
 
-    /// Takes the batches of `sender` out of all queues.
-    pub(crate) fn recall(&self, sender: &Sender) -> Vec<RouteBatch> {
-        let (mut inner, sender) = (self.inner.lock(), key_of(sender));
+    /// Takes the batches from the connection of `outbox` out of all queues.
+    pub(crate) fn recall(&self, outbox: &Arc<Outbox>) -> Vec<RouteBatch> {
+        let (mut inner, sender) = (self.inner.lock(), key_of_outbox(outbox));
         if !inner.senders.contains_key(&sender) {
             return Vec::new();
         }
@@ -299,18 +292,6 @@ impl PendingQueues {
             .collect();
         batches.iter().for_each(|it| inner.discount(it));
         self.room.notify_waiters();
-        batches
-    }
-
-    /// Takes the batches from the connection of `outbox` out of one queue.
-    pub(crate) fn recall_from(&self, key: &QueueKey, outbox: &Arc<Outbox>) -> Vec<RouteBatch> {
-        let mut inner = self.inner.lock();
-        let queue = inner.queues.get_mut(key);
-        let batches = queue.map_or_else(Vec::new, |queue| queue.take_lane(key_of_outbox(outbox)));
-        batches.iter().for_each(|it| inner.discount(it));
-        if !batches.is_empty() {
-            self.room.notify_waiters();
-        }
         batches
     }
 

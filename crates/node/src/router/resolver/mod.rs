@@ -2,7 +2,6 @@
 
 mod chain;
 mod domains;
-mod head_start;
 mod outbound;
 mod takers;
 mod targets;
@@ -87,9 +86,6 @@ impl Resolver {
                 targets::build(domains, uplinks, (to, &listing), &queue.ended, scope)
             }),
         };
-        let head_start = (self.uplinks.group_of(to)).and_then(|group| {
-            head_start::end(&self.domains.cluster, &group, targets.as_ref(), now)
-        });
         if let Some(targets) = targets.filter(|it| it.components().any(|it| it.is_active)) {
             if let Some(until) = departure(&listing, queue).filter(|until| now < *until) {
                 return Route::Queue(Wait::Absent(until));
@@ -104,9 +100,6 @@ impl Resolver {
                     true => Route::Queue(Wait::Absent(until)),
                     false => Route::Bounce(Undeliverable::Away),
                 };
-            }
-            if let Some(until) = head_start.filter(|_| sender.is_some()) {
-                return Route::Queue(Wait::Absent(until));
             }
             targets.note_in_use();
             return Route::Send(Arc::new(targets));
@@ -217,18 +210,6 @@ impl Resolver {
             is_clear &= prepare_reroute(&link, &names, targets);
         }
         (!is_clear).then_some(Wait::InFlight(None))
-    }
-
-    /// Takes back the batches for `domain` that wait on a broken link, if their instance has moved.
-    /// Otherwise only this node's next batch for it, or the end of the link's grace period, does that.
-    pub(super) fn recall_unsent(&self, domain: &Domain) {
-        let topology = &self.domains.cluster.topology;
-        for link in topology.busy_links().iter().filter(|link| !link.is_open()) {
-            let targets = self.instances(domain);
-            if targets.components().any(|it| it.is_active) {
-                prepare_reroute(link, &topology.names_of(domain), &targets);
-            }
-        }
     }
 
     /// Every instance of `domain`, including those that take no new traffic.
