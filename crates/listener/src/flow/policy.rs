@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::settings::OutboxLimits;
 
 const KIB: usize = 1024;
@@ -375,12 +373,6 @@ impl PendingBudget {
         let queued = self.queued + self.blocked_queues * QUEUE_OVERHEAD;
         queued + self.outboxes.excess().max(reserved) >= limit
     }
-
-    /// Whether a refused sender lacks room because of other queues, so that rule 17 applies.
-    #[must_use]
-    pub fn is_displaced(self, load: PendingLoad, ceiling: Ceiling) -> bool {
-        load.lane < load.sender / 2 || self.is_above(ceiling)
-    }
 }
 
 // === Does a refused sender wait? ===
@@ -390,10 +382,6 @@ const EXCLUSIVE_TIME: Duration = Duration::from_secs(10);
 /// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow
 /// reading show in steps of a megabyte or more.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest pause of a sender with several receivers.
-pub const GRACE: Duration = Duration::from_secs(1);
-const GRACE_COST: Duration = Duration::from_secs(10);
-const MAX_DEBT: Duration = Duration::from_secs(30);
 
 /// To how many receivers a connection has been sending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -413,8 +401,6 @@ pub enum OnFull {
     Queue,
     /// Wait for as long as the receiver reads.
     Block,
-    /// Wait for up to [`GRACE`].
-    Pause,
     /// Bounce it.
     Bounce,
 }
@@ -452,47 +438,16 @@ impl TrafficPattern {
         match (is_above_ceiling, has_timed_out) {
             (_, false) if self.blocks(is_above_ceiling) => OnFull::Block,
             (false, _) => OnFull::Queue,
-            (true, false) => OnFull::Pause,
-            (true, true) => OnFull::Bounce,
+            (true, _) => OnFull::Bounce,
         }
     }
 
     /// The ceiling of rule 15 for a sender whose stanzas have the size `stanza`.
     #[must_use]
-    pub fn ceiling(self, stanza: usize, may_pause: bool) -> Ceiling {
+    pub fn ceiling(self, stanza: usize) -> Ceiling {
         match self {
             Self::Single | Self::Exclusive => Ceiling::Low(stanza),
-            Self::Mixed if may_pause => Ceiling::High,
-            Self::Mixed => Ceiling::None,
-        }
-    }
-}
-
-/// Rule 17, grace: a sender with several receivers and no room to queue pauses briefly, because the
-/// receiver may be healthy. Long pauses add debt, so that many slow receivers cannot block it.
-#[derive(Debug, Default)]
-pub struct Grace {
-    debt_until: Option<Instant>,
-}
-
-impl Grace {
-    /// Whether the debt allows another pause.
-    #[must_use]
-    pub fn may_pause(&self, now: Instant) -> bool {
-        self.debt_until.is_none_or(|until| until < now + MAX_DEBT)
-    }
-
-    /// How long the sender may pause for a queue in which its oldest stanza has this `age`.
-    #[must_use]
-    pub fn pause_for_queue(&self, age: Duration, now: Instant) -> Option<Duration> {
-        GRACE.checked_sub(age).filter(|_| self.may_pause(now))
-    }
-
-    /// Records that a stanza has waited for `time` at the end of a pause.
-    pub fn note_pause(&mut self, time: Duration, now: Instant) {
-        if time >= GRACE / 4 {
-            let from = self.debt_until.map_or(now, |until| until.max(now));
-            self.debt_until = Some(from + GRACE_COST);
+            Self::Mixed => Ceiling::High,
         }
     }
 }

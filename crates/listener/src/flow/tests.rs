@@ -98,7 +98,7 @@ fn contract_d4_p2_stalled_pairs_leave_room_for_other_senders_and_for_a_restart()
             may_be_full,
         };
         let (traffic, mut pairs) = (TrafficPattern::Exclusive, vec![0; outboxes.connections]);
-        let ceiling = traffic.ceiling(stanza, true);
+        let ceiling = traffic.ceiling(stanza);
         while !pairs.is_empty() {
             let index = rng.usize(..pairs.len());
             if traffic.on_full(budget.is_above(ceiling), true) == OnFull::Queue
@@ -111,29 +111,10 @@ fn contract_d4_p2_stalled_pairs_leave_room_for_other_senders_and_for_a_restart()
                 pairs.swap_remove(index);
             }
         }
-        let is_above = budget.is_above(TrafficPattern::Mixed.ceiling(stanza, true));
+        let is_above = budget.is_above(TrafficPattern::Mixed.ceiling(stanza));
         let action = TrafficPattern::Mixed.on_full(is_above, false);
         assert_eq!(action, OnFull::Queue, "seed {seed}: {budget:?}");
         let restarting = load(32 * KIB, false);
         assert!(budget.admits(restarting, 32 * KIB, ceiling), "seed {seed}");
-    }
-}
-
-#[test]
-fn contract_d4_long_pauses_take_a_tenth_of_a_senders_time() {
-    for (seed, mut rng) in seeds() {
-        let (mut grace, start) = (Grace::default(), Instant::now());
-        let (mut now, mut paused) = (start, Duration::ZERO);
-        for _ in 0..1000 {
-            now += Duration::from_millis(rng.u64(..500));
-            if let Some(longest) = grace.pause_for_queue(Duration::ZERO, now) {
-                let pause = longest / rng.u32(1..=4);
-                now += pause;
-                paused += pause;
-                grace.note_pause(pause, now);
-            }
-            assert!(paused <= 4 * GRACE + (now - start) / 10, "seed {seed}");
-        }
-        assert!(paused > 4 * GRACE, "seed {seed}: the debt never ends");
     }
 }

@@ -8,7 +8,6 @@ mod tests;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::internal::flow::{Ceiling, PendingBudget, PendingLoad};
@@ -409,23 +408,6 @@ impl PendingQueues {
             }
             room.await;
         }
-    }
-
-    /// If the sender of `batch` is short of room because of other queues: the age of its oldest
-    /// batch in this one.
-    pub(crate) fn age_if_displaced(
-        &self,
-        key: &QueueKey,
-        batch: &RouteBatch,
-        ceiling: Ceiling,
-    ) -> Option<Duration> {
-        let (inner, sender) = (self.inner.lock(), sender_of(batch));
-        let lane = inner.queues.get(key).and_then(|queue| queue.lane(sender));
-        let load = inner.load(key, batch);
-        self.budget(&inner).is_displaced(load, ceiling).then(|| {
-            lane.and_then(SenderLane::oldest)
-                .map_or(Duration::ZERO, Timestamp::elapsed)
-        })
     }
 
     pub(crate) fn note_blocked(&self, key: &QueueKey, sink: &RouteSink) {

@@ -1,12 +1,10 @@
-//! Makes a sender wait, queue or get a bounce when its receiver is full (flow rules 16 and 17).
+//! Makes a sender wait, queue or get a bounce when its receiver is full (flow rule 16).
 
 use std::time::Duration;
 
-use switchyard_listener::internal::flow::{
-    Ceiling, GRACE, Grace, OnFull, STALL_TIMEOUT, TrafficPattern,
-};
+use switchyard_listener::internal::flow::{Ceiling, OnFull, STALL_TIMEOUT, TrafficPattern};
 use switchyard_listener::{BlockReason, Domain, Sender, Timestamp};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::cache::CacheEntry;
 use super::context::SessionContext;
@@ -19,7 +17,6 @@ use crate::undeliverable::Undeliverable;
 pub(super) struct Backpressure {
     /// The sender timed out on this domain's queue, which has had no room since.
     timed_out: Option<Domain>,
-    grace: Grace,
 }
 
 /// What to do with a batch that a full sink has refused.
@@ -33,8 +30,6 @@ pub(super) enum BackpressureAction {
 pub(super) struct RefusedBatch<'a> {
     pub(super) sink: &'a RouteSink,
     pub(super) batch: &'a RouteBatch,
-    /// When it was first refused.
-    pub(super) since: Instant,
     /// The sender timed out on this sink, which has taken nothing from it since.
     pub(super) is_stalled: bool,
 }
@@ -86,49 +81,36 @@ pub(super) async fn wait_before_reading(
     wait_while_read(context, sink, 0, STALL_TIMEOUT + context.timeout()).await
 }
 
-impl Backpressure {
-    /// Blocks a sender that has only this receiver, and briefly any sender while the pending queues
-    /// are above their ceiling.
-    pub(super) async fn wait_for_sink(
-        &mut self,
-        context: &SessionContext,
-        sender: &Sender,
-        refused: RefusedBatch<'_>,
-        traffic: TrafficPattern,
-    ) -> BackpressureAction {
-        let is_above_ceiling = || {
-            let ceiling = self.ceiling(context, traffic, refused.batch);
-            context.dispatcher.pending.is_above(ceiling)
-        };
-        let action = traffic.on_full(is_above_ceiling(), refused.is_stalled);
-        match action {
-            OnFull::Queue => return BackpressureAction::Queue,
-            OnFull::Bounce => return BackpressureAction::Bounce,
-            OnFull::Block | OnFull::Pause => {}
-        }
-        let to = refused.batch.envelope.to.clone();
-        let _blocked = sender.meter.mark_blocked(BlockReason::Receiver(to));
-        if action == OnFull::Pause {
-            let room = refused.sink.wait_for_room(refused.batch.len());
-            let has_room = timeout_at(refused.since + GRACE, room).await.is_ok();
-            let waited = refused.since.elapsed();
-            self.grace.note_pause(waited, Instant::now());
-            return match has_room && waited < GRACE {
-                true => BackpressureAction::Retry,
-                false => BackpressureAction::Bounce,
-            };
-        }
-        for limit in [STALL_TIMEOUT, context.timeout()] {
-            if wait_while_read(context, refused.sink, refused.batch.len(), limit).await {
-                return BackpressureAction::Retry;
-            }
-            if !is_above_ceiling() {
-                return BackpressureAction::Queue;
-            }
-        }
-        BackpressureAction::Bounce
+/// Blocks a sender that has only this receiver.
+pub(super) async fn wait_for_sink(
+    context: &SessionContext,
+    sender: &Sender,
+    refused: RefusedBatch<'_>,
+    traffic: TrafficPattern,
+) -> BackpressureAction {
+    let is_above_ceiling = || {
+        let ceiling = ceiling(context, traffic, refused.batch);
+        context.dispatcher.pending.is_above(ceiling)
+    };
+    match traffic.on_full(is_above_ceiling(), refused.is_stalled) {
+        OnFull::Queue => return BackpressureAction::Queue,
+        OnFull::Bounce => return BackpressureAction::Bounce,
+        OnFull::Block => {}
     }
+    let to = refused.batch.envelope.to.clone();
+    let _blocked = sender.meter.mark_blocked(BlockReason::Receiver(to));
+    for limit in [STALL_TIMEOUT, context.timeout()] {
+        if wait_while_read(context, refused.sink, refused.batch.len(), limit).await {
+            return BackpressureAction::Retry;
+        }
+        if !is_above_ceiling() {
+            return BackpressureAction::Queue;
+        }
+    }
+    BackpressureAction::Bounce
+}
 
+impl Backpressure {
     /// Queues `batch` or bounces it. A sender that has only this receiver waits while the receiver
     /// reads.
     pub(super) async fn enqueue(
@@ -140,51 +122,40 @@ impl Backpressure {
         traffic: TrafficPattern,
     ) {
         let (dispatcher, pending) = (&context.dispatcher, &context.dispatcher.pending);
-        let ceiling = self.ceiling(context, traffic, &batch);
+        let ceiling = ceiling(context, traffic, &batch);
         while let Some(refused) = dispatcher.enqueue(&key, batch, ceiling) {
             batch = refused;
-            let is_exclusive = traffic.blocks(pending.is_above(ceiling));
-            let limit = if is_exclusive {
-                Some(context.timeout())
-            } else {
-                let age = pending.age_if_displaced(&key, &batch, ceiling);
-                age.and_then(|age| self.grace.pause_for_queue(age, Instant::now()))
-            };
-            let Some(limit) = limit.filter(|_| self.timed_out.as_ref() != Some(&key.domain)) else {
+            if !traffic.blocks(pending.is_above(ceiling))
+                || self.timed_out.as_ref() == Some(&key.domain)
+            {
                 return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
-            };
+            }
             let _blocked = sender
                 .meter
                 .mark_blocked(BlockReason::Receiver(key.domain.clone()));
             let progress = pending.progress(&key);
-            if timeout(limit, pending.wait_for_room(&key, &batch, ceiling))
-                .await
-                .is_ok()
+            if timeout(
+                context.timeout(),
+                pending.wait_for_room(&key, &batch, ceiling),
+            )
+            .await
+            .is_ok()
             {
                 // Another instance may have this conversation by now.
                 key.kind = QueueKind::Domain;
-            } else if !is_exclusive {
-                self.grace.note_pause(GRACE, Instant::now());
-                self.timed_out = Some(key.domain.clone());
             } else if progress == pending.progress(&key) {
                 self.timed_out = Some(key.domain.clone());
             }
         }
         self.timed_out.take_if(|domain| *domain == key.domain);
     }
+}
 
-    /// A sender that cannot be blocked may use the whole budget of the pending queues.
-    fn ceiling(
-        &self,
-        context: &SessionContext,
-        traffic: TrafficPattern,
-        batch: &RouteBatch,
-    ) -> Ceiling {
-        let stanza = batch.len() / batch.delivery.count.max(1) as usize;
-        match context.is_stopping() {
-            true => Ceiling::None,
-            false => traffic.ceiling(stanza, self.grace.may_pause(Instant::now())),
-        }
+/// The senders of a stopping node may use the whole budget of the pending queues.
+fn ceiling(context: &SessionContext, traffic: TrafficPattern, batch: &RouteBatch) -> Ceiling {
+    match context.is_stopping() {
+        true => Ceiling::None,
+        false => traffic.ceiling(batch.len() / batch.delivery.count.max(1) as usize),
     }
 }
 

@@ -7,7 +7,7 @@ use switchyard_listener::{Delivery, OutboxShare, RouteSession, Timestamp};
 use tokio::time::Instant;
 
 use super::RouterSession;
-use super::backpressure::{BackpressureAction, RefusedBatch};
+use super::backpressure::{BackpressureAction, RefusedBatch, wait_for_sink};
 use super::coalescing::SHORT_RUN;
 use super::read::RoutedRun;
 use crate::router::batch::RouteBatch;
@@ -105,18 +105,13 @@ impl RouterSession {
         let mut copies = OutboxShare::new(Arc::clone(&dispatcher.pending.outboxes));
         let is_copy = batch.delivery.bytes.is_unique();
         copies.set(self.buffered.max(if is_copy { batch.len() } else { 0 }));
-        let since = Instant::now();
         while let SendRefusal::Blocked(Blocked::Full(sink)) = &refusal {
             let refused = RefusedBatch {
                 sink,
                 batch: &batch,
-                since,
                 is_stalled: self.cache.entries[slot].is_stalled,
             };
-            let waiting = self
-                .backpressure
-                .wait_for_sink(&context, &self.sender, refused, traffic);
-            match waiting.await {
+            match wait_for_sink(&context, &self.sender, refused, traffic).await {
                 BackpressureAction::Retry => {}
                 BackpressureAction::Queue => break,
                 BackpressureAction::Bounce => {
