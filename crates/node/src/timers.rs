@@ -190,8 +190,6 @@ pub(crate) const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 pub(crate) const SERVER_CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// How long a probe is missing before `status` shows its server as silent.
 pub(crate) const SERVER_SILENT: Duration = Duration::from_secs(12);
-/// How long a refused node keeps the turn. Then the others try again, also those of release 0.2.0.
-pub(crate) const REFUSED_TURN: Duration = Duration::from_secs(300);
 
 const _: () = {
     // B4: a holder whose port refuses connections is replaced within a second.
@@ -232,8 +230,6 @@ const _: () = {
         ],
         Duration::from_secs(20)
     ));
-    // U1: a refused node keeps the turn for no more than 5 minutes.
-    assert!(fits(&[REFUSED_TURN], Duration::from_secs(300)));
     // Stanzas outlast the slowest failover of their uplink.
     assert!(fits(
         &[

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use switchyard_listener::internal::system::{self, TcpStream};
 use switchyard_listener::{
     ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
-    ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
+    ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, ServerType,
 };
 use switchyard_registry::internal::UplinkTopic;
 use switchyard_registry::{Claim, DomainKey};
@@ -122,7 +122,6 @@ impl UplinkDriver {
         );
         let mut incarnation = rows.cx.registry.incarnation();
         let mut quorum = rows.cx.registry.quorum_lost();
-        let mut secrets = self.settings.secrets.clone();
         let (mut event, mut is_stopping) = (None, false);
         let mut gaps = GapRecorder::default();
         let mut domain = cluster
@@ -134,9 +133,6 @@ impl UplinkDriver {
             _watched_holder = rows.watch_holder();
             incarnation.mark_unchanged();
             quorum.mark_unchanged();
-            if self.update_secrets(&mut secrets) {
-                machine.forget_refusal();
-            }
             event.iter().for_each(|event| gaps.note(event));
             match event {
                 Some(event) => machine.handle(event, rows, Instant::now()),
@@ -185,16 +181,6 @@ impl UplinkDriver {
                 Ok(()) = quorum.changed() => None,
             };
         }
-    }
-
-    /// True if a reload has changed the secrets since they were `known`.
-    fn update_secrets(&self, known: &mut SecretSet) -> bool {
-        let latest = &self.latest.lock().value.secrets;
-        let has_changed = !latest.secrets().eq(known.secrets());
-        if has_changed {
-            known.clone_from(latest);
-        }
-        has_changed
     }
 
     fn execute(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::{HostError, HostFault, ServerType};
+use switchyard_listener::{HostFault, ServerType};
 use switchyard_registry::Claim;
 use tokio::time::Instant;
 
@@ -12,8 +12,7 @@ use super::{
     UplinkMachine, UplinkRecord, UplinkView,
 };
 use crate::timers::{
-    CUT_OFF_AFTER, DISPLACE_DELAY, HANDOVER_STEP_TIMEOUT, MAX_CLAIM_DELAY, REFUSED_TURN,
-    SERVER_CHECK_PAUSE,
+    CUT_OFF_AFTER, DISPLACE_DELAY, HANDOVER_STEP_TIMEOUT, MAX_CLAIM_DELAY, SERVER_CHECK_PAUSE,
 };
 
 /// How long after an overlap the grants for the new connection can still arrive.
@@ -54,12 +53,6 @@ impl UplinkMachine {
                     && is_due
                 {
                     self.displace(holder, view, now);
-                } else if step == Acquiring::Refused {
-                    if view.holder().is_some_and(|it| !it.is_own) {
-                        self.fail(RowError::Taken.into(), now);
-                    } else if is_due {
-                        self.dial(Acquiring::Dialling, view);
-                    }
                 }
             }
         }
@@ -74,7 +67,7 @@ impl UplinkMachine {
             && !holder.is_own
         {
             (self.last_holder, self.suspects_stale) = (Some(holder.owner), false);
-            (self.refusal, self.has_checked) = (None, false);
+            self.has_checked = false;
             self.notify(StatusChange::Standby);
             if step == Acquiring::AwaitingServer {
                 self.command(UplinkCommand::Cancel);
@@ -94,11 +87,6 @@ impl UplinkMachine {
                 // Two addresses of one server would displace each other for ever.
                 Some(Availability::Free)
                     if self.is_displaced && view.is_open_at_other_address() => {}
-                Some(Availability::CutOff(_))
-                    if self
-                        .refusal
-                        .as_ref()
-                        .is_some_and(|last| !last.may_take_turn) => {}
                 // The holder would close a connection that can recover, and this node be refused.
                 Some(Availability::CutOff(holder))
                     if self.last_holder == Some(holder) && view.is_secret_revoked() => {}
@@ -194,14 +182,7 @@ impl UplinkMachine {
                     None => self.dial(Acquiring::Dialling, view),
                 }
             }
-            (Acquiring::Dialling, UplinkEvent::Dialled(Err(error)))
-                if self.keeps_turn_after(&error, now) =>
-            {
-                self.command(UplinkCommand::Flag(UplinkRecord::Unreachable));
-                self.pause_in(Acquiring::Refused, error.into(), now);
-            }
             (Acquiring::Dialling, UplinkEvent::Dialled(Ok(server))) => {
-                self.command(UplinkCommand::Release(UplinkRecord::Unreachable));
                 self.accept(server);
                 self.publish();
             }
@@ -223,25 +204,8 @@ impl UplinkMachine {
         if !has_turn(view, holder) || view.unreachable().is_none() {
             return self.fail(RowError::Taken.into(), now);
         }
-        if let Some(refusal) = &mut self.refusal {
-            refusal.may_take_turn = false;
-        }
         self.suspects_stale |= self.last_holder == Some(holder);
         self.claim(Claim::TakeOver);
-    }
-
-    /// Whether `error` repeats a recent refusal. A new objection to this node's credentials shows
-    /// that the server has changed, and may accept another node.
-    fn keeps_turn_after(&self, error: &HostError, now: Instant) -> bool {
-        let recent = self
-            .refusal
-            .as_ref()
-            .filter(|last| now < last.at + REFUSED_TURN);
-        recent.is_some_and(|last| match error.fault {
-            HostFault::Unreachable => false,
-            HostFault::Credentials => last.error == *error,
-            _ => true,
-        })
     }
 
     fn step(&mut self, step: Acquiring) {
@@ -377,7 +341,7 @@ impl UplinkMachine {
         self.suspects_stale &= self
             .dialled
             .is_some_and(|it| it.server.shares_connections());
-        (self.refusal, self.has_checked, self.is_displaced) = (None, false, false);
+        (self.has_checked, self.is_displaced) = (false, false);
         self.start(now);
         if self.suspects_stale {
             self.command(UplinkCommand::Verify);

@@ -18,7 +18,7 @@ mod silent_server;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use switchyard_listener::{HostEnd, HostError, HostFault, ServerType};
+use switchyard_listener::{HostEnd, HostFault, ServerType};
 use switchyard_registry::Incarnation;
 use tokio::time::Instant;
 
@@ -53,21 +53,11 @@ pub(super) struct UplinkMachine {
     last_holder: Option<RecordOwner>,
     /// An earlier connection ended without the server's knowledge, so the server may still use it.
     suspects_stale: bool,
-    /// The refusal after which this node last released the turn, unless a node has connected since.
-    refusal: Option<Refusal>,
     /// A check has succeeded since the uplink was last open, so a slow dial is worth the wait.
     has_checked: bool,
     /// The server preferred another connection to this node's last one.
     is_displaced: bool,
     pause: Duration,
-}
-
-#[derive(Debug)]
-struct Refusal {
-    at: Instant,
-    error: HostError,
-    /// The node's secret was not at fault, so it takes the turn once from another refused node.
-    may_take_turn: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,8 +75,6 @@ enum Acquiring {
     Paused,
     /// Checks an unreachable server, which needs no turn and so no write to the registry.
     AwaitingServer,
-    /// Keeps the turn until its next dial, because the server refuses it again and again.
-    Refused,
     /// Waits for the uplink to become available.
     Watching,
     /// Checks the server that this holder cannot reach. All checks have succeeded since the given
@@ -201,7 +189,6 @@ impl UplinkMachine {
             connection: None,
             last_holder: None,
             suspects_stale: false,
-            refusal: None,
             has_checked: false,
             is_displaced: false,
             pause: Duration::ZERO,
@@ -248,11 +235,6 @@ impl UplinkMachine {
                 return;
             }
         }
-    }
-
-    /// The node has another secret now.
-    pub(super) fn forget_refusal(&mut self) {
-        self.refusal = None;
     }
 
     pub(super) fn next_command(&mut self) -> Option<UplinkCommand> {
@@ -319,18 +301,16 @@ impl UplinkMachine {
             }
             UplinkFailure::Dial(error) => {
                 self.is_displaced = error.fault == HostFault::Conflict;
-                self.refusal = Some(Refusal {
-                    at: now,
-                    error: error.clone(),
-                    may_take_turn: error.fault != HostFault::Credentials,
-                });
             }
             UplinkFailure::Ended { end, .. } => {
                 self.is_displaced = end.fault == HostFault::Conflict
             }
             _ => {}
         }
-        self.pause_in(Acquiring::Paused, failure, now);
+        self.pause = pause_after(&failure, self.pause);
+        let pause = self.pause;
+        self.notify(StatusChange::Failed { failure, pause });
+        self.enter(State::Acquiring(Acquiring::Paused), Some(now + pause));
     }
 
     fn await_server(&mut self, failure: UplinkFailure) {
@@ -338,13 +318,6 @@ impl UplinkMachine {
         self.notify(StatusChange::Failed { failure, pause });
         self.command(UplinkCommand::Check(pause));
         self.enter(State::Acquiring(Acquiring::AwaitingServer), None);
-    }
-
-    fn pause_in(&mut self, step: Acquiring, failure: UplinkFailure, now: Instant) {
-        self.pause = pause_after(&failure, self.pause);
-        let pause = self.pause;
-        self.notify(StatusChange::Failed { failure, pause });
-        self.enter(State::Acquiring(step), Some(now + pause));
     }
 }
 
