@@ -122,11 +122,6 @@ impl UplinkView for UplinkRows {
         group.is_some_and(|group| group.all.iter().any(is_open))
     }
 
-    fn is_secret_revoked(&self) -> bool {
-        let declared = self.cx.registry.claims().declared();
-        declared.is_revoked_here(self.uplink.domain.as_str())
-    }
-
     fn failure_of(&self, holder: RecordOwner) -> Option<HolderFailure> {
         self.cx.table.holders.verdict(holder)
     }

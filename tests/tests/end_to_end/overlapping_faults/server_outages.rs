@@ -141,45 +141,6 @@ fn contract_a9_a_silent_uplink_is_not_ok_when_its_holder_cannot_remove_the_row()
 }
 
 #[test]
-fn contract_u14_a_node_with_a_revoked_secret_does_not_displace_a_cut_off_holder() -> Result<()> {
-    simulated_seeds(2, || {
-        let server = Machine::named("server");
-        let (host, mut cluster) = (
-            start_host_on(server, SecondConnection::Refuse)?,
-            Cluster::prepare(3)?,
-        );
-        for (node, secret) in cluster.iter().zip([SECRET, SECRET, "an old secret"]) {
-            let table = format!(
-                "\n[[component]]\ndomain = '{GATEWAY}'\npassword = '{secret}'\nserver = '{}'\n\
-                 ping_timeout = 'infinity'\n",
-                host.address()
-            );
-            node.edit(|text| text + &table)?;
-        }
-        cluster.start_all()?;
-        cluster.run(|cluster| {
-            host.wait_for(GATEWAY, 1)?;
-            let mut gateway = cluster[0].connect(GATEWAY)?;
-            cluster[2].wait_for_log("following them")?;
-            host.wait_for_probes()?;
-            for node in &cluster[..2] {
-                simulation::network().cut(server.id(), Machine::named(node.name()).id());
-            }
-            host.send_message(USER, GATEWAY, "waiting")?;
-            thread::sleep(40 * SECOND);
-            simulation::network().heal_all();
-            let received = gateway
-                .receive_within(60 * SECOND)?
-                .context("it was lost")?;
-            ensure!(received.body() == "waiting", "{received:?}");
-            thread::sleep(10 * SECOND);
-            ensure!(host.accepted() == 1, "the connection was replaced");
-            Ok(())
-        })
-    })
-}
-
-#[test]
 fn contract_u7_a_node_that_is_drained_while_its_server_is_frozen_still_reads_from_it() -> Result<()>
 {
     simulated_seeds(2, || {

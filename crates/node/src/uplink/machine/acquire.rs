@@ -87,9 +87,6 @@ impl UplinkMachine {
                 // Two addresses of one server would displace each other for ever.
                 Some(Availability::Free)
                     if self.is_displaced && view.is_open_at_other_address() => {}
-                // The holder would close a connection that can recover, and this node be refused.
-                Some(Availability::CutOff(holder))
-                    if self.last_holder == Some(holder) && view.is_secret_revoked() => {}
                 Some(Availability::CutOff(holder)) => {
                     self.commands
                         .extend([UplinkCommand::Cancel, UplinkCommand::Check(Duration::ZERO)]);
@@ -214,15 +211,10 @@ impl UplinkMachine {
 
     /// The node whose share this is goes first. The others follow in case it cannot.
     fn delay_claim(&mut self, availability: Availability, view: &impl UplinkView, now: Instant) {
-        let longest = match availability {
-            // The nodes' checks of the server have ended at different times anyway.
-            Availability::CutOff(_) => MAX_CLAIM_DELAY / 15,
-            _ => MAX_CLAIM_DELAY,
-        };
-        let jitter = longest.mul_f64(self.random.f64() / 10.0);
+        let jitter = MAX_CLAIM_DELAY.mul_f64(self.random.f64() / 10.0);
         let until = match view.is_in_own_share() {
             true => now,
-            false => now + longest - jitter,
+            false => now + MAX_CLAIM_DELAY - jitter,
         };
         self.command(UplinkCommand::Cancel);
         self.enter(

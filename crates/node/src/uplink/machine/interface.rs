@@ -37,8 +37,6 @@ pub(crate) trait UplinkView {
     fn has_quorum(&self) -> bool;
     /// Whether the domain has an open uplink to a `server` that is not in this node's file.
     fn is_open_at_other_address(&self) -> bool;
-    /// Whether most nodes have removed this node's secrets (contract L6).
-    fn is_secret_revoked(&self) -> bool;
     /// What has become of the uplink's `holder`, if that is another node and has failed.
     fn failure_of(&self, holder: RecordOwner) -> Option<HolderFailure>;
     /// Whether `owner` has neither left nor lost its lease.
