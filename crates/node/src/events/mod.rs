@@ -16,7 +16,6 @@ mod log;
 mod model_test;
 pub(crate) mod proto;
 mod recorder;
-mod silences;
 mod table_events;
 mod timeline;
 

@@ -12,13 +12,10 @@ use super::contacts::Observer;
 use super::event::EventKind;
 use super::log::EventLog;
 use super::proto::Event;
-use super::silences::Silences;
 use super::table_events::{ReturnTracker, RoleTracker, Takeover};
 
 /// How long a takeover waits for its cause before it is recorded without one.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many takeovers a late cause can still complete.
-const MAX_UNEXPLAINED: usize = 256;
 /// As many lines as a listener logs for connects.
 const LINES: u32 = 50;
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,7 +34,6 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
         last_event_ms,
         lease,
     };
-    let mut silences = Silences::default();
     let (mut roles, mut takeovers) = (RoleTracker::default(), PendingTakeovers::default());
     let (mut returns, mut losses) = (ReturnTracker::default(), LineLimit::default());
     loop {
@@ -47,22 +43,18 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
         let deadline = takeovers.waiting.front().map(|(_, until)| *until);
         let update = tokio::select! {
             update = feed.next() => update,
-            () = log.changed(position), if !takeovers.is_empty() => continue,
+            () = log.changed(position), if !takeovers.waiting.is_empty() => continue,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => continue,
         };
         match update {
             None => return,
-            Some(TableUpdate::Whole(table)) => {
-                (roles, silences) = (RoleTracker::new(&table), Silences::default());
-                silences.apply(&table, Vec::new(), system::now());
-            }
+            Some(TableUpdate::Whole(table)) => roles = RoleTracker::new(&table),
             Some(TableUpdate::Entry(delta)) => {
                 let found = roles.apply(&delta, system::now());
                 let returned = returns.apply(&delta, system::now());
-                let events = silences.apply(&delta, found.events, system::now());
                 if delta.revision >= first.0 {
                     log.merge(returned);
-                    for mut event in events {
+                    for mut event in found.events {
                         log.contacts().backdate(&mut event, &delta, &observer);
                         record(&log, &event, &mut losses);
                     }
@@ -120,22 +112,15 @@ impl LineLimit {
 #[derive(Default)]
 struct PendingTakeovers {
     waiting: VecDeque<(Takeover, Instant)>,
-    /// Already recorded and logged.
-    unexplained: VecDeque<Takeover>,
     lines: LineLimit,
 }
 
 impl PendingTakeovers {
-    fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.unexplained.is_empty()
-    }
-
     fn explain(&mut self, log: &EventLog) {
         let explained = |it: &Takeover| {
             let cause = it.causes.iter().find_map(|id| log.cause_of(id))?;
             Some(EventKind::Takeover.with_cause(it.event.clone(), &cause))
         };
-        (self.unexplained).retain(|it| explained(it).map(|it| log.insert(it)).is_none());
         let now = Instant::now();
         for (takeover, until) in std::mem::take(&mut self.waiting) {
             if let Some(event) = explained(&takeover) {
@@ -143,9 +128,7 @@ impl PendingTakeovers {
             } else if now < until {
                 self.waiting.push_back((takeover, until));
             } else {
-                self.record(log, takeover.event.clone(), now);
-                self.unexplained.push_front(takeover);
-                self.unexplained.truncate(MAX_UNEXPLAINED);
+                self.record(log, takeover.event, now);
             }
         }
     }
