@@ -177,11 +177,6 @@ impl Core {
         leads.then(|| metrics.current_term + self.lease_restarts.load(Ordering::SeqCst))
     }
 
-    /// The [period](Self::leading_period) that begins if this node wins the next term.
-    pub(crate) fn next_leading_period(&self) -> u64 {
-        self.raft.metrics().borrow().current_term + 1 + self.lease_restarts.load(Ordering::SeqCst)
-    }
-
     /// A message for operators that lists the voters known to be unreachable.
     pub(crate) fn why_no_quorum(&self) -> String {
         let metrics = self.raft.metrics();

@@ -1,32 +1,23 @@
 //! The leader's clock for awaited instances. The table has none.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::lease::Renewals;
 use super::liveness::LeaseManager;
 use super::observed_holds::ObservedHolds;
 use crate::cluster::Core;
-use crate::pb::peer::RunningHold;
 use crate::table::{HoldExpiry, RegistryTable, TableCommand};
 use crate::timers::HOLD_TICK;
-use crate::{ConnectionKey, Incarnation, NodeId, RegistrationId};
+use crate::{ConnectionKey, Incarnation, NodeId};
 
 const MAX_EXPIRIES_PER_ENTRY: usize = 512;
-/// Keeps the request for a leadership transfer below 1 MiB.
-const MAX_TRANSFERRED: usize = 32 * 1024;
 
 /// Times the holds, and expires them while this node leads. Never returns.
-pub(crate) async fn expire_holds(
-    core: Core,
-    liveness: LeaseManager,
-    holds: Arc<Mutex<LeaderHolds>>,
-) {
-    let timings = core.config.timings;
+pub(crate) async fn expire_holds(core: Core, liveness: LeaseManager) {
+    let (timings, mut holds) = (core.config.timings, LeaderHolds::default());
     loop {
         core.tasks.next_tick(HOLD_TICK).await;
         let (period, now) = (core.leading_period(), Instant::now());
@@ -38,7 +29,7 @@ pub(crate) async fn expire_holds(
         // Before the table: `expire_leases` locks that while it holds the leases.
         let renewals = liveness.renewals();
         let due = core.replica.read(|state| {
-            let (mut holds, table) = (holds.lock(), &state.table);
+            let table = &state.table;
             let max_gap = longest_election(timings.election_max);
             holds.observed.observe(table, contact, max_gap, now);
             let clock = holds.clock(period, timings.election_max, now);
@@ -66,12 +57,10 @@ fn longest_election(election_max: Duration) -> Duration {
 
 /// Carries the running holds across a change of leader. No I/O.
 #[derive(Default)]
-pub(crate) struct LeaderHolds {
+struct LeaderHolds {
     observed: ObservedHolds,
     /// With its [period](Core::leading_period).
     current: Option<(u64, HoldClock)>,
-    /// The previous leader's deadlines, and the only period in which they count.
-    inherited: Option<(u64, BTreeMap<ConnectionKey, Instant>)>,
 }
 
 impl LeaderHolds {
@@ -88,42 +77,15 @@ impl LeaderHolds {
             let mut clock = HoldClock::new(election_max, now);
             let observed = self.observed.deadlines(longest_election(election_max), now);
             clock.deadlines.extend(observed);
-            if let Some((_, deadlines)) = self.inherited.take().filter(|(its, _)| *its == period) {
-                clock.deadlines.extend(deadlines);
-            }
             (period, clock)
         });
         Some(clock)
-    }
-
-    /// The holds that this node times in `period`. Rounds up, because a command may run until their end.
-    pub(super) fn running(&self, period: Option<u64>, now: Instant) -> Vec<RunningHold> {
-        let current = self.current.iter().filter(|(its, _)| Some(*its) == period);
-        let deadlines = current.flat_map(|(_, clock)| &clock.deadlines);
-        let holds = deadlines.map(|((node, registration), deadline)| RunningHold {
-            node: node.0,
-            registration: registration.0,
-            remaining_ms: deadline.saturating_duration_since(now).as_millis() as u64 + 1,
-        });
-        holds.take(MAX_TRANSFERRED).collect()
-    }
-
-    /// The leader asks this node to succeed it in `period`.
-    pub(crate) fn inherit(&mut self, period: u64, holds: &[RunningHold], now: Instant) {
-        let deadlines = holds.iter().filter_map(|hold| {
-            let key = (NodeId(hold.node), RegistrationId(hold.registration));
-            Some((
-                key,
-                now.checked_add(Duration::from_millis(hold.remaining_ms))?,
-            ))
-        });
-        self.inherited = Some((period, deadlines.collect()));
     }
 }
 
 /// Times each hold from the loss of the connection, during one term of this node as leader. No I/O.
 #[derive(Debug)]
-pub(crate) struct HoldClock {
+struct HoldClock {
     /// A node that does not respond for this long may be dead.
     silence: Duration,
     /// The earliest time at which a node can have been lost, as far as this leader knows.
@@ -134,7 +96,7 @@ pub(crate) struct HoldClock {
 }
 
 impl HoldClock {
-    pub(crate) fn new(election_max: Duration, now: Instant) -> Self {
+    fn new(election_max: Duration, now: Instant) -> Self {
         Self {
             silence: election_max,
             // The election began this long after the previous leader fell silent.
@@ -145,7 +107,7 @@ impl HoldClock {
     }
 
     /// The holds that have ended by `now`.
-    pub(crate) fn tick(
+    fn tick(
         &mut self,
         table: &RegistryTable,
         last_heard: impl Fn(NodeId) -> Option<Instant>,
@@ -219,29 +181,6 @@ mod tests {
                 .tick(&world.table, heard, &Renewals::new(), now)
                 .is_empty()
         })
-    }
-
-    #[test]
-    fn contract_c1_a_hold_continues_only_in_the_period_that_a_transfer_begins() {
-        let (mut world, start) = (World::new(Policy::Standby), Instant::now());
-        let key = world.connect(0, plain(1, Succession::Any)).unwrap();
-        world.leave(key, Some(Hold::new(15_000, true)));
-        let is_due = |holds: &mut LeaderHolds, period, second: u32| {
-            let now = start + SECOND * second;
-            let clock = holds.clock(period, SECOND, now);
-            let none = Renewals::new();
-            clock.is_some_and(|it| !it.tick(&world.table, |_| Some(now), &none, now).is_empty())
-        };
-        let (mut old, transferred) = (LeaderHolds::default(), start + 10 * SECOND);
-        assert!(!is_due(&mut old, Some(1), 0));
-        assert!(old.running(Some(2), transferred).is_empty());
-        // The node does not lead in the second `gap`.
-        for (period, gap, expected) in [(2, 10, 16), (3, 10, 26), (2, 12, 28)] {
-            let mut new = LeaderHolds::default();
-            new.inherit(2, &old.running(Some(1), transferred), transferred);
-            let end = (10..60).find(|&it| is_due(&mut new, (it != gap).then_some(period), it));
-            assert_eq!(end, Some(expected), "{period} {gap}");
-        }
     }
 
     #[test]

@@ -10,7 +10,6 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::holds::LeaderHolds;
 use super::liveness::LeaseManager;
 use super::roster::{MaintenanceAction, Roster, RosterEntry};
 use crate::NodeId;
@@ -23,8 +22,6 @@ use crate::table::{CommandBatch, TableCommand};
 pub(crate) struct MembershipManager {
     pub(crate) core: Core,
     pub(crate) liveness: LeaseManager,
-    /// A leadership transfer passes them on.
-    pub(crate) holds: Arc<parking_lot::Mutex<LeaderHolds>>,
     /// Allows one change at a time.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -45,7 +42,6 @@ impl MembershipManager {
         Self {
             core,
             liveness,
-            holds: Arc::default(),
             changing: Arc::default(),
         }
     }

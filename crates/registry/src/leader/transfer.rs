@@ -149,40 +149,12 @@ impl MembershipManager {
         }
         let mut client = self.core.member_client(successor)?;
         let header = Some(self.core.identity.header(successor));
-        let period = self.core.leading_period();
-        let holds = self.holds.lock().running(period, Instant::now());
+        let holds = Vec::new();
         client
             .timeout_now(pb::TimeoutNowRequest { header, holds })
             .await?;
         let leads = metrics.wait_for(|metrics| metrics.current_leader == Some(successor));
         leads.await.map(|_| ()).map_err(|_| not_the_leader())
-    }
-
-    /// Stands for election at the request of the leader, whose running `holds` continue.
-    ///
-    /// A voter that was cut off can have stood for the next term already, and its refusal ends the
-    /// election. A second one follows at once, because the leader has stepped down by then.
-    pub(crate) async fn take_leadership(&self, holds: &[pb::RunningHold]) -> Result<(), Status> {
-        let (received, mut metrics) = (Instant::now(), self.core.raft.metrics());
-        let (own, term) = (self.core.id().0, metrics.borrow().current_term);
-        let stand = async || {
-            let period = self.core.next_leading_period();
-            self.holds.lock().inherit(period, holds, received);
-            let elected = self.core.raft.trigger().elect().await;
-            elected.map_err(|error| Status::unavailable(error.to_string()))
-        };
-        stand().await?;
-        let decided = metrics.wait_for(|metrics| {
-            metrics.current_term > term
-                && (metrics.current_leader.is_some() || metrics.vote.leader_id.node_id != own)
-        });
-        let is_refused = timeout(self.core.config.timings.heartbeat, decided)
-            .await
-            .is_ok_and(|metrics| metrics.is_ok_and(|metrics| metrics.current_leader.is_none()));
-        match is_refused {
-            true => stand().await,
-            false => Ok(()),
-        }
     }
 }
 

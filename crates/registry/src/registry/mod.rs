@@ -126,8 +126,7 @@ impl Registry {
         tasks.spawn(keep_lease_through_stalls(core.clone(), lease.clone()));
         tasks.spawn(liveness.clone().expire_leases());
         let membership = MembershipManager::new(core.clone(), liveness.clone());
-        let holds = Arc::clone(&membership.holds);
-        tasks.spawn(expire_holds(core.clone(), liveness.clone(), holds));
+        tasks.spawn(expire_holds(core.clone(), liveness.clone()));
         tasks.spawn(event_log::log_events(core.clone(), alive.clone()));
 
         let gate = PeerGate::new(&core);

@@ -345,14 +345,14 @@ impl membership_server::Membership for MembershipService {
         request: Request<pb::TimeoutNowRequest>,
     ) -> Result<Response<pb::TimeoutNowResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        let pb::TimeoutNowRequest { header, holds } = request.into_inner();
-        let from = self.gate.member(&caller, header)?;
+        let from = self.gate.member(&caller, request.into_inner().header)?;
         if self.core.raft.metrics().borrow().current_leader != Some(from.0) {
             return Err(Status::permission_denied(
                 "only the leader may request an election",
             ));
         }
-        self.membership.take_leadership(&holds).await?;
+        let elected = self.core.raft.trigger().elect().await;
+        elected.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::TimeoutNowResponse {}))
     }
 
