@@ -1,40 +1,28 @@
-//! Keeps the settings of other nodes and the result of their comparison, so that neither is sent
-//! or computed again until a configuration changes. No I/O.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Keeps the result of comparing the nodes' settings until a configuration changes. No I/O.
 
 use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::differences::{Reports, compare};
 use crate::Findings;
-use crate::pb::peer as pb;
 use crate::profile::{KeyedSettings, is_shared};
 
-/// The last comparison of the nodes' configurations. Clones share the settings.
+/// The last comparison of the nodes' configurations.
 #[derive(Clone, Default)]
 pub(super) struct Comparison {
-    /// The shared settings of the nodes that differ from this one, by their digest.
-    others: BTreeMap<Vec<u8>, Arc<[pb::Setting]>>,
     /// A hash of the reports that `findings` is about.
     compared: [u8; 32],
     pub(super) findings: Findings,
 }
 
 impl Comparison {
-    /// The digests of the settings that reports may omit.
-    pub(super) fn known(&self, own: &KeyedSettings) -> Vec<Vec<u8>> {
-        self.others.keys().cloned().chain(own.digest()).collect()
-    }
-
-    /// Takes the reports that were requested with [`Self::known`].
+    /// Takes the reports that were requested with the digest of `own`.
     pub(super) fn update(&mut self, own: &KeyedSettings, reports: &Reports<'_>) {
         let hash = hash(reports);
         if std::mem::replace(&mut self.compared, hash) == hash {
             return;
         }
-        let (own_digest, earlier) = (own.digest(), std::mem::take(&mut self.others));
+        let own_digest = own.digest();
         let is_own = |digest: &Vec<u8>| Some(digest) == own_digest.as_ref();
         if reports
             .iter()
@@ -49,13 +37,6 @@ impl Comparison {
             let (digest, mut report) = (&report.settings_digest, report.clone());
             if is_own(digest) {
                 report.settings.extend_from_slice(&own);
-            } else if let Some(omitted) = earlier.get(digest) {
-                report.settings.extend_from_slice(omitted);
-                self.others.insert(digest.clone(), Arc::clone(omitted));
-            } else if !digest.is_empty() {
-                let shared = report.settings.iter().filter(|setting| is_shared(setting));
-                self.others
-                    .insert(digest.clone(), shared.cloned().collect());
             }
             complete.push((node, report));
         }
@@ -88,10 +69,13 @@ fn hash(reports: &Reports<'_>) -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
     use super::*;
+    use crate::pb::peer as pb;
     use crate::profile::HashedProfile;
     use crate::{NodeSecret, Profile, Setting};
 
@@ -150,7 +134,7 @@ mod tests {
             (&initial, &joined, "cluster.members"),
             (&joined, &initial, ""),
         ] {
-            let report = sender.report(&Comparison::default().known(receiver));
+            let report = sender.report(receiver.digest().as_slice());
             assert_eq!(
                 String::from_iter(report.settings.into_iter().map(|setting| setting.key)),
                 expected
@@ -170,15 +154,10 @@ mod tests {
                 nodes[node][flag] ^= true;
                 let (own, names) = (settings(nodes[0]), || NODES.into_iter().take(reachable));
                 let whole = nodes.map(|flags| report(flags, &[]));
-                for is_repeated in [false, true] {
-                    let reports = nodes.map(|flags| report(flags, &comparison.known(&own)));
-                    comparison.update(&own, &Vec::from_iter(names().zip(&reports)));
-                    let expected = compare(&Vec::from_iter(names().zip(&whole)));
-                    prop_assert_eq!(&comparison.findings, &expected);
-                    for report in reports[..reachable].iter().filter(|_| is_repeated) {
-                        prop_assert!(report.settings.len() == 1 || report.settings_digest.is_empty());
-                    }
-                }
+                let reports = nodes.map(|flags| report(flags, own.digest().as_slice()));
+                comparison.update(&own, &Vec::from_iter(names().zip(&reports)));
+                let expected = compare(&Vec::from_iter(names().zip(&whole)));
+                prop_assert_eq!(&comparison.findings, &expected);
             }
         }
     }

@@ -104,9 +104,9 @@ impl StatusBuilder {
         let progress = fetch_progress(core, &self.liveness);
         let mut comparison = self.comparison.lock().clone();
         let own = core.settings_for(core.id());
-        let known = comparison.known(&own);
+        let known = own.digest();
         let (progress, reports) =
-            tokio::join!(biased; progress, core.collect_reports(&known, REQUEST_TIMEOUT));
+            tokio::join!(biased; progress, core.collect_reports(known.as_slice(), REQUEST_TIMEOUT));
         let mut status = self.base_status(progress.unwrap_or_default());
         for node in &mut status.nodes {
             match reports.get(&node.id) {
