@@ -279,25 +279,3 @@ fn contract_a8_an_uplinks_gap_begins_when_its_node_fails() -> Result<()> {
         Ok(())
     })
 }
-
-#[test]
-fn contract_u14_a_node_that_starts_with_a_wrong_server_does_not_wait_for_it() -> Result<()> {
-    simulate!();
-    let host = Host::start("")?;
-    let closed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-    start(Cluster::prepare(3)?, &host)?.run(|cluster| {
-        let other = (holder(cluster)? + 1) % 3;
-        let node = &mut cluster[other];
-        node.terminate()?;
-        node.edit(|text| text.replace(&host.address().to_string(), &closed.to_string()))?;
-        node.start()?;
-        node.wait_ready()?;
-        let mut gateway = node.connect(GATEWAY)?;
-        gateway.send_message(USER, "out")?;
-        let message = host
-            .receive_within(Duration::from_secs(1))
-            .context("it waits")?;
-        ensure!(message.body() == "out");
-        Ok(())
-    })
-}

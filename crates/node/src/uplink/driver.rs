@@ -342,9 +342,6 @@ impl UplinkDriver {
                             let ended = resources.epoch.map(UplinkRecord::Ended);
                             resources.ended = ended.map(|record| self.flag(record, None));
                         }
-                        UplinkFailure::Dial(_) if uplink.fallback_wait.note_failure() => {
-                            cx.cluster.invalidate();
-                        }
                         _ => {}
                     }
                 }

@@ -1,7 +1,6 @@
 //! The configured uplinks, and the state that their connections share with the router.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use crate::instances::Changed;
 use crate::peer::{ConnectionRef, DeliveryOutcome};
 use crate::process::ShardedMap;
 use crate::stanzas::stanzas_in;
-use crate::timers::{FALLBACK_DELAY, UPLINK_HOLD};
+use crate::timers::UPLINK_HOLD;
 
 /// The shortest time between two looks of a queue at a silent connection.
 const MIN_RECHECK: Duration = Duration::from_millis(250);
@@ -57,36 +56,6 @@ pub(crate) struct Uplink {
     pub(crate) is_configured: bool,
     /// The name of the connection in the component table.
     pub(crate) name: Name,
-    pub(crate) fallback_wait: FallbackWait,
-}
-
-/// Whether stanzas wait for a configured uplink while only another node's is open (contract U14).
-#[derive(Debug)]
-pub(crate) struct FallbackWait {
-    known_since: Instant,
-    has_failed: AtomicBool,
-}
-
-impl Default for FallbackWait {
-    fn default() -> Self {
-        Self {
-            known_since: Instant::now(),
-            has_failed: AtomicBool::new(false),
-        }
-    }
-}
-
-impl FallbackWait {
-    /// This node could not connect. True the first time.
-    pub(super) fn note_failure(&self) -> bool {
-        !self.has_failed.swap(true, Ordering::Relaxed)
-    }
-
-    /// The end of that wait. An uplink that this node has never seen open gets only one attempt.
-    pub(crate) fn awaited_until(&self, closed_at: Instant) -> Option<Instant> {
-        let is_awaited = self.known_since < closed_at || !self.has_failed.load(Ordering::Relaxed);
-        is_awaited.then(|| closed_at + FALLBACK_DELAY)
-    }
 }
 
 /// The uplinks of one domain in the order of the configuration, and then those of other nodes.
@@ -148,7 +117,6 @@ impl Uplink {
             reset_components: settings.reset_components,
             is_configured: true,
             name,
-            fallback_wait: FallbackWait::default(),
         }
     }
 
@@ -170,7 +138,6 @@ impl Uplink {
             reset_components: configured.and_then(|own| own.reset_components),
             is_configured: false,
             name: name.clone(),
-            fallback_wait: FallbackWait::default(),
         }
     }
 
@@ -477,16 +444,6 @@ impl Outage {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn contract_u14_a_failure_ends_the_wait_only_for_an_uplink_that_was_never_open() {
-        let wait = FallbackWait::default();
-        let (start, closed) = (wait.known_since, wait.known_since + UPLINK_HOLD);
-        assert_eq!(wait.awaited_until(start), Some(start + FALLBACK_DELAY));
-        assert!(wait.note_failure() && !wait.note_failure());
-        assert_eq!(wait.awaited_until(start), None);
-        assert_eq!(wait.awaited_until(closed), Some(closed + FALLBACK_DELAY));
-    }
 
     #[test]
     fn contract_u8_components_are_admitted_if_an_uplink_was_open_within_the_hold() {

@@ -12,7 +12,7 @@ use super::domains::Domains;
 use crate::peer::{ConnectionRef, PeerLink};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, RouteTarget, Targets, Wait};
-use crate::timers::UPLINK_REPLY_HOLD;
+use crate::timers::{FALLBACK_DELAY, UPLINK_REPLY_HOLD};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
@@ -126,8 +126,7 @@ pub(super) fn through_uplinks(
         };
     }
     let configured = group.all.iter().filter(|uplink| uplink.is_configured);
-    let awaited =
-        configured.filter_map(|uplink| uplink.fallback_wait.awaited_until(left_at(uplink)));
+    let awaited = configured.map(|uplink| left_at(uplink) + FALLBACK_DELAY);
     if open.iter().any(|(uplink, _)| uplink.is_configured) {
         open.retain(|(uplink, _)| uplink.is_configured);
     } else if let Some(until) = awaited.max().filter(|until| now < *until) {
