@@ -298,39 +298,6 @@ fn contract_u8_a_node_that_may_be_cut_off_sends_its_components_to_the_others() -
 }
 
 #[test]
-fn contract_u8_a_node_that_has_left_may_be_back_unless_it_refuses_connections() -> Result<()> {
-    simulated(|| {
-        for refuses in [false, true] {
-            let (mut has_left, mut silent_ports) = (false, Vec::new());
-            let time = time_until_reset(|peer| {
-                if std::mem::replace(&mut has_left, true) {
-                    return peer.pause();
-                }
-                peer.terminate()?;
-                if !refuses {
-                    silent_ports.push(TcpListener::bind(peer.config().peers)?);
-                }
-                Ok(())
-            })?;
-            ensure!((time.as_secs() >= 30) == refuses, "{refuses}: {time:?}");
-        }
-        Ok(())
-    })
-}
-
-#[test]
-fn contract_u8_components_stay_for_the_whole_hold_if_the_other_nodes_are_down() -> Result<()> {
-    simulated(|| {
-        let time = time_until_reset(|peer| {
-            peer.kill();
-            Ok(())
-        })?;
-        ensure!(time.as_secs() >= 30, "{time:?}");
-        Ok(())
-    })
-}
-
-#[test]
 fn contract_a9_status_warns_as_soon_as_the_holder_leaves_it_without_a_response() -> Result<()> {
     simulated(|| {
         let host = Host::start("")?;

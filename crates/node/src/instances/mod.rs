@@ -32,7 +32,7 @@ pub(crate) use lifecycle::{lease_name, millis};
 pub(crate) use local_components::{LocalComponent, LocalComponents};
 pub(crate) use local_instance::{InstanceStreamId, LocalInstance, StreamKey};
 pub(crate) use overlap::OpenIds;
-pub(crate) use peers::{may_be_cut_off, refuses_connections};
+pub(crate) use peers::refuses_connections;
 pub(crate) use survey::survey_pause;
 pub(crate) use tag::{Tag, hash, mix};
 pub(crate) use view::{ClusterView, RouteGeneration};

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use switchyard_listener::internal::PingStanding;
 use switchyard_listener::internal::system::is_refused;
@@ -77,25 +76,6 @@ pub(crate) async fn refuses_connections(
         return false;
     };
     is_refused(&address, limit).await
-}
-
-/// Whether this node has lost its lease, while enough other voters for a quorum may be running.
-pub(crate) async fn may_be_cut_off(registry: &Registry) -> bool {
-    !registry.has_valid_lease()
-        && registry.is_isolated()
-        && may_others_have_quorum(registry, NODE_PROBE_TIMEOUT / 2).await
-        && !registry.has_valid_lease()
-}
-
-/// False if so many voters refuse a connection within `limit` that the rest need this node.
-async fn may_others_have_quorum(registry: &Registry, limit: Duration) -> bool {
-    let mut voters = registry.members();
-    voters.retain(|member| member.is_voter);
-    // One that has left can have started again without this node's knowledge.
-    let may_run =
-        async |id| id != registry.node_id() && !refuses_connections(registry, id, limit).await;
-    let probes = join_all(voters.iter().map(|voter| may_run(voter.id))).await;
-    probes.into_iter().filter(|may_run| *may_run).count() > voters.len() / 2
 }
 
 /// Whether one of `nodes` has an instance of its domain with at least the `wanted` standing.

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::context::UplinkContext;
 use super::rows;
 use super::table::UplinkGroup;
-use crate::instances::may_be_cut_off;
 use crate::timers::cut_off_hold;
 
 /// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
@@ -52,7 +51,7 @@ fn epochs(cx: &UplinkContext, group: &UplinkGroup, topic: UplinkTopic) -> Vec<u3
 pub(super) async fn watch_outages(cx: UplinkContext) {
     let mut feed = cx.cluster.locals.by_domain.feed();
     loop {
-        let (changed, mut stranded) = (feed.next().await, Vec::new());
+        let changed = feed.next().await;
         for (domain, group) in cx.table.groups_of(&changed) {
             let now = Instant::now();
             let outage = cx.observe_uplinks(&group, now);
@@ -68,14 +67,11 @@ pub(super) async fn watch_outages(cx: UplinkContext) {
             } else if last.is_none_or(|last| now < last) {
                 last.into_iter().for_each(|at| feed.remind(&domain, at));
                 // A resumable client looks for another node by itself.
-                stranded.extend(instances.filter(|instance| instance.token.is_none()));
+                let is_cut_off = !cx.registry.has_valid_lease() && cx.registry.is_isolated();
+                let stranded = instances.filter(|instance| is_cut_off && instance.token.is_none());
+                stranded.for_each(|instance| instance.outbox.reset(CUT_OFF_TEXT));
             } else {
                 instances.for_each(|instance| instance.outbox.reset(OUTAGE_TEXT));
-            }
-        }
-        if !stranded.is_empty() && may_be_cut_off(&cx.registry).await {
-            for instance in stranded {
-                instance.outbox.reset(CUT_OFF_TEXT);
             }
         }
     }
