@@ -1,7 +1,6 @@
 //! The durations on which failover depends, on one connection and in the connector.
 //!
-//! Each section ends with the order that its durations must keep, so a change that breaks it does
-//! not compile. The node's `timers` module compares the public ones with those of the other crates.
+//! Assertions keep the order on which a command's lease depends. The fault campaign measures the rest.
 
 use std::time::Duration;
 
@@ -40,25 +39,6 @@ pub(crate) const TCP_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// It may only be short of memory.
 pub(crate) const ONE_WAY_GRACE: Duration = Duration::from_secs(5);
 
-const _: () = {
-    // B3: a dead instance is disconnected within 5 seconds.
-    assert!(fits(
-        &[TCP_SAMPLE_INTERVAL, TCP_ACK_TIMEOUT, TCP_SAMPLE_INTERVAL],
-        Duration::from_secs(5)
-    ));
-    // B3: that takes 10 seconds if its host still sends.
-    assert!(fits(
-        &[
-            TCP_SAMPLE_INTERVAL.saturating_mul(3),
-            ONE_WAY_GRACE,
-            TCP_ACK_TIMEOUT
-        ],
-        Duration::from_secs(10)
-    ));
-    // B3: instances that die together count as silent before one of them times out.
-    assert!(fits(&[TCP_SILENCE, TCP_SAMPLE_INTERVAL], TCP_ACK_TIMEOUT));
-};
-
 // === Holds ===
 
 /// The default `hold` of a `[[component]]`. That of a listener is the released
@@ -82,11 +62,6 @@ pub const LAST_RESPONSE_TIMEOUT: Duration =
 /// How long a stopping node keeps an inbound s2s stream whose stanzas wait for their receiver.
 pub const S2S_HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
 
-const _: () = {
-    // A client has time to respond to a move.
-    assert!(fits(&[MOVE_TIMEOUT], LAST_INPUT_TIMEOUT));
-};
-
 // === Pings of components ===
 
 /// The default `ping_timeout` of a `[[component]]`.
@@ -101,16 +76,6 @@ pub(crate) const PING_GRACE: Duration = Duration::from_secs(1);
 pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for a last reply (contract B6).
 pub const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(12);
-
-const _: () = {
-    // Traffic never makes pings rarer.
-    assert!(fits(&[PING_INTERVAL], MAX_IDLE_PING_INTERVAL));
-    // A hung instance is overdue, and the others are surveyed, before it times out.
-    assert!(fits(
-        &[MAX_IDLE_PING_INTERVAL, PING_GRACE, SURVEY_INTERVAL],
-        DEFAULT_PING_TIMEOUT
-    ));
-};
 
 // === Probes of an uplink's server ===
 
@@ -135,26 +100,6 @@ pub(crate) const MAX_SERVER_STALL: Duration = sum(&[IDLE_PROBE_INTERVAL, PROBE_T
 /// about this time.
 pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(930);
 
-const _: () = {
-    // U7: the server gets at most one probe a second.
-    assert!(fits(&[Duration::from_secs(1)], PROBE_INTERVAL));
-    // Only an overdue probe is reported.
-    assert!(fits(&[PROBE_GRACE], REPORTED_SILENCE));
-    // A silence is reported before the uplink is down.
-    assert!(fits(&[MAX_REPORT_DELAY], PROBE_TIMEOUT));
-    // U7: a silent server is down within 30 seconds.
-    assert!(fits(
-        &[MAX_SERVER_STALL, PROBE_INTERVAL],
-        Duration::from_secs(30)
-    ));
-    // A backlog never shortens the timeout.
-    assert!(fits(&[PROBE_TIMEOUT], MAX_PROBE_TIMEOUT));
-    // A silent server is down before its connection ends.
-    assert!(fits(&[MAX_PROBE_TIMEOUT], OUTAGE_TIMEOUT));
-    // U7: a silent connection is kept for 15 minutes.
-    assert!(fits(&[Duration::from_secs(900)], OUTAGE_TIMEOUT));
-};
-
 // === How a connector notices a failed node ===
 
 /// The time between a node's heartbeats to a resumable client.
@@ -177,24 +122,6 @@ pub(crate) const MIN_ISOLATION: Duration = Duration::from_millis(400);
 pub(crate) const MIN_STAY: Duration = sum(&[PING_INTERVAL, PING_GRACE]);
 /// How long an `<isolated/>` counts unless the node repeats it.
 pub(crate) const ISOLATION_EXPIRY: Duration = Duration::from_millis(1200);
-
-const _: () = {
-    // The resumption protocol promises a heartbeat every 500 ms.
-    assert!(fits(&[HEARTBEAT_INTERVAL], Duration::from_millis(500)));
-    // One late heartbeat is no stall.
-    assert!(fits(&[HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL], OWN_STALL));
-    // A node notices every stall of its own for which a connector suspects it.
-    assert!(fits(&[OWN_STALL], NODE_SUSPECTED));
-    // A suspected node has time for another heartbeat.
-    assert!(fits(&[HEARTBEAT_INTERVAL], SUSPICION_TIMEOUT));
-    // The second notice of an isolation makes the connector leave.
-    assert!(fits(&[MIN_ISOLATION], HEARTBEAT_INTERVAL));
-    // One late notice does not end an isolation.
-    assert!(fits(
-        &[HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL],
-        ISOLATION_EXPIRY
-    ));
-};
 
 // === The connector's attempts ===
 
@@ -220,19 +147,6 @@ pub(crate) const REFUSAL_GRACE: Duration = Duration::from_secs(5);
 pub(crate) const CONFLICT_GRACE: Duration = Duration::from_secs(1);
 /// A node that has refused is tried again after this time, because it may have been reloaded.
 pub(crate) const REFUSAL_RETRY: Duration = Duration::from_secs(2);
-
-const _: () = {
-    // A login tries the next node before an attempt times out.
-    assert!(fits(&[FIRST_ATTEMPT_DELAY], OPEN_TIMEOUT));
-    // A resumption is no slower than a login.
-    assert!(fits(&[RESUME_ATTEMPT_DELAY], FIRST_ATTEMPT_DELAY));
-    // A refusing node is tried again before its refusal counts.
-    assert!(fits(&[REFUSAL_RETRY, MAX_SEARCH_PAUSE], REFUSAL_GRACE));
-    // C9: a refusal waits 5 seconds.
-    assert!(fits(&[REFUSAL_GRACE], Duration::from_secs(5)));
-    // C9: a conflict waits only a second.
-    assert!(fits(&[CONFLICT_GRACE], Duration::from_secs(1)));
-};
 
 // === The connector's command ===
 

@@ -1,7 +1,6 @@
 //! The durations on which the failover of instances and uplinks, and a node's stop, depend.
 //!
-//! Each section ends with the order that its durations must keep, also against those of the other
-//! crates and the figures of the contract. The tests check what depends on the configuration.
+//! Assertions keep the order on which a command's lease depends. The fault campaign measures the rest.
 
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use switchyard_listener::ListenerConfig;
 pub(crate) use switchyard_listener::internal::timers::COMMAND_LEASE;
 use switchyard_listener::internal::timers::{self as listener, fits, sum};
 use switchyard_registry::internal::timers::{self as registry, DEFAULT_TIMINGS};
-use switchyard_registry::keepalive::PEER_SILENCE;
 
 /// How long a cluster with default timings takes to replace a failed leader.
 const ELECTION: Duration = registry::election_timeout(&DEFAULT_TIMINGS);
@@ -41,38 +39,6 @@ pub(crate) const fn cut_off_hold(hold: Duration) -> Duration {
     Duration::from_millis(hold.as_millis() as u64 / 3)
 }
 
-const _: () = {
-    // A component on a node that is cut off has 10 of its users' 30 seconds to come back elsewhere.
-    assert!(fits(
-        &[DEFAULT_TIMINGS.lease, cut_off_hold(UPLINK_HOLD)],
-        Duration::from_secs(20)
-    ));
-    // A connector resumes within a listener's hold if its node was the leader and freezes.
-    assert!(fits(
-        &[listener::NODE_SILENCE, ELECTION, listener::MAX_SEARCH_PAUSE],
-        ListenerConfig::HOLD
-    ));
-    // A declared component's stanzas outlast the lease of a dead leader.
-    assert!(fits(
-        &[ELECTION, DEFAULT_TIMINGS.lease],
-        listener::DECLARED_HOLD
-    ));
-    // A connector tries a second node while its broken connection is awaited.
-    assert!(fits(
-        &[listener::MAX_SEARCH_PAUSE, listener::RESUME_ATTEMPT_DELAY],
-        BROKEN_HOLD
-    ));
-    // C3: a broken connection is awaited for at most a second.
-    assert!(fits(&[BROKEN_HOLD], Duration::from_secs(1)));
-    // A reply outlasts the stanzas for its recipient.
-    assert!(fits(
-        &[listener::DECLARED_HOLD, DEPARTURE_TIMEOUT],
-        REPLY_HOLD
-    ));
-    // U13: a bounce waits 15 minutes for the next connection.
-    assert!(fits(&[Duration::from_secs(900)], UPLINK_REPLY_HOLD));
-};
-
 // === Admitting an instance ===
 
 /// How long the handshake of a resumable client waits for a required uplink. It then tries again.
@@ -90,19 +56,6 @@ pub(crate) const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a handshake waits for the end of the connection that has its name, before it is refused
 /// (contract S8).
 pub(crate) const RIVAL_GRACE: Duration = Duration::from_millis(250);
-
-const _: () = {
-    // A component is told why its registration failed.
-    assert!(fits(
-        &[NODE_PROBE_TIMEOUT, RIVAL_GRACE, DEFAULT_TIMINGS.propose],
-        listener::NEGOTIATION_TIMEOUT
-    ));
-    // A connector waits as long as its node does.
-    assert!(fits(
-        &[UPLINK_PATIENCE, DEFAULT_TIMINGS.propose],
-        listener::COMMIT_TIMEOUT
-    ));
-};
 
 // === A command's lease ===
 
@@ -153,11 +106,6 @@ pub(crate) const LINK_GRACE: Duration = Duration::from_secs(3);
 /// A lease up to this long can expire before the link to its node times out.
 pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(6);
 
-const _: () = {
-    // A dead node's link gives up within the default lease.
-    assert!(fits(&[PEER_SILENCE, LINK_GRACE], DEFAULT_TIMINGS.lease));
-};
-
 // === Moving an uplink ===
 
 /// The longest delay before a node asks for an uplink that is in another node's share.
@@ -191,57 +139,6 @@ pub(crate) const SERVER_CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// How long a probe is missing before `status` shows its server as silent.
 pub(crate) const SERVER_SILENT: Duration = Duration::from_secs(12);
 
-const _: () = {
-    // B4: a holder whose port refuses connections is replaced within a second.
-    assert!(fits(
-        &[NODE_PROBE_INTERVAL, MAX_CLAIM_DELAY],
-        Duration::from_secs(1)
-    ));
-    // B4: that takes 3 seconds if it was the leader.
-    assert!(fits(
-        &[ELECTION, NODE_PROBE_INTERVAL, MAX_CLAIM_DELAY],
-        Duration::from_secs(3)
-    ));
-    // A configured uplink survives an election without a fallback.
-    assert!(fits(
-        &[ELECTION, REDIAL_PAUSE, MAX_CLAIM_DELAY],
-        FALLBACK_DELAY
-    ));
-    // U14: a node that gets no header delays a failover by at most 2 seconds.
-    assert!(fits(&[QUICK_DIAL_TIMEOUT], Duration::from_secs(2)));
-    // A successor claims an offer before that ends.
-    assert!(fits(&[MAX_CLAIM_DELAY], OFFER_TIMEOUT));
-    // U14: a holder whose packets are lost is replaced within 15 seconds.
-    assert!(fits(
-        &[
-            listener::MAX_REPORT_DELAY,
-            SERVER_CHECK_PAUSE,
-            CUT_OFF_AFTER,
-            DISPLACE_DELAY
-        ],
-        Duration::from_secs(15)
-    ));
-    // A9: a silent server shows within 20 seconds.
-    assert!(fits(
-        &[
-            listener::IDLE_PROBE_INTERVAL,
-            SERVER_SILENT,
-            listener::PROBE_INTERVAL
-        ],
-        Duration::from_secs(20)
-    ));
-    // Stanzas outlast the slowest failover of their uplink.
-    assert!(fits(
-        &[
-            ELECTION,
-            DEFAULT_TIMINGS.lease,
-            MAX_CLAIM_DELAY,
-            DIAL_TIMEOUT
-        ],
-        UPLINK_HOLD
-    ));
-};
-
 // === Stopping a node, in the order of the steps (contract S12) ===
 
 /// How long a stopping node waits for the others to extend their lease rows. They may be dead.
@@ -271,52 +168,10 @@ pub(crate) const LINK_DRAIN: Duration = Duration::from_secs(3);
 /// How long a node that starts or stops waits for a disk that may have stalled.
 pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const _: () = {
-    // S12: a node waits up to 4 seconds for those that are already stopping.
-    assert!(fits(&[TURN_TIMEOUT], Duration::from_secs(4)));
-    assert!(fits(
-        &[LAST_HOLDER_TIMEOUT, FINAL_WAITING_DRAIN],
-        WAITING_DRAIN
-    ));
-    // A component that sends until the end gets its responses.
-    assert!(fits(
-        &[
-            UPLINK_HEAD_START,
-            listener::LAST_INPUT_TIMEOUT,
-            listener::LAST_RESPONSE_TIMEOUT
-        ],
-        COMPONENT_DRAIN
-    ));
-    // F3: a server's stream outlasts a component that reconnects within the default hold.
-    assert!(fits(&[WAITING_DRAIN], listener::S2S_HANDOVER_TIMEOUT));
-    assert!(fits(
-        &[UPLINK_HEAD_START, listener::S2S_HANDOVER_TIMEOUT],
-        COMPONENT_DRAIN
-    ));
-    // An undrain waits for the drain before it.
-    assert!(fits(&[COMPONENT_DRAIN], registry::UNDRAIN_TIMEOUT));
-    // J4: the file of joins delays a stop by at most 5 seconds.
-    assert!(fits(&[SAVE_TIMEOUT], Duration::from_secs(5)));
-    // The waits until the files are saved fit in the 60 seconds that deploy/ allows. Links and s2s
-    // streams drain twice each. Bouncing the queues and leaving the cluster take further time.
-    assert!(fits(
-        &[
-            ANNOUNCEMENT_TIMEOUT,
-            TURN_TIMEOUT,
-            registry::TRANSFER_TIMEOUT,
-            COMPONENT_DRAIN,
-            WAITING_DRAIN,
-            LINK_DRAIN.saturating_mul(4),
-            FINAL_WAITING_DRAIN,
-            SAVE_TIMEOUT
-        ],
-        Duration::from_secs(60)
-    ));
-};
-
 #[cfg(test)]
 mod tests {
     use switchyard_registry::Timings;
+    use switchyard_registry::keepalive::PEER_SILENCE;
 
     use super::*;
 

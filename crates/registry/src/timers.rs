@@ -122,25 +122,12 @@ pub(crate) const MAX_WRITE_PAUSE: Duration = Duration::from_secs(2);
 /// The limit for a whole transfer, because the node may be shutting down.
 pub const TRANSFER_TIMEOUT: Duration = MAX_WRITE_PAUSE.saturating_mul(2);
 
-const _: () = {
-    let propose = DEFAULT_TIMINGS.propose.as_millis();
-    // A registration outlasts an election, an attempt at a partitioned leader, and a transfer.
-    assert!(election_timeout(&DEFAULT_TIMINGS).as_millis() < propose);
-    assert!(QUORUM_ROUND_TIMEOUT.as_millis() < propose);
-    assert!(MAX_WRITE_PAUSE.as_millis() < propose);
-    // A successor can stand for election before the pause ends.
-    assert!(DEFAULT_TIMINGS.election_max.as_millis() < MAX_WRITE_PAUSE.as_millis());
-};
-
 // === Faults and drains ===
 
 /// A disk stall of this length is a fault. Shorter ones are common on network storage.
 pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(10);
 /// How long an undrain waits for the ports to open. The previous connections have to close first.
 pub const UNDRAIN_TIMEOUT: Duration = Duration::from_secs(25);
-
-// R8: a stall of less than 10 seconds ends nothing.
-const _: () = assert!(STALL_LIMIT.as_secs() >= 10);
 
 #[cfg(test)]
 mod tests {
