@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::os::{Instant, mpsc, thread};
 use switchyard_tests::simulation::Machine;
-use switchyard_tests::{Cluster, Component, Host, SECRET, SecondConnection};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, SecondConnection};
 
 use crate::resumable::Resumable;
 use crate::simulated::{simulated, simulated_seeds};
@@ -43,13 +43,19 @@ fn start_prepared(mut cluster: Cluster, host: &Host, hold: Duration) -> Result<C
     Ok(cluster)
 }
 
-/// Drains the holder between two messages for an absent gateway. Returns the old and the new holder.
+/// The server restarts between two messages for an absent gateway, and another node gets the uplink.
+/// Returns the old and the new holder.
 fn queue_on_two_nodes(cluster: &Cluster, host: &Host) -> Result<(usize, usize)> {
     let old = holder(cluster)?;
     Component::connect(cluster[old].config().spare, GATEWAY)?.close()?;
     host.send_message(USER, GATEWAY, "first")?;
+    host.wait_for_probes()?;
+    host.fail(HostFailure::Down);
+    host.hang_up()?;
+    thread::sleep(SECOND);
     let drained = cluster[old].cluster(&["drain", cluster[old].name()])?;
     ensure!(drained.code == 0, "{drained:?}");
+    host.fail(HostFailure::None);
     host.wait_for(GATEWAY, 2)?;
     host.send_message(USER, GATEWAY, "second")?;
     let bounce = host.receive_within(SECOND / 2);

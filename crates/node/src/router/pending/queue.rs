@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use switchyard_listener::internal::system::HashMap;
-use switchyard_listener::{Outbox, Sender, Timestamp};
+use switchyard_listener::{Outbox, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -41,11 +41,7 @@ pub(super) struct Queue {
 pub(super) type SenderKey = Option<usize>;
 
 pub(super) fn sender_of(batch: &RouteBatch) -> SenderKey {
-    key_of(batch.sender()?)
-}
-
-pub(super) fn key_of(sender: &Sender) -> SenderKey {
-    key_of_outbox(&sender.outbox)
+    key_of_outbox(&batch.sender()?.outbox)
 }
 
 pub(super) fn key_of_outbox(outbox: &Arc<Outbox>) -> SenderKey {

@@ -56,7 +56,7 @@ impl Epochs {
         let (mut least, mut progress_at) = (usize::MAX, start);
         let (topology, outbox) = (&dispatcher.cluster.topology, &sender.outbox);
         loop {
-            let queued = dispatcher.pending.recall(sender).into_iter();
+            let queued = dispatcher.pending.recall(&sender.outbox).into_iter();
             let links = topology.busy_links();
             let unsent = links.iter().flat_map(|link| link.recall(outbox));
             let unsent = unsent.map(|batch| batch.delivery);

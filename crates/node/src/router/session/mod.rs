@@ -118,7 +118,7 @@ impl RouterSession {
     /// Stops delivering the stanzas that have no outcome, and returns their bounces (contract U13).
     pub(super) fn take_bounces(&mut self) -> Vec<Delivery> {
         let dispatcher = Arc::clone(&self.context.dispatcher);
-        let queued = dispatcher.pending.recall(&self.sender).into_iter();
+        let queued = dispatcher.pending.recall(&self.sender.outbox).into_iter();
         let queued =
             queued.flat_map(|batch| dispatcher.errors_for(&batch.delivery, Undeliverable::Away));
         let queued = Vec::from_iter(queued);
