@@ -38,8 +38,6 @@ pub struct DeclaredNames {
     tally: Arc<Mutex<Tally>>,
     /// For [`Self::is_missing_here`], whose callers must not wait for `tally`.
     missing: Arc<RwLock<BTreeSet<DomainKey>>>,
-    /// The same for [`Self::is_revoked_here`].
-    revoked: Arc<RwLock<BTreeSet<DomainKey>>>,
     /// The entries that the table lacks.
     unpublished: watch::Sender<Vec<AwayEntry>>,
     /// Set once this node has asked the others for their key.
@@ -79,7 +77,6 @@ impl DeclaredNames {
         Self {
             core,
             missing: Arc::default(),
-            revoked: Arc::default(),
             tally: Arc::new(Mutex::new(tally)),
             unpublished: watch::Sender::default(),
             has_key: watch::Sender::default(),
@@ -116,12 +113,6 @@ impl DeclaredNames {
     #[must_use]
     pub fn is_missing_here(&self, domain: &str) -> bool {
         self.missing.read().contains(domain)
-    }
-
-    /// Whether most nodes have removed every secret with which this node declares `domain`.
-    #[must_use]
-    pub fn is_revoked_here(&self, domain: &str) -> bool {
-        self.revoked.read().contains(domain)
     }
 
     /// Whether this node has asked the others for the key that it needs to compare secrets.
@@ -335,10 +326,6 @@ impl DeclaredNames {
             missing.insert(name.clone());
         }
         *self.missing.write() = missing;
-        let revoked = rulings
-            .iter()
-            .filter(|(name, ruling)| tally.majority.is_own(name) && ruling.revokes_all());
-        *self.revoked.write() = revoked.map(|(name, _)| name.clone()).collect();
         std::mem::replace(&mut tally.rulings, rulings) != tally.rulings
     }
 

@@ -128,10 +128,6 @@ pub(super) fn has_unkeyed_marks(away: &AwayDomains) -> bool {
 }
 
 impl Ruling {
-    pub(super) const fn revokes_all(&self) -> bool {
-        self.valid.is_empty()
-    }
-
     /// Whether `secret` remains valid for `name`, which this ruling is about.
     #[must_use]
     pub fn accepts(&self, name: &str, secret: &str) -> bool {
