@@ -10,7 +10,7 @@ from driver import machines, page, servers
 from driver.endpoints import Client, Endpoint, kind
 from driver.machines import Machine
 
-DEBIAN = ["prosody", "lua-sec", "lua-unbound", "openssl", *machines.DEBIAN]
+DEBIAN = ["prosody", "ejabberd", "lua-sec", "lua-unbound", "openssl", *machines.DEBIAN]
 MODULE = page.DOCS.parent / "deploy/prosody/mod_switchyard.lua"
 PROTOCOL, SM = "urn:switchyard:uplink:0", "urn:xmpp:sm:3"
 HOST, DOMAIN, ROOMS = "chat.example", "irc.chat.example", "rooms.chat.example"
@@ -24,6 +24,11 @@ Component "{PLAIN}"
 Component "{ROOMS}" "muc"
     muc_room_locking = false
 """
+EJABBERD = f"""
+hosts: ["{HOST}"]
+listen:
+  - {{port: 5222, ip: "{PROSODY}", module: ejabberd_c2s}}
+"""
 
 
 class ProsodyDeployment(Deployment):
@@ -32,18 +37,40 @@ class ProsodyDeployment(Deployment):
         self.server = Machine("server", PROSODY)
         self.config = directory / "prosody.cfg.lua"
 
-    async def start_prosody(self) -> None:
+    async def start_prosody(self, has_module: bool = True) -> None:
         servers.Authority(self.directory).issue(HOST)
         shutil.copy(MODULE, self.directory)
         base = servers.PROSODY.format(dir=self.directory, domain=HOST, address=PROSODY, secure="false")
         base = page.changed(base, {'"roster"': '"admin_shell", "roster"'})
         component = page.changed(page.sample("Prepare Prosody", "lua", page.GATEWAY), {"SECRET": SECRET})
+        if not has_module:
+            component = page.changed(component, {'"switchyard"': ""})
         self.config.write_text(OPTIONS + base + component + OTHER_COMPONENTS)
         (self.directory / "data").mkdir()
         self.prosodyctl("register", "romeo", HOST, servers.PASSWORD)
         self.prosody = self.spawn("prosody", *self.server.command("prosody", "--config", self.config, "-F"))
         for port in (5347, 5222):
             await asyncio.to_thread(servers.wait_for_port, PROSODY, port, self.prosody)
+
+    async def start_ejabberd(self) -> None:
+        """Runs ejabberd in Prosody's place, by the uplink guide."""
+        home = self.directory / "ejabberd"
+        for folder, path in (("home", "/var/lib/ejabberd"), ("sysctl", "/etc/sysctl.d")):
+            (home / folder).mkdir(parents=True)
+            self.server.run("mount", "--bind", home / folder, path)
+        self.server.run("sh", "-ec", page.sample("Set up an uplink", "sh", page.UPLINKS, skip=1))
+        listener = page.changed(page.sample("Set up an uplink", "yaml", page.UPLINKS), {
+            "10.0.0.21": PROSODY, "gateway.chat.example": DOMAIN, "SECRET": SECRET})
+        (home / "ejabberd.yml").write_text(EJABBERD + listener)
+        (home / "ejabberdctl.cfg").write_text("ERL_EPMD_ADDRESS=127.0.0.1\n")
+        (home / "inetrc").write_text("{lookup,[file,native]}.\n")
+        self.directory.chmod(0o755)
+        servers.run("chown", "-R", "ejabberd", home)
+        control = ["ejabberdctl", "--config-dir", home, "--logs", home, "--spool", home, "--node", "ejabberd@localhost"]
+        program = self.spawn("ejabberd", *self.server.command(*control, "foreground"))
+        for port in (5347, 5222):
+            await asyncio.to_thread(servers.wait_for_port, PROSODY, port, program)
+        await asyncio.to_thread(self.server.run, *control, "register", "romeo", HOST, servers.PASSWORD)
 
     def prosodyctl(self, *arguments: str) -> str:
         return self.server.run("prosodyctl", "--config", self.config, *arguments)

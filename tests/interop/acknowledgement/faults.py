@@ -12,7 +12,7 @@ from conditions.deployment import API_PORT, COMPONENT_PORT, NODES, SECRET, STEP_
 from driver import machines, servers
 from driver.component import Component
 from driver.endpoints import Client, condition, element, eventually, kind
-from driver.ledger import STRICT, Exemptions, Ledger, Tally
+from driver.ledger import MAY_BOUNCE, STRICT, Exemptions, Ledger, Tally
 from driver.report import expect
 
 from .deployment import DOMAIN, PROSODY, ProsodyDeployment, user
@@ -111,8 +111,8 @@ async def shows_acknowledgements(deployment: ProsodyDeployment, node: str) -> No
     assert " acked " in table, table
 
 
-async def run(event: str, restarts_gateway: bool, deployment: ProsodyDeployment) -> str:
-    await deployment.start_prosody()
+async def start_cluster(deployment: ProsodyDeployment) -> tuple[str, list[str]]:
+    """Starts three nodes and a connector. Returns the node that has the uplink, and the others."""
     deployment.uses_names = False
     await deployment.form(more=DECLARATION)
     holder = await eventually(lambda: holder_of(deployment))
@@ -122,6 +122,16 @@ async def run(event: str, restarts_gateway: bool, deployment: ProsodyDeployment)
     connector = deployment.start_connector(
         "connector", "--listen", ":".join(map(str, CONNECTOR)), "--password-file", "secret", "--node", nodes)
     await asyncio.to_thread(servers.wait_for_port, *CONNECTOR, connector)
+    return holder, others
+
+
+async def has_moved(deployment: ProsodyDeployment, others: list[str]) -> None:
+    assert any("Uplink is open" in deployment.nodes[name].log.read_text() for name in others), "no successor"
+
+
+async def run(event: str, restarts_gateway: bool, deployment: ProsodyDeployment) -> str:
+    await deployment.start_prosody()
+    holder, others = await start_cluster(deployment)
     traffic = Traffic([await user() for _ in range(USERS)])
     gateway = await traffic.connect_gateway()
     await eventually(lambda: shows_acknowledgements(deployment, others[0]))
@@ -134,13 +144,13 @@ async def run(event: str, restarts_gateway: bool, deployment: ProsodyDeployment)
     if restarts_gateway:
         await asyncio.sleep(AWAY_AFTER)
         gateway = await traffic.connect_gateway()
-
-    async def has_moved() -> None:
-        assert any("Uplink is open" in deployment.nodes[name].log.read_text() for name in others), "no successor"
-    await eventually(has_moved, STEP_SECONDS)
+    await eventually(lambda: has_moved(deployment, others), STEP_SECONDS)
     await traffic.flows()
     writing.cancel()
-    exemptions = STRICT if event in PLANNED else Exemptions(bounce=lambda _: True, reordering=lambda _: True)
+    exemptions = Exemptions(bounce=lambda _: True, reordering=lambda _: True)
+    if event in PLANNED:
+        # What waits for the gateway on the old node bounces.
+        exemptions = MAY_BOUNCE if restarts_gateway else STRICT
     tally = await traffic.settle(exemptions)
     if event in ("freeze", "cut"):
         # The node returns with stanzas that have bounced, and must not deliver any a second time.

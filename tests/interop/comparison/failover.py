@@ -213,7 +213,7 @@ async def kill(cluster, bots, domain):
 
 
 async def freeze(cluster, bots, domain):
-    """ejabberd keeps the frozen node's connection, and revokes the grants when it ends (contract U9)."""
+    """ejabberd revokes the grants when the frozen node's watchdog ends its connection (contract U9)."""
     frozen = (await settle(cluster, bots))[domain]
     others = [name for name in NODES if name != frozen]
 
@@ -225,13 +225,10 @@ async def freeze(cluster, bots, domain):
         while count(words) == before:
             await asyncio.sleep(0.2)
 
-    losses, restorations = count("is losing stanzas"), count("restore the grants")
+    restorations = count("restore the grants")
     cluster.nodes[frozen].process.send_signal(signal.SIGSTOP)
-    await logged("is losing stanzas", losses)
-    streams = (await cluster.query("switchyard s2s status", others[0]))["streams"]
-    assert any(it["own"] == domain and "stale connection" in it["failure"] for it in streams), streams
-    cluster.nodes[frozen].process.kill()
     await logged("restore the grants", restorations)
+    cluster.nodes[frozen].process.kill()
     start_node(cluster, frozen)
     await settle(cluster, bots)
 
@@ -258,7 +255,7 @@ async def run(cluster, report, restarts):
         await report.check(domain, "the bot rejoins after a kill", kill(cluster, bots, domain), 3 * PATIENCE)
     # It takes about a minute, so only longer runs include it.
     if restarts > 2 and not report.failed:
-        await report.check(PRIVILEGED[0], "a frozen node is reported, and the grants return",
+        await report.check(PRIVILEGED[0], "the grants return after a node has frozen",
                            freeze(cluster, bots, PRIVILEGED[0]), 240)
     for task in tasks:
         task.cancel()
