@@ -34,7 +34,7 @@ COMMANDS = (
     "components --domain a.test --json",
     "components --domain unknown.test",
     "top --json",
-    "top --once --filter a",
+    "top --once --search a",
     "s2s status --json",
     "s2s test remote.test --from a.test --json",
     "cluster promote n1 --json",

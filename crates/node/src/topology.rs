@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchyard_listener::Domain;
-use switchyard_registry::{
-    ClusterVersion, DomainKey, Listing, Name, NodeId, Registration, Registry,
-};
+use switchyard_registry::{DomainKey, Listing, Name, NodeId, Registration, Registry};
 use tokio::time::Instant;
 
 use crate::federation::Federation;
@@ -33,12 +31,6 @@ pub(crate) trait Topology: Send + Sync {
     /// Whether `domain` belongs to an uplink's server, so that no component can register it (contract U11).
     fn is_server_domain(&self, domain: &Domain) -> bool;
 
-    /// Whether all nodes route responses by their tags (contract B2).
-    fn supports_replicas(&self) -> bool;
-
-    /// Whether all nodes have cluster version 4.
-    fn supports_continuity(&self) -> bool;
-
     /// Increases with each change of the table.
     fn generation(&self) -> u64;
 
@@ -46,8 +38,8 @@ pub(crate) trait Topology: Send + Sync {
     /// every node.
     fn revision(&self) -> u64;
 
-    /// Whether `node` is reachable, and still in the incarnation that it had at `revision`.
-    fn has_survived(&self, node: NodeId, revision: u64) -> bool;
+    /// Whether `node` is joined, and its link is not down.
+    fn is_reachable(&self, node: NodeId) -> bool;
 
     /// Whether other nodes may serve `domain` in ways that this one cannot see.
     fn is_impaired(&self, domain: &Domain) -> bool;
@@ -126,14 +118,6 @@ impl Topology for LiveTopology {
         self.registry.claims().is_server_domain(domain.as_str())
     }
 
-    fn supports_continuity(&self) -> bool {
-        self.registry.supports(ClusterVersion::V4)
-    }
-
-    fn supports_replicas(&self) -> bool {
-        self.registry.supports_replicas()
-    }
-
     fn generation(&self) -> u64 {
         self.registry.routes().generation()
     }
@@ -142,11 +126,11 @@ impl Topology for LiveTopology {
         self.registry.revision()
     }
 
-    fn has_survived(&self, node: NodeId, revision: u64) -> bool {
+    fn is_reachable(&self, node: NodeId) -> bool {
         self.registry.routes().node(node).is_some_and(|info| {
             let peers = self.peers.get();
             let link = peers.and_then(|peers| peers.link(node, info.incarnation));
-            info.incarnation.0 <= revision && link.is_none_or(|link| !link.is_down())
+            link.is_none_or(|link| !link.is_down())
         })
     }
 

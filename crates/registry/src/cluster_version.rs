@@ -1,11 +1,10 @@
 //! Versions of the formats that nodes share.
 
-use std::fmt;
-
 /// A level of the formats that nodes share: log entries, snapshots and link frames.
 ///
 /// Each node supports one version and all lower ones. The version of a cluster is the lowest among
-/// the members that have ever joined, including those that are down. See
+/// the members that have ever joined, including those that are down. The versions below 4
+/// occur only in stored data. See
 /// [`Registry::cluster_version`](crate::Registry::cluster_version).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(pub u32);
@@ -22,19 +21,4 @@ impl ClusterVersion {
     pub const V4: Self = Self(4);
     /// The highest version that this build supports.
     pub const CURRENT: Self = Self::V4;
-}
-
-impl fmt::Display for ClusterVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// A feature needs a higher [`ClusterVersion`] than some members support. The message names them.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{feature} needs cluster version {needed}: upgrade and start {}", .members.join(", "))]
-pub struct UpgradeRequired {
-    pub(crate) feature: String,
-    pub(crate) needed: ClusterVersion,
-    pub(crate) members: Vec<String>,
 }

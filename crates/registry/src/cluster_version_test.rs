@@ -61,76 +61,24 @@ fn joined(boot: u64, secret: &str, cluster_version: u32) -> TableCommand {
 }
 
 #[tokio::test]
-async fn the_oldest_member_sets_the_version_even_when_it_is_down() {
+async fn a_member_that_is_recorded_with_an_old_version_keeps_no_feature_off() {
     let dir = tempfile::tempdir().unwrap();
     let registry = leader(&dir).await;
-    assert_eq!(registry.cluster_version(), ClusterVersion::CURRENT);
-    let current = ClusterVersion::CURRENT.0;
-    for (boot, secret, stated, expected) in [
-        (1, "", 0, 1),
-        (2, "s", 0, 2),
-        (3, "s", 99, current),
-        (4, "s", 0, 2),
-    ] {
-        let incarnation = join(&registry, boot, secret, stated).await;
-        submit(
-            &registry,
-            TableCommand::NodeLeft {
-                node: PEER,
-                incarnation,
-            },
-        )
-        .await
-        .unwrap();
-        assert_eq!(registry.cluster_version().0, expected, "boot {boot}");
-    }
-    // A late announcement from before the downgrade has no effect.
-    join(&registry, 3, "s", current).await;
-    let refusal = registry
-        .require_version(ClusterVersion::V3, "a feature")
-        .unwrap_err();
-    assert_eq!(
-        refusal.to_string(),
-        "a feature needs cluster version 3: upgrade and start n2"
-    );
-    submit(
-        &registry,
-        TableCommand::NodeRemoved {
-            node: PEER,
-            name: "n2".to_owned(),
-        },
-    )
-    .await
-    .unwrap();
-    assert_eq!(registry.cluster_version(), ClusterVersion::CURRENT);
-    registry.shutdown().await;
-}
-
-#[tokio::test]
-async fn features_of_version_2_wait_for_the_last_member() {
-    let dir = tempfile::tempdir().unwrap();
-    let registry = leader(&dir).await;
-    join(&registry, 1, "", 0).await;
-    for command in [TableCommand::HourPassed, TableCommand::Expected(Vec::new())] {
-        let refusal = submit(&registry, command).await.unwrap_err().to_string();
-        assert!(refusal.contains("needs cluster version 2"), "{refusal}");
-    }
-    let mut internal = registration("internal.example", 1);
-    internal.internal = true;
-    let refusal = registry
-        .register(internal.clone())
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("upgrade and start n2"), "{refusal}");
-    registry.expect([(Name::of_domain(DomainKey::prepared("bot.example")), 5)]);
-
-    join(&registry, 2, "s", 0).await;
-    registry.register(internal).await.unwrap();
-    let replica = &registry.core.replica;
-    let mut applied = replica.applied();
-    while replica.read(|state| state.table.away.get("bot.example").is_none()) {
-        timeout(TIMEOUT, applied.changed()).await.unwrap().unwrap();
+    for (boot, secret, stated) in [(1, "", 0), (2, "s", 0), (3, "s", 3), (4, "s", 99)] {
+        submit(&registry, joined(boot, secret, stated))
+            .await
+            .unwrap();
+        assert_eq!(registry.cluster_version(), ClusterVersion::V4);
+        let mut new = registration(&format!("{boot}.example"), boot);
+        new.internal = true;
+        let placement = Placement {
+            policy: Policy::Standby,
+            ..Placement::default()
+        };
+        registry
+            .register_with_record(new, placement, None)
+            .await
+            .unwrap();
     }
     registry.shutdown().await;
 }
@@ -153,7 +101,6 @@ async fn a_record_truncated_by_an_old_leader_routes_subdomains_and_is_completed_
         .unwrap();
 
     join(&registry, 1, "s", 3).await;
-    assert_eq!(registry.cluster_version(), ClusterVersion::V3);
     assert!(
         registry
             .secrets()
@@ -164,82 +111,5 @@ async fn a_record_truncated_by_an_old_leader_routes_subdomains_and_is_completed_
         registry.routes().lookup("muc.example").unwrap()[0].incarnation,
         incarnation
     );
-    registry.shutdown().await;
-}
-
-/// Registers a standby instance for the peer.
-fn place(incarnation: Incarnation) -> TableCommand {
-    TableCommand::Changes(RowChanges {
-        node: PEER,
-        incarnation,
-        sequence: 1,
-        changes: vec![RowChange::RegisterPlaced(
-            registration("peer.example", 1),
-            standby(),
-        )],
-    })
-}
-
-fn standby() -> Placement {
-    Placement {
-        policy: Policy::Standby,
-        ..Placement::default()
-    }
-}
-
-#[tokio::test]
-async fn a_node_cannot_join_below_the_version_of_the_table() {
-    let dir = tempfile::tempdir().unwrap();
-    let registry = leader(&dir).await;
-    let bot = registration("bot.example", 1);
-    registry
-        .register(registration("plain.example", 2))
-        .await
-        .unwrap();
-    registry
-        .register_instance(bot.clone(), standby())
-        .await
-        .unwrap();
-    // First as a member that has never joined, then as a downgrade.
-    for boot in [1, 3] {
-        let refusal = submit(&registry, joined(boot, "s", 0)).await.unwrap_err();
-        let SubmitError::Refused(text) = refusal else {
-            panic!("{refusal:?}")
-        };
-        assert!(text.contains("n2 supports cluster version 2"), "{text}");
-        assert!(
-            text.contains("bot.example") && !text.contains("plain.example"),
-            "{text}"
-        );
-        join(&registry, boot + 1, "s", ClusterVersion::CURRENT.0).await;
-    }
-
-    registry.unregister(&bot.name, bot.id);
-    let mut applied = registry.core.replica.applied();
-    while registry.routes().lookup("bot.example").is_some() {
-        timeout(TIMEOUT, applied.changed()).await.unwrap().unwrap();
-    }
-    let incarnation = join(&registry, 5, "s", 0).await;
-    let refusal = submit(&registry, place(incarnation)).await.unwrap_err();
-    assert!(
-        refusal.to_string().contains("needs cluster version 3"),
-        "{refusal}"
-    );
-    registry.shutdown().await;
-}
-
-#[tokio::test]
-async fn an_upgrade_joins_whatever_an_older_leader_has_admitted() {
-    let dir = tempfile::tempdir().unwrap();
-    let registry = leader(&dir).await;
-    let bot = registration("bot.example", 1);
-    registry.register_instance(bot, standby()).await.unwrap();
-    let unchecked = registry.core.raft.client_write(joined(1, "", 0).into());
-    unchecked.await.unwrap();
-    // Completes the record of the running process, and then upgrades it.
-    for (boot, stated, expected) in [(1, 0, 2), (1, 0, 2), (2, 3, 3)] {
-        join(&registry, boot, "s", stated).await;
-        assert_eq!(registry.cluster_version().0, expected);
-    }
     registry.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! The state that lets an instance outlive its connection (contract C). Needs cluster version 4.
+//! The state that lets an instance outlive its connection (contract C).
 
 use std::net::IpAddr;
 

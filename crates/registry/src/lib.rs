@@ -70,7 +70,7 @@ pub use crate::registration::Claim;
 pub use crate::registration::{InstanceRole, Placement, Policy, Rank};
 pub use caller::{Caller, certificate_has_name};
 pub use cluster::{Drain, NoQuorum, RaftStatus};
-pub use cluster_version::{ClusterVersion, UpgradeRequired};
+pub use cluster_version::ClusterVersion;
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use deprecated::*;
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream};

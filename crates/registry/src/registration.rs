@@ -159,7 +159,7 @@ pub enum Policy {
     Standby,
 }
 
-/// What a node requests for one instance. Any value but the default needs cluster version 3.
+/// What a node requests for one instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Placement {
     /// The instance is refused if the other instances have a different policy.

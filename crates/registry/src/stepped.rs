@@ -99,7 +99,6 @@ impl SteppedReplica {
     /// A process of `node` that starts with `table`.
     pub fn new(node: NodeId, table: RegistryTable) -> Self {
         let mut desired = DesiredRows::new(node, BTreeSet::new());
-        desired.set_supports_records(true);
         Self {
             table,
             node,

@@ -27,8 +27,6 @@ const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
 enum Verdict {
     /// With the names of further password files that it refuses.
     Usable(Vec<String>),
-    /// An older node, of which only TLS is checked.
-    Older,
     NotSwitchyard,
     Unavailable(String),
     Misconfigured(String),
@@ -107,8 +105,7 @@ impl Checker {
         };
         let checks = addresses.into_iter().map(|address| async move {
             let recent = self.last_of(&node.describe(Some(address))).filter(|it| {
-                matches!(it.verdict, Verdict::Older | Verdict::NotSwitchyard)
-                    && it.at.elapsed() < UNSUPPORTED_INTERVAL
+                it.verdict == Verdict::NotSwitchyard && it.at.elapsed() < UNSUPPORTED_INTERVAL
             });
             match recent {
                 Some(recent) => recent.clone(),
@@ -134,13 +131,9 @@ impl Checker {
             let domain = self.domain.as_ref().filter(|_| !is_accepted);
             let header = Arc::new(ComponentHeader::for_check(domain));
             let outcome = match dial::open(Arc::clone(node), address, header).await {
-                Ok(opened) if !opened.capabilities.has_checks => {
-                    let is_foreign = opened.capabilities.is_foreign;
+                Ok(opened) if opened.capabilities.is_foreign => {
                     opened.close().await;
-                    return match is_foreign {
-                        true => Verdict::NotSwitchyard,
-                        false => Verdict::Older,
-                    };
+                    return Verdict::NotSwitchyard;
                 }
                 Ok(opened) => {
                     let report = report.filter(|_| domain.is_some());
@@ -213,7 +206,6 @@ impl Checker {
 impl Verdict {
     fn fault(&self) -> Option<String> {
         match self {
-            Self::Older => None,
             Self::Usable(refused) if refused.is_empty() => None,
             Self::Usable(refused) => Some(format!(
                 "the secret in {} is not that of any component",
@@ -232,7 +224,7 @@ fn summary(checks: &[NodeCheck]) -> CheckResults {
     let votes = checks.iter().map(|check| match check.verdict {
         Verdict::Usable(_) => 1,
         Verdict::Misconfigured(_) | Verdict::WrongSecret(_) => -1,
-        Verdict::Older | Verdict::NotSwitchyard | Verdict::Unavailable(_) => 0,
+        Verdict::NotSwitchyard | Verdict::Unavailable(_) => 0,
     });
     // If as many nodes accept the connector as refuse it, the fault is theirs (contract C8).
     let is_accepted = votes.sum::<i32>() >= 0;
@@ -242,7 +234,6 @@ fn summary(checks: &[NodeCheck]) -> CheckResults {
                 refused.extend(files);
                 None
             }
-            Verdict::Older => None,
             Verdict::Unavailable(_) => Some(&mut results.unavailable),
             Verdict::Misconfigured(_) | Verdict::WrongSecret(_) if is_accepted => {
                 Some(&mut results.unavailable)
@@ -275,12 +266,12 @@ pub(super) async fn is_accepted(context: &DialContext, domain: &Domain, secret: 
             Err(_) => continue,
         };
         let (node, address) = (Arc::clone(&opened.node), opened.address);
-        let outcome = match opened.capabilities.has_checks {
-            true => dial::check(opened, secret, ("", None)).await,
-            // An older node verifies the secret before it looks for the instance of this token.
-            false => dial::release(opened, secret, &"0".repeat(64)).await,
-        };
-        match outcome {
+        // A handshake could displace the cluster's uplink from that server.
+        if opened.capabilities.is_foreign {
+            drop(search.reject(opened));
+            continue;
+        }
+        match dial::check(opened, secret, ("", None)).await {
             Ok(()) => return true,
             Err(error) => drop(search.failed(&node, address, error)),
         }

@@ -37,10 +37,7 @@ impl StreamFailure {
 
     /// A node has accepted a command's stream, but cannot make it resumable.
     pub(super) fn no_token() -> Self {
-        Self::new(
-            "unsupported-feature",
-            "A command needs cluster version 4 and a quorum",
-        )
+        Self::new("unsupported-feature", "A command needs a quorum")
     }
 
     /// Reads a `<stream:error/>`.
@@ -63,8 +60,6 @@ impl StreamFailure {
                 | "connection-timeout"
                 | "internal-server-error"
         )
-        // How 0.2.0 refuses a domain whose required uplink is down.
-        || self.is_planned() && self.text.starts_with("The uplink to the XMPP server is down")
     }
 
     pub(super) fn is_wrong_secret(&self) -> bool {
@@ -81,8 +76,8 @@ impl StreamFailure {
         self.condition == "conflict"
     }
 
-    /// Whether the node has the name connected already, and takes no second copy. Released nodes
-    /// tell conflicts apart only by their text.
+    /// Whether the node has the name connected already, and takes no second copy. Nodes tell
+    /// conflicts apart only by their text.
     pub(super) fn is_duplicate(&self) -> bool {
         self.is_conflict() && self.text.contains("is already connected to this node")
     }

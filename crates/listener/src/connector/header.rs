@@ -14,6 +14,9 @@ use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
 pub(super) const NOT_SWITCHYARD: &str = "this is not a Switchyard node: point --node at a node's \
                                          component listener, not at the XMPP server";
 
+pub(super) const OLD_NODE: &str = "this node runs a release older than 0.4.0: upgrade the nodes to \
+                                   0.4.0 or later before the connector";
+
 /// The parts of a component's header that name it or that its stanzas inherit, verbatim.
 #[derive(Debug, Clone)]
 pub(super) struct ComponentHeader(ClientHandshake);
@@ -64,9 +67,13 @@ impl ComponentHeader {
         self.0.clone()
     }
 
-    /// Opens a stream that offers resumption.
+    /// Opens a stream that offers resumption. The release lets later nodes refuse an old connector.
     pub(super) fn open(&self) -> String {
-        self.0.header(" resumption='1'")
+        self.0.header(concat!(
+            " resumption='1' release='",
+            env!("CARGO_PKG_VERSION"),
+            "'"
+        ))
     }
 
     /// Opens a stream for STARTTLS. The version requests stream features.
@@ -96,14 +103,8 @@ impl ComponentHeader {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct NodeCapabilities {
     pub(super) has_resumption: bool,
-    /// Revision 1: the node understands `<end/>`, and signs its pings.
-    pub(super) is_revised: bool,
-    /// The node understands `<cause/>`.
-    pub(super) takes_causes: bool,
-    /// The node understands `<check/>` and `<unfit/>`.
-    pub(super) has_checks: bool,
-    /// The node understands `<history/>`.
-    pub(super) takes_history: bool,
+    /// It lacks `history`, which every node states from 0.4.0 on.
+    pub(super) is_outdated: bool,
     /// The node understands the connector's heartbeats.
     pub(super) takes_heartbeats: bool,
     /// The listener accepts a name that is connected to its node already.
@@ -123,23 +124,20 @@ impl NodeCapabilities {
         let number = |name| -> Option<u32> { value(name)?.parse().ok() };
         Self {
             has_resumption: number("resumption") == Some(1),
-            is_revised: number("revision") >= Some(1),
-            takes_causes: number("causes") == Some(1),
-            has_checks: number("checks") == Some(1),
-            takes_history: number("history") == Some(1),
+            is_outdated: number("history") != Some(1),
             takes_heartbeats: number("heartbeats") == Some(1),
             takes_duplicates: number("duplicates") == Some(1),
             lacks: value("lacks").and_then(|it| it.parse().ok()),
-            is_foreign: number("resumption").is_none() && !is_of_first_release(header),
+            is_foreign: number("resumption").is_none() && !is_from_node(header),
             max_stanza_size: number("max_stanza_size"),
             write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),
         }
     }
 }
 
-/// Switchyard 0.1.0 has no attribute of its own. Other servers order theirs differently, or have
-/// another kind of stream id.
-fn is_of_first_release(header: &[u8]) -> bool {
+/// A node states no attribute of its own if it refuses the connection before it reads the header, or
+/// if it runs 0.1.0. Other servers order theirs differently, or have another kind of stream id.
+fn is_from_node(header: &[u8]) -> bool {
     let start = format!(
         "<?xml version='1.0'?><stream:stream xmlns='{COMPONENT_ACCEPT}' xmlns:stream='{STREAMS}' "
     );
@@ -192,9 +190,12 @@ mod tests {
         let header = header.unwrap();
         assert_eq!(
             header.open(),
-            "<s:stream xmlns:s='http://etherx.jabber.org/streams' \
+            format!(
+                "<s:stream xmlns:s='http://etherx.jabber.org/streams' \
              xmlns='jabber:component:accept' to='a&#46;b' xmlns:x=\"urn:it's\" xml:lang='de' \
-             is_subdomain='true' resumption='1'>"
+             is_subdomain='true' resumption='1' release='{}'>",
+                env!("CARGO_PKG_VERSION")
+            )
         );
         assert_eq!(header.end_tag(), "</s:stream>");
         assert!(NodeCapabilities::read(header.open().as_bytes()).has_resumption);

@@ -54,8 +54,6 @@ pub(super) struct ProbePolicy {
     padded: Option<(u64, Instant)>,
     /// Probe at `PROBE_INTERVAL` even while idle.
     pub(super) is_verifying: bool,
-    /// Most probes may be lost, so silence proves less.
-    pub(super) is_lenient: bool,
 }
 
 impl ProbePolicy {
@@ -140,10 +138,7 @@ impl ProbePolicy {
         self.scheduler.silence += elapsed;
         // A slow server must first handle the stanzas in front of the oldest probe.
         let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(MIN_RATE));
-        let limit = match self.is_lenient {
-            true => MAX_PROBE_TIMEOUT,
-            false => (PROBE_TIMEOUT / 2 + work).clamp(PROBE_TIMEOUT, MAX_PROBE_TIMEOUT),
-        };
+        let limit = (PROBE_TIMEOUT / 2 + work).clamp(PROBE_TIMEOUT, MAX_PROBE_TIMEOUT);
         self.scheduler.silence > limit
     }
 

@@ -143,12 +143,6 @@ impl Probes {
         self.state.lock().policy.is_verifying = true;
     }
 
-    /// While most probes may be lost on other connections, the server gets much longer to return
-    /// one.
-    pub fn set_lenient(&self, is_lenient: bool) {
-        self.state.lock().policy.is_lenient = is_lenient;
-    }
-
     /// Takes a returned probe. False if another connection sent it.
     pub fn receive(&self, id: ProbeId) -> bool {
         if id.connection != self.connection {
@@ -265,7 +259,7 @@ impl PingSource for Probes {
             return false;
         }
         let mut state = self.state.lock();
-        let is_paused = !state.policy.is_lenient && state.policy.is_overdue(Instant::now());
+        let is_paused = state.policy.is_overdue(Instant::now());
         state.paused = is_paused.then(|| waker.clone());
         is_paused
     }

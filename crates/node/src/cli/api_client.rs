@@ -249,12 +249,7 @@ impl ApiClient {
             at,
             ..WaitingRequest::default()
         };
-        match client.waiting(request).await {
-            Ok(response) => Ok(response.into_inner()),
-            // Older nodes do not have this call.
-            Err(status) if status.code() == Code::Unimplemented => Ok(WaitingResponse::default()),
-            Err(status) => Err(self.status_error(&status)),
-        }
+        self.response_body(client.waiting(request).await)
     }
 
     /// Lists the connections of the cluster, with their statistics.
@@ -283,37 +278,18 @@ impl ApiClient {
         self.response_body(client.bounces(request).await)
     }
 
-    /// The status of each domain. `None` if the node is too old to know it.
-    pub(crate) async fn domains(
-        &self,
-        request: DomainsRequest,
-    ) -> anyhow::Result<Option<DomainsResponse>> {
+    /// The status of each domain.
+    pub(crate) async fn domains(&self, request: DomainsRequest) -> anyhow::Result<DomainsResponse> {
         let mut client =
             StatusClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        match client.domains(request).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            response => self.response_body(response).map(Some),
-        }
+        self.response_body(client.domains(request).await)
     }
 
-    /// The verdict on one domain. `None` if the node is too old for the call.
-    pub(crate) async fn check_domain(
-        &self,
-        domain: &Domain,
-    ) -> anyhow::Result<Option<DomainStatus>> {
+    /// The verdict on one domain.
+    pub(crate) async fn check_domain(&self, domain: &Domain) -> anyhow::Result<DomainStatus> {
         let domain = domain.to_string();
-        match StatusClient::new(self.channel.clone())
-            .check(CheckRequest { domain })
-            .await
-        {
-            // A node refuses readers the calls that it does not know.
-            Err(status)
-                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
-            {
-                Ok(None)
-            }
-            response => self.response_body(response).map(Some),
-        }
+        let mut client = StatusClient::new(self.channel.clone());
+        self.response_body(client.check(CheckRequest { domain }).await)
     }
 
     /// Closes the connections of a component.

@@ -349,7 +349,7 @@ pub(crate) struct TopArgs {
     #[arg(long)]
     pub(crate) reverse: bool,
     /// Only connections with these words in their name, kind, node, state or address
-    #[arg(long, value_name = "WORDS", alias = "filter")]
+    #[arg(long, value_name = "WORDS")]
     pub(crate) search: Option<String>,
     /// Print once and exit; the default with --json or without a terminal
     #[arg(long)]

@@ -32,7 +32,7 @@ fn describe(listed: &ListEventsResponse, domain: Option<&Domain>) -> String {
     };
     if !listed.silent.is_empty() {
         let silent = listed.silent.join(", ");
-        shown += &format!("{silent}: unreachable or an older version, so events may be missing\n");
+        shown += &format!("{silent}: unreachable, so events may be missing\n");
     }
     shown
 }

@@ -1,6 +1,6 @@
 //! `switchyard status`: whether each domain works (contract A9).
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 
 use super::api_client::{ApiClient, block_on};
 use super::api_target;
@@ -26,13 +26,7 @@ pub(crate) fn run(args: &ApiArgs) -> Result<(), CommandError> {
             only_domains: false,
             allow_unknown: true,
         };
-        let status = client.domains(request).await?;
-        status.with_context(|| {
-            format!(
-                "the node at {} has no status of domains: it runs an older version, or this is not its API port",
-                client.address()
-            )
-        })
+        client.domains(request).await
     })?;
     match args.json {
         true => print_json(&status)?,

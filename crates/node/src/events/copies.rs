@@ -9,7 +9,7 @@ use switchyard_listener::internal::system::{self, HashMap};
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::log::EventLog;
 use super::proto::event_copies_client::EventCopiesClient;
@@ -92,8 +92,6 @@ impl EventCopier {
         loop {
             match timeout(PULL_TIMEOUT, self.pull_from(id, &node, true)).await {
                 Ok(Ok(())) => sleep(PAUSE).await,
-                // An upgrade starts another incarnation.
-                Ok(Err(status)) if status.code() == Code::Unimplemented => return,
                 _ => sleep(RETRY_INTERVAL).await,
             }
         }

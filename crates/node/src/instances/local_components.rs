@@ -129,10 +129,7 @@ impl LocalComponents {
 
     /// The instance that receives a peer's stanzas for `to`.
     pub(crate) fn instance_for(&self, to: &Destination) -> Option<Arc<LocalInstance>> {
-        match to.registration {
-            RegistrationId(0) => self.names.get(&to.name)?.last().cloned(),
-            id => self.by_registration(id),
-        }
+        self.by_registration(to.registration)
     }
 
     /// The outbox of [`Self::instance_for`].

@@ -118,22 +118,20 @@ pub(super) async fn is_any_responsive(
         .await
 }
 
-/// An unreachable node has no usable instance. If a node's release lacks this query, its instances
-/// count as responsive.
+/// An unreachable node has no usable instance.
 async fn best_standing(
     registry: &Registry,
     channel: Channel,
     domain: &DomainKey,
 ) -> Option<PingStanding> {
-    match ask_responsiveness(registry, channel, Some(domain)).await {
-        Ok(response) if response.unresponsive => None,
-        Ok(response) => Some(match response.replies_to_pings {
-            Some(false) => PingStanding::Overdue,
-            None => PingStanding::Unknown,
-            Some(true) => PingStanding::Replying,
-        }),
-        Err(status) => (status.code() == Code::Unimplemented).then_some(PingStanding::Unknown),
-    }
+    let response = ask_responsiveness(registry, channel, Some(domain))
+        .await
+        .ok()?;
+    (!response.unresponsive).then_some(match response.replies_to_pings {
+        Some(false) => PingStanding::Overdue,
+        None => PingStanding::Unknown,
+        Some(true) => PingStanding::Replying,
+    })
 }
 
 async fn ask_responsiveness(

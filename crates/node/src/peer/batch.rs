@@ -67,7 +67,7 @@ impl LinkBatch {
     }
 }
 
-/// One connection in the cluster. On released nodes, registration ids repeat across incarnations.
+/// One connection in the cluster.
 pub(crate) type ConnectionRef = (Incarnation, RegistrationId);
 
 /// A component connection on another node, identified by its registration. All domains of the name
@@ -79,24 +79,11 @@ pub(crate) type ConnectionRef = (Incarnation, RegistrationId);
 pub(crate) struct Destination {
     /// The registered name.
     pub(crate) name: Name,
-    /// The registration on that node. 0 matches any, and is sent by nodes of earlier versions.
+    /// The registration on that node.
     pub(crate) registration: RegistrationId,
 }
 
 impl Destination {
-    /// Whether a node of cluster version 1 wrote this destination: only those name no registration.
-    pub(crate) fn is_from_version_1(&self) -> bool {
-        self.registration == RegistrationId(0)
-    }
-
-    /// This destination as a node of cluster version 1 reports it.
-    pub(crate) fn without_registration(&self) -> Self {
-        Self {
-            name: self.name.clone(),
-            registration: RegistrationId(0),
-        }
-    }
-
     /// The destination for a row of the component table.
     pub(crate) fn of(route: &Registration) -> Self {
         Self {

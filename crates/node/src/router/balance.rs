@@ -45,13 +45,12 @@ struct ActiveInstance {
 }
 
 impl Selector {
-    /// `preferred` is this node, if the routing chain prefers its instances. `uses_tags` is false
-    /// beside older releases. `None` if no candidate may take traffic.
+    /// `preferred` is this node, if the routing chain prefers its instances. `None` if
+    /// no candidate may take traffic.
     pub(crate) fn new(
         domain: &Domain,
         candidates: &[BalanceCandidate],
         preferred: Option<NodeId>,
-        uses_tags: bool,
     ) -> Option<Self> {
         let policy = candidates
             .iter()
@@ -112,7 +111,7 @@ impl Selector {
                 .map(|(id, index)| (Tag::new(domain, id), index))
                 .collect(),
             oldest: oldest
-                .filter(|(_, it)| uses_tags && (it.is_reachable || it.is_held))
+                .filter(|(_, it)| candidates.len() > 1 && (it.is_reachable || it.is_held))
                 .map(|(index, _)| index),
         })
     }
@@ -175,7 +174,7 @@ impl Selector {
         let bare = jid::bare_prepared(address).unwrap_or_default();
         let (key, active) = (hash(&[bare.as_bytes()]), self.active.iter());
         let chosen = if self.policy == Policy::Local {
-            // Released nodes choose the node by this weight.
+            // All nodes must choose the node by this weight.
             let weight = |node: NodeId| {
                 hash(&[
                     &node.0.to_be_bytes(),
@@ -248,7 +247,7 @@ mod tests {
     }
 
     fn choice(candidates: &[BalanceCandidate], xml: &str) -> Option<u64> {
-        let selector = Selector::new(&bot(), candidates, None, true)?;
+        let selector = Selector::new(&bot(), candidates, None)?;
         let index = selector.choose(&bot(), xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])?;
         Some(candidates[index].id.0)
     }
@@ -367,7 +366,7 @@ mod tests {
     fn contract_b2_an_instances_id_outranks_the_same_id_of_a_former_successor() {
         let mut both = candidates(Policy::Sender, &[0, 2]);
         (both[0].instance, both[1].instance) = (both[1].instance, both[0].instance);
-        let selector = Selector::new(&bot(), &both, None, true).unwrap();
+        let selector = Selector::new(&bot(), &both, None).unwrap();
         for (index, candidate) in both.iter().enumerate() {
             let tag = Tag::new(&bot(), candidate.instance);
             let found = selector.tags.iter().find(|it| it.0 == tag);

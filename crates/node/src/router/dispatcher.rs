@@ -606,9 +606,7 @@ impl Dispatcher {
             for other in targets.components() {
                 match (&other.local, &other.sink) {
                     (Some(local), _) => local.state.lock().avoid_ids(&ids),
-                    (None, Some(RouteSink::Link(link, to)))
-                        if self.cluster.topology.supports_continuity() =>
-                    {
+                    (None, Some(RouteSink::Link(link, to))) => {
                         let report = self.egress.announcement(ids.to_xml().into(), 1);
                         let batch =
                             LinkBatch::new(to.clone(), domain.clone(), targets.set_hash, report);

@@ -136,10 +136,7 @@ impl LocalDelivery for Switch {
                 .uplinks
                 .record_sent(domain, &delivery.bytes);
         }
-        let accept = |it| match to.is_from_version_1() {
-            true => accept_from_version_1(&self.dispatcher, &instance, it),
-            false => self.dispatcher.egress.accept_from_peer(&instance, it),
-        };
+        let accept = |it| self.dispatcher.egress.accept_from_peer(&instance, it);
         (self.dispatcher).deliver_after_joins(Some(&instance), delivery.into(), accept)
     }
 
@@ -173,53 +170,6 @@ fn accept_open_ids(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
         receipt.written();
     }
     true
-}
-
-/// A node of cluster version 1 cannot read a partial reject, so this node takes over such a
-/// delivery and its bounces.
-fn accept_from_version_1(
-    dispatcher: &Arc<Dispatcher>,
-    instance: &LocalInstance,
-    mut delivery: FramedDelivery,
-) -> DeliveryOutcome {
-    let mut rejected = Vec::new();
-    dispatcher
-        .egress
-        .apply_rules(&instance.outbox, &mut delivery, &mut rejected);
-    match rejected[..] {
-        [] => return dispatcher.egress.accept_from_peer(instance, delivery),
-        [(_, Undeliverable::Denied)] if delivery.count == 0 => {
-            delivery.into_delivery().refuse();
-            return DeliveryOutcome::Denied;
-        }
-        _ => {}
-    }
-    let receipt = delivery.take_receipt();
-    dispatcher.adopt(delivery.unframed());
-    let outcome = if delivery.count == 0 {
-        DeliveryOutcome::Accepted
-    } else {
-        dispatcher.egress.accept_from_peer(instance, delivery)
-    };
-    match receipt {
-        Some(receipt)
-            if matches!(
-                outcome,
-                DeliveryOutcome::Accepted | DeliveryOutcome::Congested
-            ) =>
-        {
-            receipt.written();
-            rejected
-                .iter()
-                .for_each(|(it, why)| dispatcher.bounce(it, *why));
-        }
-        receipt => Delivery {
-            receipt,
-            ..Delivery::reply(Default::default(), 0)
-        }
-        .refuse(),
-    }
-    outcome
 }
 
 impl ReturnSink for Switch {

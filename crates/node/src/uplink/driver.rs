@@ -149,11 +149,6 @@ impl UplinkDriver {
             if machine.is_stopped() {
                 return;
             }
-            if let Some(task) = &resources.task {
-                let shares = task.server.shares_connections();
-                task.probes
-                    .set_lenient(shares && !rows.forwards_probes() && rows.siblings() > 0);
-            }
             self.follow_lease(&router, &mut resources);
             // Other nodes can see the open row before its registration returns.
             let is_settled = resources.operation.is_none();
@@ -503,7 +498,7 @@ async fn finish<F: Future + Unpin>(slot: &mut Option<F>) -> F::Output {
 async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord, since: Option<Instant>) {
     loop {
         let row = OwnedRow::new(&cx, &uplink, record).with_loss_since(since);
-        if rows::supports_handover(&cx) && row.register(Claim::TakeOver).await.is_ok() {
+        if row.register(Claim::TakeOver).await.is_ok() {
             return pending().await;
         }
         drop(row);

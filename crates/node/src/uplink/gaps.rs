@@ -65,7 +65,7 @@ impl GapRecorder {
                         false if cx.registry.fitness().fault().is_some() => "its node has a fault",
                         false => "its node is stopping",
                     };
-                    match rows.supports_handover() && !rows.is_last_node() {
+                    match !rows.is_last_node() {
                         true => (EventKind::UplinkHandover, cause.to_owned()),
                         false => down(cause),
                     }

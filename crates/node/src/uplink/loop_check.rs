@@ -79,11 +79,8 @@ async fn is_loop(
     dial.joining.domain.clone_from(&name);
     let socket = system::dial(address, DIAL_TIMEOUT).await.map_err(lost)?;
     match HostStream::connect_on(socket, dial).await {
-        // Releases up to 0.2.0 register the name.
-        Ok(_registered) => {
-            cx.registry.confirm().await.map_err(lost)?;
-            Ok(Some(cx.registry.routes().lookup(&name).is_some()))
-        }
+        // A node of this cluster refuses the name.
+        Ok(_) => Ok(Some(false)),
         Err(refusal) if refusal.fault == HostFault::Credentials => {
             let text = refusal.to_string();
             Ok((!text.contains("not-authorized")).then(|| text.contains(OWN_CLUSTER_TEXT)))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use switchyard_registry::internal::{RecordRow, UplinkTopic};
 use switchyard_registry::{
-    Claim, ClusterVersion, Incarnation, Name, Registration, RegistrationError, RegistrationId,
+    Claim, Incarnation, Name, Registration, RegistrationError, RegistrationId,
 };
 use tokio::time::Instant;
 
@@ -123,10 +123,6 @@ impl UplinkView for UplinkRows {
         cluster.locals.serves_without_lease(domain) || cluster.is_last_to_stop(&self.cx.registry)
     }
 
-    fn supports_handover(&self) -> bool {
-        supports_handover(&self.cx)
-    }
-
     fn is_last_node(&self) -> bool {
         self.cx.cluster.topology.is_last_node()
     }
@@ -138,7 +134,7 @@ impl UplinkView for UplinkRows {
         );
         let joined = self.cx.registry.routes().nodes().into_iter();
         let mut nodes = Vec::from_iter(joined.map(|(id, _)| id));
-        nodes.retain(|id| Some(*id) != holder && topology.has_survived(*id, u64::MAX));
+        nodes.retain(|id| Some(*id) != holder && topology.is_reachable(*id));
         nodes.sort_unstable();
         let position = self.cx.table.position(&self.uplink);
         let turn = position.and_then(|it| it.checked_rem(nodes.len()));
@@ -179,15 +175,6 @@ impl UplinkView for UplinkRows {
     fn siblings(&self) -> usize {
         self.at_server().len().saturating_sub(1)
     }
-
-    fn forwards_probes(&self) -> bool {
-        self.cx.registry.supports(ClusterVersion::V4)
-    }
-}
-
-/// Whether all members act on offers and notice when their uplink is taken over.
-pub(super) fn supports_handover(cx: &UplinkContext) -> bool {
-    cx.registry.supports(ClusterVersion::V3)
 }
 
 pub(super) fn find(cx: &UplinkContext, name: &Name) -> Option<Registration> {

@@ -11,7 +11,6 @@ use tokio::sync::{RwLock, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::compatibility::{Downgrade, check_join, check_version, is_older_join};
 use super::drain::Drain;
 use super::fitness::Fitness;
 use super::quorum::Quorum;
@@ -30,7 +29,7 @@ use crate::raft::wire::{
 use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
 use crate::table::CommandBatch;
 use crate::tasks::BackgroundTasks;
-use crate::{ClusterId, NodeId, UpgradeRequired};
+use crate::{ClusterId, NodeId};
 
 /// Shared handles to Raft, the replica, storage and peer connections. Cheap to clone.
 #[derive(Clone)]
@@ -48,8 +47,7 @@ pub(crate) struct Core {
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
-    /// Held shared by each write to the log, and exclusively during a leadership transfer or the
-    /// join of an older node.
+    /// Held shared by each write to the log, and exclusively during a leadership transfer.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: LogStore,
@@ -315,23 +313,7 @@ impl Core {
     /// Appends `batch` to the log as leader. Returns its log index once it is committed.
     pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, AppendError> {
         self.check_disk().map_err(|_| AppendError::NotLeading)?;
-        let (_shared, _exclusive);
-        if batch.0.iter().any(is_older_join) {
-            // No entry that needs a newer version may be in flight, or pass its check before this
-            // one is applied.
-            _exclusive = self.writes.write().await;
-            let is_applied = self.raft.ensure_linearizable().await.is_ok();
-            is_applied.then_some(()).ok_or(AppendError::NotLeading)?;
-        } else {
-            _shared = self.writes.read().await;
-        }
-        for command in &batch.0 {
-            self.replica
-                .read(|state| check_join(&state.table, command))?;
-            let needed = command.required_version();
-            self.replica
-                .read(|state| check_version(state, needed, "this log entry"))?;
-        }
+        let _shared = self.writes.read().await;
         let written = self.raft.client_write(batch).await;
         Ok(written?.log_id.index)
     }
@@ -353,10 +335,6 @@ pub(crate) type RaftWriteError = RaftError<u64, ClientWriteError<u64, RaftMember
 /// Why the leader did not append a batch to the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AppendError {
-    #[error(transparent)]
-    Version(#[from] UpgradeRequired),
-    #[error(transparent)]
-    Downgrade(#[from] Downgrade),
     #[error("this node does not lead the cluster")]
     NotLeading,
     #[error(transparent)]
@@ -366,8 +344,6 @@ pub(crate) enum AppendError {
 impl From<AppendError> for Status {
     fn from(error: AppendError) -> Self {
         match error {
-            AppendError::Version(error) => Self::invalid_argument(error.to_string()),
-            AppendError::Downgrade(error) => Self::invalid_argument(error.to_string()),
             AppendError::NotLeading => not_the_leader(),
             AppendError::Raft(error) => write_status(error),
         }

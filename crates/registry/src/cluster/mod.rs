@@ -1,10 +1,9 @@
 //! A node's access to the cluster: finding the leader, writing to the log and reading from it.
 //!
-//! Owns the running Raft instance, quorum detection, pre-vote, the cluster version checks and the
+//! Owns the running Raft instance, quorum detection, pre-vote, the refusal of old releases and the
 //! drain state. Calls `raft`, `table` and `dialer`. Start at [`Core`] in `core.rs`, then read
 //! `leader_requests.rs`.
 
-mod compatibility;
 mod core;
 mod drain;
 mod fitness;
@@ -15,10 +14,10 @@ mod member_search;
 mod pre_vote;
 mod quorum;
 mod read_coalescer;
+mod release;
 mod round_trip;
 mod stalled_disk;
 mod status;
-mod version;
 
 pub(crate) use self::core::{Core, Leader, not_the_leader, removed, write_status};
 pub use self::drain::Drain;
@@ -31,6 +30,8 @@ pub(crate) use self::pre_vote::{run_pre_vote, watch_leader};
 pub(crate) use self::quorum::is_sole_voter;
 pub use self::read_coalescer::NoQuorum;
 pub(crate) use self::read_coalescer::{ReadCoalescer, proof_of_leadership, quorum_reads};
+pub use self::release::OldRelease;
+pub(crate) use self::release::fail_beside_old_release;
 pub(crate) use self::round_trip::watch_round_trips;
 pub(crate) use self::stalled_disk::fetch_while_stalled;
 pub(crate) use self::status::MemberReport;

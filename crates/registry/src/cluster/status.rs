@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use tonic::Code;
+use tonic::Status;
 
 use super::core::Core;
 use crate::NodeId;
@@ -56,8 +56,6 @@ impl Core {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum MemberReport {
     Received(pb::ReportResponse),
-    /// The member runs a version without the `Report` call.
-    Unsupported,
     /// The request failed for this reason.
     Missing(String),
 }
@@ -120,22 +118,25 @@ impl Core {
         if id == self.id().0 {
             return MemberReport::Received(self.report(self.id(), known));
         }
+        match self.request_report(id, member, known).await {
+            Ok(report) => MemberReport::Received(report),
+            Err(status) => MemberReport::Missing(status.message().to_owned()),
+        }
+    }
+
+    pub(super) async fn request_report(
+        &self,
+        id: u64,
+        member: &RaftMember,
+        known: &[Vec<u8>],
+    ) -> Result<pb::ReportResponse, Status> {
         let address = self.address(id, Some(member)).unwrap_or_default();
         let request = pb::ReportRequest {
             header: Some(self.identity.header(id)),
             known_settings: known.to_vec(),
         };
-        let call = async {
-            let client = self.client_named(id, Some(member.name.clone()), &address)?;
-            client
-                .max_decoding_message_size(MAX_REPORT_BYTES)
-                .report(request)
-                .await
-        };
-        match call.await {
-            Ok(report) => MemberReport::Received(report.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => MemberReport::Unsupported,
-            Err(status) => MemberReport::Missing(status.message().to_owned()),
-        }
+        let client = self.client_named(id, Some(member.name.clone()), &address)?;
+        let mut client = client.max_decoding_message_size(MAX_REPORT_BYTES);
+        Ok(client.report(request).await?.into_inner())
     }
 }

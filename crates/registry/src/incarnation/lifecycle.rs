@@ -1,6 +1,5 @@
 //! Begins and ends this node's incarnations, by committing `NodeJoined` and `NodeLeft`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,7 +14,7 @@ use crate::joining::{JoinError, JoinRequester, until_vote_unneeded};
 use crate::progress::Progress;
 use crate::raft::ReplicaState;
 use crate::table::{CommandBatch, NodeRecord, TableCommand};
-use crate::{ClusterVersion, Incarnation, NodeId};
+use crate::{ClusterVersion, Incarnation};
 
 /// The state of this node's current incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -127,18 +126,6 @@ impl Lifecycle {
                 Err(error) => self.core.fail(error.to_string()),
             }
         }
-    }
-
-    /// Keeps this node's record complete while members are upgraded. Never returns.
-    pub(crate) async fn keep_announced(self) {
-        let own_boot = || {
-            let incarnation = self.state.borrow().incarnation?;
-            self.core.replica.read(|state| {
-                let row = state.table.node(self.core.id())?;
-                (row.incarnation == Some(incarnation)).then_some(row.boot)
-            })
-        };
-        repeat_during_upgrades(&self.core, own_boot).await;
     }
 
     /// Leaves gracefully: ends the current incarnation, which removes its registrations at once.
@@ -289,46 +276,6 @@ fn announcement(core: &Core, boot: u64) -> CommandBatch {
         secret: core.config.secret.clone(),
         version: ClusterVersion::CURRENT,
     })
-}
-
-/// Keeps this node's version and secret in every member's table during a rolling upgrade. Never
-/// returns.
-///
-/// A released node drops the fields of `NodeJoined` that it does not know: as leader for the whole
-/// cluster, as follower for its own log. Repeating the command restores them on upgraded nodes and
-/// has no effect on released ones.
-///
-/// Repeats it when an older member is upgraded or removed, and once per leader while this node's
-/// own record is incomplete. `own_boot` gives the incarnation number while this process is joined.
-async fn repeat_during_upgrades(core: &Core, own_boot: impl Fn() -> Option<u64>) {
-    let timings = core.config.timings;
-    let mut older = BTreeSet::new();
-    let mut announced = None;
-    let mut is_due = false;
-    loop {
-        core.tasks.next_tick(timings.heartbeat).await;
-        let before = std::mem::replace(&mut older, core.replica.read(older_nodes));
-        is_due |= before.difference(&older).any(|id| *id != core.id());
-        let Some(boot) = own_boot() else { continue };
-        let occasion = Some((boot, core.raft.metrics().borrow().vote));
-        is_due |= older.contains(&core.id()) && announced != occasion;
-        if !is_due {
-            continue;
-        }
-        let deadline = Instant::now() + timings.propose;
-        match core.submit(&announcement(core, boot), deadline).await {
-            Ok(_) => (is_due, announced) = (false, occasion),
-            Err(error) => tracing::debug!(%error, "Failed to record this node's version"),
-        }
-    }
-}
-
-fn older_nodes(state: &ReplicaState) -> BTreeSet<NodeId> {
-    let older = state
-        .table
-        .nodes()
-        .filter(|(_, row)| row.version < ClusterVersion::CURRENT);
-    older.map(|(id, _)| id).collect()
 }
 
 #[cfg(test)]

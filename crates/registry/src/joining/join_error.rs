@@ -1,4 +1,5 @@
 use crate::ClusterId;
+use crate::cluster::OldRelease;
 
 /// Why a node cannot join its cluster. Retrying with the same configuration does not help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +52,9 @@ pub enum JoinError {
     /// The cluster refuses to admit this node.
     #[error("the cluster refuses this node: {0}")]
     Refused(String),
+    /// Another node is too old.
+    #[error(transparent)]
+    OldRelease(#[from] OldRelease),
     /// Another process with this node's identity has joined later.
     #[error("another process has joined with this node's identity")]
     Superseded,

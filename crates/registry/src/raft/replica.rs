@@ -80,7 +80,7 @@ impl Replica {
     pub(crate) fn with_hosts(hosts: ServedHosts) -> Self {
         Self {
             hosts,
-            cluster_version: AtomicU32::new(ClusterVersion::V1.0),
+            cluster_version: AtomicU32::new(ClusterVersion::V4.0),
             inner: RwLock::default(),
             routes: Arc::default(),
             applied: watch::Sender::new(0),
@@ -95,8 +95,13 @@ impl Replica {
     }
 
     fn update_cluster_version(&self, state: &ReplicaState) {
-        let joined = state.member_versions().filter_map(|(_, version)| version);
-        let version = joined.min().unwrap_or(ClusterVersion::V1);
+        let members = state.membership.nodes().map(|(id, _)| NodeId(*id));
+        let members = members.filter(|id| !state.table.is_removed(*id));
+        let lowest = members
+            .filter_map(|id| Some(state.table.node(id)?.version))
+            .min();
+        // A member that is recorded with less can only return upgraded.
+        let version = lowest.map_or(ClusterVersion::V4, |it| it.max(ClusterVersion::V4));
         self.cluster_version.store(version.0, Ordering::Release);
     }
 
@@ -278,20 +283,6 @@ fn removes_node(batch: &CommandBatch) -> bool {
 }
 
 impl ReplicaState {
-    /// The name and supported cluster version of each member; `None` if it has never joined.
-    pub(crate) fn member_versions(&self) -> impl Iterator<Item = (&str, Option<ClusterVersion>)> {
-        let members = self
-            .membership
-            .nodes()
-            .filter(|(id, _)| !self.table.is_removed(NodeId(**id)));
-        members.map(|(id, member)| {
-            (
-                &*member.name,
-                self.table.node(NodeId(*id)).map(|row| row.version),
-            )
-        })
-    }
-
     /// The applied log index, or 0.
     pub(crate) fn revision(&self) -> u64 {
         self.applied.map_or(0, |log_id| log_id.index)

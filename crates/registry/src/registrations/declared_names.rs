@@ -23,7 +23,7 @@ use crate::pb::peer::declarations_client::DeclarationsClient;
 use crate::raft::wire::ChannelKind;
 use crate::table::{AwayEntry, TableCommand};
 use crate::timers::HELLO_TIMEOUT;
-use crate::{ClusterVersion, DomainKey, Incarnation, Name, NodeId, OnNoQuorum, PeerAddress};
+use crate::{DomainKey, Incarnation, Name, NodeId, OnNoQuorum, PeerAddress};
 
 const MAX_MARKS_PER_ENTRY: usize = 500;
 /// Well below the hour for which the table keeps the marks of a node that has gone down.
@@ -289,7 +289,6 @@ impl DeclaredNames {
             .await
             .is_ok()
         {
-            self.core.until_version(ClusterVersion::V2).await;
             self.update();
             let (entries, limit) = (
                 unpublished.borrow().clone(),

@@ -31,8 +31,6 @@ pub(crate) struct DesiredRows {
     /// The number of requests so far, and of those that came before the last decided proposal.
     requests: u64,
     decided: u64,
-    /// Whether the cluster has version 4. Otherwise proposals omit instance records and holds.
-    supports_records: bool,
 }
 
 /// Orders the dirty names: larger is later.
@@ -85,7 +83,6 @@ struct TableView<'a> {
     rows: &'a [ComponentRow],
     /// This node's newest row that overlaps the name (contract R4) and replaces older ones.
     latest: Option<RegistrationId>,
-    supports_records: bool,
 }
 
 #[derive(Debug)]
@@ -117,7 +114,6 @@ impl DesiredRows {
             last_seq: DirtySeq::default(),
             requests: 0,
             decided: 0,
-            supports_records: false,
         }
     }
 
@@ -194,14 +190,6 @@ impl DesiredRows {
         }
     }
 
-    /// Records whether the cluster has version 4. Connections from before an upgrade then get their
-    /// instance records.
-    pub(crate) fn set_supports_records(&mut self, supports_records: bool) {
-        if !std::mem::replace(&mut self.supports_records, supports_records) && supports_records {
-            self.mark_all_dirty();
-        }
-    }
-
     /// Like [`Self::release`], but the instance is expected back.
     pub(crate) fn release_with_hold(&mut self, name: &Name, id: RegistrationId, hold: Hold) {
         if let Some(entry) = self.names.get_mut(name).filter(|entry| entry.has(id)) {
@@ -264,7 +252,7 @@ impl DesiredRows {
     /// The number of names that are accepted here but missing from the table.
     pub(crate) fn unpublished(&self, table: &RegistryTable) -> usize {
         let is_missing = |name: &&Name| {
-            let view = TableView::of(name, table, self.node, self.supports_records);
+            let view = TableView::of(name, table, self.node);
             let mut wanted = self
                 .names
                 .get(name)
@@ -289,15 +277,12 @@ impl DesiredRows {
             let Some(entry) = self.names.get_mut(name) else {
                 continue;
             };
-            let view = TableView::of(name, table, self.node, self.supports_records);
+            let view = TableView::of(name, table, self.node);
             let restorations = entry.aside.iter().filter_map(|it| it.restoration(view));
             proposal.changes.extend(restorations);
             let unwanted = entry.unwanted(view);
             proposal.changes.extend(unwanted.map(|id| {
-                let hold = entry
-                    .holds
-                    .iter()
-                    .find(|it| it.0 == id && view.supports_records);
+                let hold = entry.holds.iter().find(|it| it.0 == id);
                 let name = name.clone();
                 match hold {
                     Some(&(_, hold)) => RowChange::UnregisterWithHold { name, id, hold },
@@ -329,7 +314,7 @@ impl DesiredRows {
             let Some(entry) = self.names.get_mut(&name) else {
                 continue;
             };
-            let view = TableView::of(&name, table, self.node, self.supports_records);
+            let view = TableView::of(&name, table, self.node);
             let refused = entry.settle(&requested, view);
             lost.extend(refused.into_iter().map(|id| (name.clone(), id)));
             let differences = [
@@ -368,21 +353,6 @@ impl DesiredRows {
                 });
             }
         }
-    }
-
-    /// Releases and returns the replicas in a refused `proposal`. After an older node has joined,
-    /// they would block every later entry of this node.
-    pub(crate) fn release_placed(&mut self, proposal: &Proposal) -> Vec<(Name, RegistrationId)> {
-        let mut released = Vec::new();
-        for change in &proposal.changes {
-            if let RowChange::RegisterPlaced(new, _) = change
-                && self.has(&new.name, new.id)
-            {
-                self.release(&new.name, new.id);
-                released.push((new.name.clone(), new.id));
-            }
-        }
-        released
     }
 
     /// Takes in the changes of one log entry. Returns its takeovers, on any node.
@@ -472,9 +442,8 @@ impl DesiredRows {
 // === impl TableView ===
 
 impl<'a> TableView<'a> {
-    fn of(name: &Name, table: &'a RegistryTable, node: NodeId, supports_records: bool) -> Self {
+    fn of(name: &Name, table: &'a RegistryTable, node: NodeId) -> Self {
         Self {
-            supports_records,
             rows: table.rows_on(name, node),
             latest: table.newest(name, node),
         }
@@ -506,7 +475,7 @@ impl NameEntry {
         locals[first.unwrap_or(0)..]
             .iter()
             .filter(move |it| match view.row(it.new.id) {
-                Some(row) => it.is_ahead_of(row, view.supports_records),
+                Some(row) => it.is_ahead_of(row),
                 None => latest < Some(it.new.id),
             })
     }
@@ -585,7 +554,7 @@ impl LocalRegistration {
         {
             return change;
         }
-        match self.instance.as_deref().filter(|_| view.supports_records) {
+        match self.instance.as_deref() {
             Some(request) => {
                 RowChange::RegisterWithRecord(self.new.clone(), self.placement, *request)
             }
@@ -593,18 +562,19 @@ impl LocalRegistration {
         }
     }
 
-    /// The change that returns its row to service, if that is draining. Every release with instance
-    /// records then replaces the row and keeps its id and share, but refuses [`Succession::Resumes`].
+    /// The change that returns its row to service, if that is draining. The table then
+    /// replaces the row and keeps its id and share, but refuses [`Succession::Resumes`].
     fn restoration(&self, view: TableView<'_>) -> Option<RowChange> {
         let row = view.row(self.new.id)?;
         let (mut placement, mut request) = (self.placement, **self.instance.as_ref()?);
         (placement.is_draining, request.succession) = (false, Succession::Any);
-        (row.placement.is_draining && view.supports_records)
+        row.placement
+            .is_draining
             .then(|| RowChange::RegisterWithRecord(self.new.clone(), placement, request))
     }
 
     /// Whether this registration's `row` needs an update.
-    fn is_ahead_of(&self, row: &ComponentRow, supports_records: bool) -> bool {
+    fn is_ahead_of(&self, row: &ComponentRow) -> bool {
         let is_outdated = |request: &InstanceRequest| {
             row.record.is_none_or(|record| {
                 record.heir_to.is_some() && !matches!(request.succession, Succession::HeirTo(_))
@@ -613,7 +583,7 @@ impl LocalRegistration {
             })
         };
         self.placement.is_draining && !row.placement.is_draining
-            || supports_records && self.instance.as_deref().is_some_and(is_outdated)
+            || self.instance.as_deref().is_some_and(is_outdated)
     }
 
     /// Notes that the table has `row`. Any later re-registration continues only the same instance.

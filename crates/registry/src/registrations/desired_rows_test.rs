@@ -366,18 +366,3 @@ fn a_failed_takeover_restores_the_previous_holder() {
     world.check();
     assert_eq!(world.table.rows_on(&name, NODE)[0].id, RegistrationId(1));
 }
-
-#[test]
-fn a_replica_that_an_older_cluster_refuses_does_not_block_other_names() {
-    let [replica, plain] = ["a.h", "b.h"].map(|it| Name::of_domain(DomainKey::prepared(it)));
-    let mut world = World::new();
-    world.take(Step::Share(replica.clone(), Policy::Standby));
-    world.take(Step::Request(plain, Claim::Exclusive));
-    world.take(Step::Propose(ProposalResult::Applied));
-    world.begin_incarnation();
-    let refused = world.desired.next_proposal(&world.table).unwrap();
-    let released = world.desired.release_placed(&refused);
-    assert_eq!(released, [(replica, RegistrationId(1))]);
-    let next = world.desired.next_proposal(&world.table).unwrap();
-    assert!(matches!(next.changes[..], [RowChange::Register(_)]));
-}

@@ -9,7 +9,7 @@ use super::claims::{Claims, Unreleasable};
 use super::declared_names::DeclaredNames;
 use crate::cluster::{Core, SubmitError};
 use crate::table::{CommandBatch, RegistryTable, TableCommand};
-use crate::{ClusterVersion, DomainKey, Name};
+use crate::{DomainKey, Name};
 
 /// The domains that this node's configuration names, and those of its uplinks' servers. While any
 /// node expects a domain, it is reported as away and never as unknown (contract P1).
@@ -161,7 +161,6 @@ impl DomainClaims {
     async fn publish_claims(&self) {
         let mut claims = self.claims.subscribe();
         loop {
-            self.core.until_version(ClusterVersion::V2).await;
             claims.mark_unchanged();
             let began = Instant::now();
             let pause = match self.publish_once().await {

@@ -16,10 +16,7 @@ use crate::config::OnNoQuorum;
 use crate::incarnation::IncarnationState;
 use crate::raft::ReplicaState;
 use crate::table::{CommandBatch, Delta, Loss, RowChanges, TableCommand};
-use crate::{
-    ClusterVersion, Hold, Incarnation, InstanceRequest, Name, NewRegistration, Placement,
-    RegistrationId,
-};
+use crate::{Hold, Incarnation, InstanceRequest, Name, NewRegistration, Placement, RegistrationId};
 
 /// Keeps the table in line with the registrations of this node's components.
 #[derive(Clone)]
@@ -294,8 +291,6 @@ impl Reconciler {
     }
 
     fn next_proposal(&self, incarnation: Incarnation) -> NextProposal {
-        let supports_records = self.core.supports(ClusterVersion::V4);
-        self.desired.lock().set_supports_records(supports_records);
         let next = self.core.replica.read(|state| {
             let is_current = state.table.is_current(self.core.id(), incarnation);
             is_current.then(|| self.desired.lock().next_proposal(&state.table))
@@ -342,10 +337,6 @@ impl Reconciler {
         };
         self.desired.lock().refuse(proposal, &error);
         self.progress.send_replace(Instant::now());
-        if !self.core.supports(ClusterVersion::V3) {
-            let lost = self.desired.lock().release_placed(proposal);
-            self.publish_own(lost);
-        }
     }
 
     /// Reads the proposal's outcome from the table, which is correct even if an earlier attempt was

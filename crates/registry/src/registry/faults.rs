@@ -90,7 +90,7 @@ impl Registry {
                         || excluded.contains(&NodeId(id))
                         || self.routes().node(NodeId(id)).is_none() => {}
                     MemberReport::Received(other) if other.drained || other.has_fault => {}
-                    MemberReport::Received(_) | MemberReport::Unsupported => return Some(true),
+                    MemberReport::Received(_) => return Some(true),
                     MemberReport::Missing(_) => otherwise = None,
                 }
             }

@@ -13,8 +13,8 @@ use crate::raft::ReplicaState;
 use crate::service::convert;
 use crate::table::{NodeView, TableCommand};
 use crate::{
-    ClusterVersion, ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum,
-    NodeId, Registration, RegistrationError, RegistrationId, TokenDigest,
+    ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum, NodeId,
+    Registration, RegistrationError, RegistrationId, TokenDigest,
 };
 
 /// The number of registration ids that one process may use.
@@ -42,7 +42,7 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// Without a quorum, or if the cluster does not [support](Self::supports_replicas) it.
+    /// Without a quorum.
     pub fn drain_instance(&self, name: &Name, id: RegistrationId) -> Result<(), RegistrationError> {
         self.check_drain()?;
         self.mark_draining(name, id);
@@ -52,7 +52,6 @@ impl Registry {
     /// The error that [`Self::drain_instance`] would return.
     #[doc(hidden)]
     pub fn check_drain(&self) -> Result<(), RegistrationError> {
-        self.require_replicas("draining an instance")?;
         match self.core.quorum.is_lost() {
             true => Err(RegistrationError::NoQuorum),
             false => Ok(()),
@@ -91,7 +90,6 @@ impl Registry {
                 leader_contact,
                 timings: self.core.config.timings,
                 has_quorum,
-                version: self.cluster_version(),
             })
         })
     }
@@ -101,17 +99,6 @@ impl Registry {
     #[must_use]
     pub fn table_feed(&self) -> TableFeed {
         TableFeed::new(Arc::clone(&self.core.replica))
-    }
-
-    /// Whether every member that has ever joined supports [`ClusterVersion::V3`].
-    #[must_use]
-    pub fn supports_replicas(&self) -> bool {
-        self.supports(ClusterVersion::V3)
-    }
-
-    pub(super) fn require_replicas(&self, feature: &str) -> Result<(), RegistrationError> {
-        let supported = self.core.check_version(ClusterVersion::V3, feature);
-        supported.map_err(|error| RegistrationError::Refused(error.to_string()))
     }
 
     /// The API's row for an instance of this node, once it is committed.
@@ -170,12 +157,6 @@ impl Registry {
 // === instances that outlive their connections ===
 
 impl Registry {
-    /// Whether the features of cluster version `needed` are available.
-    #[must_use]
-    pub fn supports(&self, needed: ClusterVersion) -> bool {
-        self.core.supports(needed)
-    }
-
     /// A registration id above all that earlier processes of this node have used. Count upwards
     /// from it.
     #[must_use]

@@ -49,7 +49,7 @@ use crate::timers::STALL_LIMIT;
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRequest, Name, NewRegistration, NodeId,
     NodeInfo, NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, RegistrationId,
-    UpgradeRequired, event_log,
+    event_log,
 };
 
 /// One node's handle to the registry: reads its copy of the component table and proposes changes.
@@ -119,7 +119,6 @@ impl Registry {
         tasks.spawn(claims.clone().publish());
         let lifecycle = Lifecycle::new(core.clone(), state.clone());
         tasks.spawn(lifecycle.clone().rejoin_when_stale(stale));
-        tasks.spawn(lifecycle.clone().keep_announced());
         let (liveness, lease) = (LeaseManager::new(core.clone()), OwnLease::new());
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
         tasks.spawn(keeper.run(state.subscribe(), alive_tx, stale_tx));
@@ -191,6 +190,10 @@ impl Registry {
         become_member(&self.core).await?;
         self.elect_if_sole_voter().await;
         let incarnation = self.lifecycle.begin().await?;
+        self.core.check_releases().await?;
+        self.core
+            .tasks
+            .spawn(cluster::fail_beside_old_release(self.core.clone()));
         self.lifecycle.settled(incarnation).await;
         let mut alive = self.incarnation();
         // Fails only after shutdown.
@@ -324,9 +327,7 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// Also [`RegistrationError::Taken`] if another instance has a different policy, and
-    /// [`RegistrationError::Refused`] if the cluster does not [support](Self::supports_replicas)
-    /// the placement.
+    /// Also [`RegistrationError::Taken`] if another instance has a different policy.
     pub async fn register_instance(
         &self,
         new: NewRegistration,
@@ -335,8 +336,7 @@ impl Registry {
         self.register_with_record(new, placement, None).await
     }
 
-    /// Like [`Self::register_instance`], with an instance record if there is a `request`. Below
-    /// cluster version 4, the request waits for the upgrade and loses its token.
+    /// Like [`Self::register_instance`], with an instance record if there is a `request`.
     ///
     /// # Errors
     ///
@@ -347,19 +347,10 @@ impl Registry {
         placement: Placement,
         request: Option<InstanceRequest>,
     ) -> Result<(), RegistrationError> {
-        if placement != Placement::default() {
-            self.require_replicas("a listener with balance or conflict_behaviour = \"share\"")?;
-        }
         // A drained node still registers the names with which it hands over its uplinks.
         if self.core.drain.is_drained() && new.name.domain.is_domain() {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
-        }
-        // Version 1 drops the flag, which would expose the component to remote servers.
-        if new.internal {
-            let feature = "an uplink or a listener with s2s = false";
-            let supported = self.core.check_version(ClusterVersion::V2, feature);
-            supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
         }
         let start = Instant::now();
         self.reconciler.register(new, placement, request).await?;
@@ -528,25 +519,12 @@ impl Registry {
     /// The highest version that all members are known to support, including members that are down.
     /// Costs one atomic load.
     ///
-    /// It falls when a member is downgraded. A member that has never joined does not
+    /// It is at least 4, and falls when a member is downgraded. A member that has never joined does not
     /// count. Check it before writing a new format, not before using state that
     /// is already in the table.
     #[must_use]
     pub fn cluster_version(&self) -> ClusterVersion {
         self.core.replica.cluster_version()
-    }
-
-    /// Checks that all members support `needed`.
-    ///
-    /// # Errors
-    ///
-    /// When a member is older. The message names `feature` and those members.
-    pub fn require_version(
-        &self,
-        needed: ClusterVersion,
-        feature: &str,
-    ) -> Result<(), UpgradeRequired> {
-        self.core.check_version(needed, feature)
     }
 
     /// The cluster's id, once this node belongs to one.

@@ -313,9 +313,6 @@ fn not_undrained(node: &str, status: &Status) -> Status {
     let reason = status.message();
     match status.code() {
         Code::Aborted => Status::failed_precondition(format!("{node} is still drained: {reason}")),
-        Code::Unimplemented => Status::failed_precondition(format!(
-            "{node} runs an earlier version, which cannot be undrained: restart it"
-        )),
         _ => Status::unavailable(format!(
             "{node} does not answer: {reason}; if it is stopped, start it, which also undrains it"
         )),

@@ -69,22 +69,6 @@ impl TableCommand {
         });
         Self::ExpireHolds(expiries.collect())
     }
-
-    /// The lowest cluster version whose nodes can read this command.
-    pub(crate) fn required_version(&self) -> ClusterVersion {
-        match self {
-            Self::NodeJoined { .. }
-            | Self::NodeLeft { .. }
-            | Self::NodeExpired { .. }
-            | Self::NodeRemoved { .. } => ClusterVersion::V1,
-            Self::Changes(changes) => {
-                let versions = changes.changes.iter().map(RowChange::required_version);
-                versions.max().unwrap_or(ClusterVersion::V1)
-            }
-            Self::ExpireHolds(_) => ClusterVersion::V4,
-            Self::HourPassed | Self::Expected(_) => ClusterVersion::V2,
-        }
-    }
 }
 
 /// An ordered list of changes to one node's registrations.
@@ -122,14 +106,6 @@ pub(crate) enum RowChange {
 }
 
 impl RowChange {
-    fn required_version(&self) -> ClusterVersion {
-        match self {
-            Self::Register(_) | Self::Unregister { .. } => ClusterVersion::V1,
-            Self::RegisterPlaced(..) => ClusterVersion::V3,
-            Self::RegisterWithRecord(..) | Self::UnregisterWithHold { .. } => ClusterVersion::V4,
-        }
-    }
-
     pub(crate) fn register(new: NewRegistration, placement: Placement) -> Self {
         if placement == Placement::default() {
             Self::Register(new)

@@ -11,7 +11,7 @@ use super::delta::{Delta, FullRow, IncarnationEnd, NodeInfo, TableChange};
 use super::precedence::Precedence;
 use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{
-    ClusterVersion, ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
+    ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
     RegisteredInstance, Registration, RegistrationId,
 };
 
@@ -175,26 +175,6 @@ impl RegistryTable {
         let name = self.node(node).map(|it| &it.name);
         let name = name.or_else(|| self.removed.get(&node));
         format!("{}/{id}", name.map_or("", |it| it))
-    }
-
-    /// The lowest cluster version whose nodes route the connected instances correctly, and the
-    /// names that need it.
-    pub(crate) fn required_version(&self) -> (ClusterVersion, Vec<&Name>) {
-        let version = |row: &ComponentRow| {
-            if row.record.is_some_and(|it| it.has_inherited_rank) {
-                ClusterVersion::V4
-            } else if row.placement != Placement::default() {
-                ClusterVersion::V3
-            } else {
-                ClusterVersion::V1
-            }
-        };
-        let all = self.rows.values().flatten().map(version);
-        let highest = all.max().unwrap_or(ClusterVersion::V1);
-        let names = self.names().filter(|(_, rows)| {
-            highest > ClusterVersion::V1 && rows.iter().any(|it| version(it) == highest)
-        });
-        (highest, names.map(|(name, _)| name).collect())
     }
 
     /// The result of a lookup: the rows reached at `domain`, and those that have it as their

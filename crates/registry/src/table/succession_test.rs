@@ -248,10 +248,6 @@ fn contract_b1_a_copy_that_reconnects_prefers_its_share() {
     world.leave(back, None);
     let replacement = world.connect(1, plain(9, Succession::Any)).unwrap();
     assert_eq!(world.row(replacement).rank.slot, 2);
-    assert_eq!(
-        world.table.required_version(),
-        (ClusterVersion::V4, vec![&name()])
-    );
 }
 
 #[test]

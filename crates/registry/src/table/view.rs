@@ -9,8 +9,8 @@ use super::rows::ComponentRow;
 use crate::record::RecordKey;
 use crate::timers::{hold_after_lease, isolation_margin};
 use crate::{
-    ClusterVersion, ConnectionKey, InstanceRecord, InstanceRole, Name, NodeId, Policy,
-    Registration, RegistrationId, Timings, TokenDigest,
+    ConnectionKey, InstanceRecord, InstanceRole, Name, NodeId, Policy, Registration,
+    RegistrationId, Timings, TokenDigest,
 };
 
 /// A node's copy of the table, and its standing in the cluster.
@@ -28,8 +28,6 @@ pub struct NodeView<'a> {
     pub timings: Timings,
     /// Whether it can reach a majority.
     pub has_quorum: bool,
-    /// The version that all members support.
-    pub version: ClusterVersion,
 }
 
 /// The present or last row of an instance.

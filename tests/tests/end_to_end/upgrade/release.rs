@@ -2,14 +2,12 @@
 
 use std::env;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Node, TIMEOUT, eventually};
 
 use crate::node_tls::{certificates_of, cluster_tls, make_certificates};
 
-/// The passwords make a node write log entries that cluster version 1 cannot read.
 const PASSWORDS_AND_RULES: &str = r#"
 [listen.component.passwords]
 "expected.example" = "another secret"
@@ -23,47 +21,27 @@ friends = [{acl = "blocked", value = "deny"}, {acl = "all", value = "allow"}]
 
 pub(crate) struct Release {
     pub(crate) binary: PathBuf,
-    pub(crate) cluster_version: u32,
 }
 
 impl Release {
     pub(crate) fn from_environment() -> Result<Self> {
         let binary =
             env::var_os("SWITCHYARD_PREVIOUS_BIN").context("no SWITCHYARD_PREVIOUS_BIN")?;
-        // Each release is recognised by a command that the one before it lacks.
-        let mut cluster_version = 1;
-        for (version, command) in [
-            (2, ["cluster", "undrain"]),
-            (3, ["components", "drain"]),
-            (4, ["cluster", "secret"]),
-        ] {
-            let help = Command::new(&binary).args(command).arg("--help").output()?;
-            if help.status.success() {
-                cluster_version = version;
-            }
-        }
         Ok(Self {
             binary: binary.into(),
-            cluster_version,
         })
-    }
-
-    /// Whether stanzas for a reconnecting component wait instead of bouncing.
-    pub(super) fn has_hold(&self) -> bool {
-        self.cluster_version >= 2
     }
 
     /// Starts three nodes of this release, with TLS. The `kick_old` listener denies the user `bob`.
     pub(super) fn start(&self, cluster: &mut Cluster) -> Result<()> {
         let certificates = certificates_of(cluster);
         make_certificates(&certificates, &["node1", "node2", "node3"])?;
-        let hold = if self.has_hold() { "hold = 20000" } else { "" };
         for node in cluster.iter_mut() {
             node.install(&self.binary);
             let tls = cluster_tls(&certificates, node.name());
             node.edit(|text| {
                 let text = text.replace("\"kick_old\"\n", "\"kick_old\"\naccess = \"friends\"\n");
-                text.replace("hold = 2000", hold) + PASSWORDS_AND_RULES + &tls
+                text.replace("hold = 2000", "hold = 20000") + PASSWORDS_AND_RULES + &tls
             })?;
         }
         cluster.start_all()

@@ -11,10 +11,6 @@ use crate::rooms::service::Model;
 #[ignore = "needs a release: tests/upgrade/run"]
 fn contract_j1_j3_an_upgrade_keeps_joins_and_forgets_their_passwords() -> Result<()> {
     let (release, mut cluster) = (Release::from_environment()?, Cluster::prepare(3)?);
-    if release.cluster_version < 4 {
-        println!("this release records no joins");
-        return Ok(());
-    }
     for node in cluster.iter_mut() {
         node.install(&release.binary);
     }

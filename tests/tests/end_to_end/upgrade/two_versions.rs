@@ -10,8 +10,7 @@ use anyhow::{Context, Result, ensure};
 use switchyard_registry::ClusterVersion;
 use switchyard_tests::os::thread;
 use switchyard_tests::{
-    Cluster, Component, Listener, Node, SECRET, SERVED_HOST, TIMEOUT, Traffic, eventually,
-    switchyard,
+    Cluster, Component, Listener, Node, SERVED_HOST, TIMEOUT, Traffic, eventually, switchyard,
 };
 
 use super::release::{Release, wait_for_cluster_version};
@@ -42,7 +41,7 @@ fn roll(order: [usize; 3]) -> Result<()> {
             let leader = eventually("a leader", TIMEOUT, || cluster.leader())?;
             let nodes @ [.., last] = order.map(|offset| (leader + offset) % 3);
             for node in nodes {
-                sent += replace(cluster, &release, node, binary)?;
+                sent += replace(cluster, node, binary)?;
                 sent +=
                     traffic(cluster, &[0, 1, 2], &format!("after{sent}"))?.finish_delivered()?;
                 check_subdomains_and_access_rules(cluster, &format!("muc{sent}"))?;
@@ -52,12 +51,7 @@ fn roll(order: [usize; 3]) -> Result<()> {
                     } else {
                         (last, node)
                     };
-                    let mut warnings = vec!["versions differ"];
-                    if release.cluster_version < ClusterVersion::CURRENT.0 {
-                        warnings.push("stay off until");
-                    }
-                    wait_for_status(&cluster[upgraded], 0, &warnings)?;
-                    wait_for_cluster_version(&cluster[upgraded], release.cluster_version)?;
+                    wait_for_status(&cluster[upgraded], 0, &["versions differ"])?;
                     ask(&release, old, &cluster[upgraded])?;
                     ask(&release, new, &cluster[released])?;
                 } else if binary == new {
@@ -87,9 +81,6 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
         traffic(cluster, &[0, 1], "without")?.finish_delivered()?;
         cluster.start_all()?;
         traffic(cluster, &[0, 1, 2], "with")?.finish_delivered()?;
-        if release.cluster_version < 3 {
-            check_replicas_stay_off(cluster)?;
-        }
 
         // The release can still read everything that an upgraded node has stored.
         for binary in [&release.binary, switchyard()?] {
@@ -99,46 +90,16 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
         }
 
         cluster[2].terminate()?;
-        wait_for_cluster_version(&cluster[0], release.cluster_version)?;
         let removed = cluster[0].cluster(&["remove", "node3"])?;
         ensure!(removed.code == 0, "{removed:?}");
         wait_for_cluster_version(&cluster[0], ClusterVersion::CURRENT.0)
     })
 }
 
-/// The third node runs a release, which neither removes iq tags nor knows placements.
-fn check_replicas_stay_off(cluster: &Cluster) -> Result<()> {
-    let (_old, mut new) = (
-        cluster[2].connect("bot.example")?,
-        cluster[0].connect("bot.example")?,
-    );
-    let mut peer = cluster[2].connect("peer.example")?;
-    new.send("<iq type='get' id='1' from='bot.example' to='peer.example'><ping xmlns='urn:xmpp:ping'/></iq>")?;
-    ensure!(peer.receive()?.attribute("id") == "1");
-    cluster[0].reload(|text| text.replace("hidden_components = true", "balance = 'sender'"))?;
-    eventually("a refusal", TIMEOUT, || {
-        let stream = Component::open(
-            cluster[0].listener(Listener::Hidden),
-            "balanced.example",
-            "",
-        )?;
-        let text = stream
-            .send_digest(SECRET)?
-            .receive_stream_error("resource-constraint")?;
-        ensure!(
-            text.contains("needs cluster version 3") && text.contains("node3"),
-            "{text}"
-        );
-        Ok(())
-    })?;
-    cluster[0].reload(|text| text.replace("balance = 'sender'", "hidden_components = true"))
-}
-
-/// The releases differ in how they replicate subdomain components and reject part of a stanza batch.
+/// Both releases must replicate subdomain components, and reject part of a stanza batch.
 fn check_subdomains_and_access_rules(cluster: &Cluster, label: &str) -> Result<()> {
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         let prefix = format!("{label}-{from}-{to}");
-        // First, because 0f9ccac drops a bounce for a sender that is not in its table yet.
         let mut sender = cluster[from].connect(&format!("{prefix}.example"))?;
         let mut receiver =
             Component::connect_subdomain(cluster[to].listener(Listener::KickOld), &prefix)?;
@@ -176,14 +137,10 @@ fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both()
 
 /// Replaces a node's binary as `docs/operations/upgrades.md` describes, under traffic to its
 /// gateway and between the other nodes. Returns the number of stanzas sent.
-fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path) -> Result<u64> {
+fn replace(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<u64> {
     let (home, fallback) = ((node + 1) % 3, (node + 2) % 3);
     let pid = cluster[node].pid().context("it does not run")?;
     let others = traffic(cluster, &[home, fallback], &format!("beside{pid}"))?;
-    if !release.has_hold() {
-        restart(cluster, release, node, home, binary)?;
-        return others.finish_delivered();
-    }
     let scenario = Scenario::new();
     scenario.run(cluster, (home, node), |cluster, scenario, gateway| {
         let address = cluster[fallback].listener(Listener::Disconnect);
@@ -202,7 +159,7 @@ fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path)
                     }
                 }
             });
-            let restarted = restart(cluster, release, node, home, binary);
+            let restarted = restart(cluster, node, home, binary);
             scenario.stop.store(true, Ordering::Relaxed);
             restarted?;
             receiving.join().expect("no thread panics")
@@ -211,20 +168,10 @@ fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path)
     Ok(others.finish_delivered()? + scenario.history.lock().sent())
 }
 
-fn restart(
-    cluster: &mut Cluster,
-    release: &Release,
-    node: usize,
-    via: usize,
-    binary: &Path,
-) -> Result<()> {
+fn restart(cluster: &mut Cluster, node: usize, via: usize, binary: &Path) -> Result<()> {
     let drained = cluster[via].cluster(&["drain", cluster[node].name()])?;
     ensure!(drained.code == 0, "{drained:?}");
     ensure!(cluster[node].terminate()?.success());
-    if binary == release.binary && release.cluster_version == 1 {
-        // The log now has entries of a higher cluster version.
-        cluster[node].wipe()?;
-    }
     cluster[node].install(binary);
     cluster.start_all()
 }
@@ -249,9 +196,6 @@ fn ask(release: &Release, binary: &Path, node: &Node) -> Result<()> {
         &["components"],
         &["s2s", "status"],
     ] {
-        if command[0] == "s2s" && release.cluster_version == 1 {
-            continue;
-        }
         let api = ["--api", &node.config().api.to_string()];
         let mut asking = Command::new(binary);
         // Before 0.5.0, a command does not look for the node's token.

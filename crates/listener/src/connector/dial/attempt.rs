@@ -16,7 +16,7 @@ use super::node::ConfiguredNode;
 use crate::client::{ClientHandshake, HandshakeReply};
 use crate::component::{RS, check_element};
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD, NodeCapabilities};
+use crate::connector::header::{ComponentHeader, NOT_SWITCHYARD, NodeCapabilities, OLD_NODE};
 use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
@@ -180,6 +180,11 @@ pub(super) async fn open_by(
         }
         error
     })?;
+    // A node that refuses the connection sends its error in the same write.
+    let is_refusal = conversation.buffer.as_slice().starts_with(b"<stream:error");
+    if capabilities.is_outdated && !capabilities.is_foreign && !is_refusal {
+        return Err(AttemptError::Misconfigured(OLD_NODE.to_owned()));
+    }
     Ok(OpenedStream {
         node,
         address,
@@ -288,13 +293,12 @@ async fn negotiate(
         (Some(_), false) if opened.capabilities.is_foreign => {
             return Err(AttemptError::Misconfigured(NOT_SWITCHYARD.to_owned()));
         }
+        // Only the error of a refusal can follow.
         (Some(_), false) => {
-            // A node that refuses the header sends its error in the same write.
-            if conversation.buffer.as_slice().starts_with(b"<stream:error") {
-                next_element(conversation).await?;
-            }
-            let cause = "this node cannot resume an instance: upgrade it";
-            return Err(AttemptError::Failed(cause.to_owned()));
+            return Err(next_element(conversation)
+                .await
+                .err()
+                .unwrap_or_else(unexpected));
         }
     };
     let handshake = opened.handshake.request(secret);

@@ -425,7 +425,7 @@ impl DialContext {
             false => tracing::warn!(
                 event = "connector_plain_proxy",
                 %node,
-                "Working as a plain proxy: resumption needs cluster version 4"
+                "Working as a plain proxy: the node has not enabled resumption"
             ),
         });
     }

@@ -157,7 +157,7 @@ impl NodeSearch {
 
     /// Drops a stream to a server that is not a node, and skips its address for a while. Returns
     /// the failure, which has been logged.
-    pub(super) fn reject(&mut self, opened: OpenedStream) -> AttemptError {
+    pub(in crate::connector) fn reject(&mut self, opened: OpenedStream) -> AttemptError {
         let (address, now) = (opened.address, Instant::now());
         self.rejected.push((address, now + REJECTION));
         let error = AttemptError::Misconfigured(NOT_SWITCHYARD.to_owned());

@@ -103,12 +103,8 @@ impl ConnectorSession {
 
     /// Recognises the pings of the latest node, and their replies.
     pub(super) fn ping_matcher(&self) -> impl Fn(&FramedElement<'_>) -> Option<PingReply> + use<> {
-        let key = self.ping_key.filter(|_| self.capabilities.is_revised);
-        let is_resumable = self.token.is_some();
-        move |element| match key {
-            Some(key) => key.reply_in(element.buffer, element.stanza),
-            None => PingReply::of(element.buffer, element.stanza).filter(|_| is_resumable),
-        }
+        let key = self.ping_key;
+        move |element| key?.reply_in(element.buffer, element.stanza)
     }
 
     /// Ends the component's stream as the node would.

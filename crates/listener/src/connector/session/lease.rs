@@ -22,7 +22,7 @@ impl CommandLease {
     /// The lease that is in force once this one has followed `previous`.
     ///
     /// A node that has just thawed can promise less than the last one has, which stays valid. Only the
-    /// extra time for a move is given up, because a node of 0.2.0 does not allow for that.
+    /// extra time for a move is given up.
     pub(super) fn following(self, previous: Option<Self>, now: Instant) -> Self {
         match (self, previous) {
             (Self::Until(end), Some(Self::Until(promised))) => {

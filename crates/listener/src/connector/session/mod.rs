@@ -307,15 +307,11 @@ impl ConnectorSession {
             _ => &[],
         };
         link.send_stanzas(&mut self.outbound, incomplete);
-        if let Some(why) = self
-            .explanation
-            .as_ref()
-            .filter(|_| self.capabilities.takes_causes)
-        {
+        if let Some(why) = &self.explanation {
             link.explain(why);
         }
         if self.input_mode != InputMode::Forward && self.outbound.waiting().is_empty() {
-            let can_flush = self.capabilities.is_revised && link.can_send_controls();
+            let can_flush = link.can_send_controls();
             let fault = self.failure.as_ref().filter(|_| self.is_at_fault);
             let awaits_ack = self.await_ack_until.is_some() && self.outbound.sent_count() > 0;
             match self.reading {
@@ -336,9 +332,7 @@ impl ConnectorSession {
         if let Some(limit) = self.command.as_ref().and_then(|it| it.drain) {
             link.request_drain(limit);
         }
-        if let Some(command) = &self.command
-            && self.capabilities.has_checks
-        {
+        if let Some(command) = &self.command {
             link.report(command.problem());
         }
         if !link.is_resumable && link.is_closed() && link.unwritten.is_empty() {

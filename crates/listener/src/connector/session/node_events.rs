@@ -94,7 +94,7 @@ impl ConnectorSession {
             link.start_heartbeats(heartbeats, now);
         }
         if link.is_resumable {
-            let report = self.replies.report(self.capabilities.takes_history, now);
+            let report = self.replies.report(now);
             link.unwritten.push(report.as_bytes());
         }
         if let Some(command) = &self.command

@@ -33,12 +33,12 @@ impl PingReplies {
     }
 
     /// The element for a new connection, which may be empty.
-    pub(super) fn report(&self, takes_history: bool, now: Instant) -> String {
+    pub(super) fn report(&self, now: Instant) -> String {
         if self.has_replied {
             let since = self.silent_since.filter(|_| self.has_work);
             let stalled = since.map_or(0, |since| (now - since).as_secs());
             format!("<responsive xmlns='{RS}' stalled='{stalled}'/>")
-        } else if self.has_history && takes_history {
+        } else if self.has_history {
             format!("<history xmlns='{RS}'/>")
         } else {
             String::new()

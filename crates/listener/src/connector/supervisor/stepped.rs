@@ -219,7 +219,6 @@ impl SteppedConnector {
             token,
             capabilities: NodeCapabilities {
                 has_resumption: true,
-                is_revised: true,
                 ..NodeCapabilities::default()
             },
         };

@@ -61,7 +61,7 @@ async fn contract_c7_a_suspend_past_the_lease_kills_the_command() {
     let checking = async {
         let (mut socket, _) = node.accept().await.unwrap();
         let stream = format!(
-            "<stream:stream xmlns='jabber:component:accept' id='1' resumption='1' \
+            "<stream:stream xmlns='jabber:component:accept' id='1' resumption='1' history='1' \
              xmlns:stream='http://etherx.jabber.org/streams'><handshake/>\
              <enabled xmlns='{SM}' id='token'/><run xmlns='{RS}' at='0' lease='{}'/>",
             HOUR.as_millis()

@@ -1,7 +1,7 @@
 //! MongooseIM's access rules and classes, which decide who may send to the components of a listener
 //! (contract L2).
 //!
-//! The text by which nodes compare access rules. Released nodes compare its digest, so its form
+//! The text by which nodes compare access rules. Two releases compare its digest, so its form
 //! must not change.
 
 mod matcher;

@@ -12,19 +12,16 @@ use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::observer::Observer;
 use super::report::{ClusterReports, NodeReport};
-use crate::admin::traffic::proto::traffic_client::TrafficClient;
-use crate::admin::traffic::proto::{ConnectionsRequest, RemotesRequest};
 use crate::admin::traffic::{MAX_RESPONSE_BYTES, PEER_TIMEOUT};
 use crate::admin::verdict::proto::symptoms_client::SymptomsClient;
 use crate::admin::verdict::proto::symptoms_server::Symptoms;
 use crate::admin::verdict::proto::{PollRequest, PollResponse};
 
-/// How long a request waits for a change. Released nodes are polled at this interval.
+/// How long a request waits for a change.
 const WAIT: Duration = Duration::from_secs(2);
 /// Older symptoms no longer count.
 const LIFETIME: Duration = Duration::from_secs(5);
@@ -116,15 +113,15 @@ impl Exchange {
 
     async fn follow(self: Arc<Self>, id: NodeId, node: NodeInfo) {
         loop {
-            match timeout(LIFETIME, self.fetch(id, &node, false)).await {
-                Ok(Ok(pause)) => sleep(pause).await,
-                _ => sleep(RETRY_INTERVAL).await,
+            let fetched = timeout(LIFETIME, self.fetch(id, &node, false)).await;
+            if !matches!(fetched, Ok(Ok(()))) {
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
-    /// Updates the report of a node. Returns the pause before the next call.
-    async fn fetch(&self, id: NodeId, node: &NodeInfo, survey: bool) -> Result<Duration, Status> {
+    /// Updates the report of a node.
+    async fn fetch(&self, id: NodeId, node: &NodeInfo, survey: bool) -> Result<(), Status> {
         let known = self.peers.lock().get(&id).map(|(report, _)| report.clone());
         let known = known.unwrap_or_default();
         // Configurations are usually equal, and then none is sent.
@@ -137,24 +134,14 @@ impl Exchange {
             configuration: assumed.as_ref().map_or(0, |file| file.digest),
             survey,
         };
-        let channel = self.registry.channel(node)?;
-        let client = SymptomsClient::new(channel.clone());
+        let client = SymptomsClient::new(self.registry.channel(node)?);
         let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let (mut report, pause) = match client.poll(request).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                (self.fetch_listings(channel).await?, WAIT)
-            }
-            response => {
-                let response = response?.into_inner();
-                let report = NodeReport {
-                    version: response.version,
-                    symptoms: response.symptoms.map(Arc::new).or(known.symptoms),
-                    configuration: response.configuration.map(Arc::new).or(assumed),
-                    machines: Arc::new(response.machines),
-                    listed: Arc::default(),
-                };
-                (report, Duration::ZERO)
-            }
+        let response = client.poll(request).await?.into_inner();
+        let mut report = NodeReport {
+            version: response.version,
+            symptoms: response.symptoms.map(Arc::new).or(known.symptoms),
+            configuration: response.configuration.map(Arc::new).or(assumed),
+            machines: Arc::new(response.machines),
         };
         let mut peers = self.peers.lock();
         if let Some((earlier, _)) = peers.get(&id).filter(|_| !survey) {
@@ -163,31 +150,7 @@ impl Exchange {
         if self.registry.routes().node(id).is_some() {
             peers.insert(id, (report, Instant::now() + LIFETIME));
         }
-        Ok(pause)
-    }
-
-    async fn fetch_listings(&self, channel: Channel) -> Result<NodeReport, Status> {
-        let node = self.registry.node_id().0;
-        let mut client = TrafficClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let request = ConnectionsRequest {
-            node,
-            ..ConnectionsRequest::default()
-        };
-        let rows = body_or_empty(client.connections(request).await)?.connections;
-        let request = RemotesRequest {
-            node,
-            ..RemotesRequest::default()
-        };
-        let streams = body_or_empty(client.remotes(request).await)?.streams;
-        Ok(NodeReport::from_listings(&rows, &streams))
-    }
-}
-
-/// The oldest releases lack the calls.
-fn body_or_empty<T: Default>(response: Result<Response<T>, Status>) -> Result<T, Status> {
-    match response {
-        Err(status) if status.code() == Code::Unimplemented => Ok(T::default()),
-        response => response.map(Response::into_inner),
+        Ok(())
     }
 }
 

@@ -236,7 +236,7 @@ impl<'a> FactSource<'a> {
                 // Contract B1: only a node with a lease may choose the active instance.
                 is_chosen: (target.is_active || role == Role::Active)
                     && (!has_standbys || registry.has_valid_lease()),
-                symptoms: self.symptoms_of(target, &id, record),
+                symptoms: self.symptoms_of(target, record),
                 id,
                 node,
                 role,
@@ -254,16 +254,12 @@ impl<'a> FactSource<'a> {
     fn symptoms_of(
         &self,
         target: &ComponentTarget,
-        id: &str,
         record: Option<&InstanceRecord>,
     ) -> InstanceSymptoms {
         let (number, report) = (target.connection.1.0, self.report_of(target.node));
         let of_node = report.and_then(|report| report.symptoms.as_ref());
         let reported = of_node.and_then(|node| node.instances.get(&number));
-        let mut symptoms = reported
-            .or_else(|| report?.listed.get(id))
-            .cloned()
-            .unwrap_or_default();
+        let mut symptoms = reported.cloned().unwrap_or_default();
         if let Some(local) = &target.local {
             symptoms.machine = machine_of(local);
             symptoms.unfit = local.outbox.meter().unfitness();

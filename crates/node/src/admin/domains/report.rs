@@ -5,15 +5,11 @@ use std::hash::{BuildHasher, BuildHasherDefault};
 use std::sync::Arc;
 
 use fnv::FnvHasher;
-use switchyard_listener::internal::system::HashMap;
 use switchyard_registry::NodeId;
 
-use crate::admin::traffic::RowKind;
-use crate::admin::traffic::proto::{Connection, Remote};
 use crate::admin::verdict::proto::{
-    ConfiguredDomain, ConfiguredDomains, DomainSymptoms, InstanceSymptoms, NodeSymptoms,
+    ConfiguredDomain, ConfiguredDomains, DomainSymptoms, NodeSymptoms,
 };
-use crate::admin::verdict::uplinks_in;
 use crate::config::NodeConfig;
 
 /// The latest report of one node. Clones share its parts.
@@ -22,12 +18,10 @@ pub(super) struct NodeReport {
     pub(super) version: u64,
     /// `None` if the node has not responded lately.
     pub(super) symptoms: Option<Arc<NodeSymptoms>>,
-    /// `None` for a released node.
+    /// `None` before the first report.
     pub(super) configuration: Option<Arc<ConfiguredDomains>>,
     /// The IP address of each instance at the last survey, by registration id.
     pub(super) machines: Arc<BTreeMap<u64, String>>,
-    /// The instances of a released node, by instance id.
-    pub(super) listed: Arc<HashMap<String, InstanceSymptoms>>,
 }
 
 /// The reports of all joined nodes.
@@ -38,32 +32,6 @@ pub(super) struct ClusterReports {
 }
 
 impl NodeReport {
-    /// The report of a released node, from its traffic API.
-    pub(super) fn from_listings(rows: &[Connection], streams: &[Remote]) -> Self {
-        let (mut symptoms, mut listed) = (NodeSymptoms::default(), HashMap::default());
-        symptoms.newest_resumable = u64::MAX;
-        for row in rows {
-            match row.kind() {
-                RowKind::Component => drop(listed.insert(row.instance.clone(), row.into())),
-                RowKind::Connector => symptoms.of(&row.name).connectors.push(row.into()),
-                _ => {}
-            }
-        }
-        for (domain, uplink) in uplinks_in(streams) {
-            if uplink.symptom.is_fault() {
-                symptoms
-                    .of(domain)
-                    .uplinks
-                    .insert(uplink.server, uplink.symptom);
-            }
-        }
-        Self {
-            symptoms: Some(Arc::new(symptoms)),
-            listed: Arc::new(listed),
-            ..Self::default()
-        }
-    }
-
     pub(super) fn configured(&self, domain: &str) -> Option<&ConfiguredDomain> {
         self.configuration.as_ref()?.domains.get(domain)
     }

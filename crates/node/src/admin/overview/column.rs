@@ -15,7 +15,6 @@ use crate::units;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Column {
     /// The domain, server or node at the other end
-    #[value(alias = "domain")]
     Name,
     /// component, s2s-in, s2s-out, uplink, link or domain
     Kind,
@@ -25,23 +24,18 @@ pub(crate) enum Column {
     #[default]
     State,
     /// Stanzas read from it per second
-    #[value(alias = "in/s")]
     In,
     /// Stanzas written to it per second
-    #[value(alias = "out/s")]
     Out,
     /// Bytes read from it per second
-    #[value(alias = "in-b/s")]
     BytesIn,
     /// Bytes written to it per second
-    #[value(alias = "out-b/s")]
     BytesOut,
     /// Bytes queued for it
     Waiting,
     /// The age of the oldest queued stanza
     Oldest,
     /// Stanzas from it or for it that are not delivered, per second
-    #[value(alias = "err/s")]
     Errors,
     /// Stanzas from it that were not delivered
     Refused,

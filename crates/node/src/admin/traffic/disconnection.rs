@@ -192,9 +192,6 @@ impl<'a> Disconnection<'a> {
         };
         let reason = match timeout(2 * PEER_TIMEOUT, client.drain_instance(request)).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                "upgrade that node first".to_owned()
-            }
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "it did not respond".to_owned(),
         };

@@ -1,6 +1,6 @@
 //! Classifies the end of an instance's connection.
 //!
-//! Released nodes and connectors send a cause only as text.
+//! Nodes and connectors send a cause only as text.
 
 use crate::events::EventKind;
 use crate::events::proto::Event;

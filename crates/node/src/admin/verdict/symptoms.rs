@@ -1,16 +1,13 @@
-//! Derives symptoms from an uplink's status, and from the traffic API, which is all that released
-//! nodes offer.
+//! Derives symptoms from an uplink's status.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use switchyard_listener::internal::COMMAND_NOT_CONNECTED;
-
 use super::facts::UplinkFacts;
-use super::proto::{CommandState, InstanceSymptoms, Responsiveness, UplinkHealth, UplinkSymptom};
-use crate::admin::traffic::proto::{Connection, Remote};
-use crate::admin::traffic::{Direction, RowState};
+use super::proto::{UplinkHealth, UplinkSymptom};
+use crate::admin::traffic::Direction;
+use crate::admin::traffic::proto::Remote;
 use crate::telemetry::meters::{OpenFault, StreamPhase};
 use crate::timers::SERVER_SILENT;
 
@@ -76,25 +73,6 @@ pub(crate) fn uplinks_in(streams: &[Remote]) -> Vec<(&str, UplinkFacts)> {
         Some((domain, UplinkFacts { server, symptom }))
     });
     best.collect()
-}
-
-impl From<&Connection> for InstanceSymptoms {
-    fn from(row: &Connection) -> Self {
-        let mut symptoms = Self {
-            machine: machine_at(&row.address),
-            unfit: (row.state() == RowState::Unfit).then(|| row.why.clone()),
-            slow: row.slow.then(|| row.why.clone()),
-            ..Self::default()
-        };
-        // The connector's report is part of the resumption protocol.
-        if row.why.contains(COMMAND_NOT_CONNECTED) {
-            symptoms.set_command(CommandState::Starting);
-        }
-        if row.state() == RowState::Unresponsive {
-            symptoms.set_responsiveness(Responsiveness::IgnoresPings);
-        }
-        symptoms
-    }
 }
 
 /// `address` without its port.

@@ -13,7 +13,7 @@ use crate::cli::output::{COLUMNS, TextTable, paragraph, print, print_json};
 /// Prints the cluster status. Fails if the cluster has a problem.
 pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(args)?;
-    let mut status = block_on(async {
+    let status = block_on(async {
         let client = ApiClient::connect(target).await?;
         let (status, uplinks) = tokio::join!(client.status(), uplink_warnings(&client));
         status.map(|mut status| {
@@ -21,9 +21,6 @@ pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
             status
         })
     })?;
-    if status.problems.is_empty() && status.nodes.iter().all(|node| node.version.is_empty()) {
-        add_problems_for_older_node(&mut status);
-    }
     match args.json {
         true => print_json(&status)?,
         false => print(&describe(&status))?,
@@ -33,23 +30,6 @@ pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
         1 => Err(anyhow!("the cluster has 1 problem").into()),
         count => Err(anyhow!("the cluster has {count} problems").into()),
     }
-}
-
-/// Derives problems on the client. An older node reports none, which must not look like a healthy
-/// cluster.
-fn add_problems_for_older_node(status: &mut StatusResponse) {
-    let asked = &status.answered_by;
-    if status.leader.is_empty() {
-        status.problems.push(format!("{asked} knows no leader"));
-    }
-    let nodes = status.nodes.iter();
-    let down = nodes.filter(|node| !node.alive || !node.problem.is_empty());
-    let down = down.map(|node| format!("{} is down or cut off", node.node));
-    status.problems.extend(down);
-    status.warnings.push(format!(
-        "{asked} runs an earlier version, which does not check versions, configurations or certificates: query \
-         another node (--api)"
-    ));
 }
 
 fn describe(status: &StatusResponse) -> String {
@@ -64,10 +44,10 @@ fn describe(status: &StatusResponse) -> String {
         "" => "no leader known",
         leader => &format!("leader {leader}"),
     };
-    let mut head = format!("cluster {cluster}, {leader}, revision {revision} on {answered_by}");
-    if status.cluster_version != 0 {
-        head += &format!(", cluster version {}", status.cluster_version);
-    }
+    let head = format!(
+        "cluster {cluster}, {leader}, revision {revision} on {answered_by}, cluster version {}",
+        status.cluster_version
+    );
     let problems = status.problems.iter().map(|it| paragraph("problem: ", it));
     let warnings = status.warnings.iter().map(|it| paragraph("warning: ", it));
     let findings: String = problems.chain(warnings).collect();
@@ -182,12 +162,5 @@ mod tests {
         let described = describe(&status);
         assert!(described.contains(long) && described.contains("\nproblem: word"));
         assert!(described.lines().all(|it| it.len() <= 80), "{described}");
-    }
-
-    #[test]
-    fn a_dead_node_is_reported_when_an_older_node_is_queried() {
-        let mut status = status();
-        add_problems_for_older_node(&mut status);
-        assert_eq!(status.problems, ["node2 is down or cut off"]);
     }
 }

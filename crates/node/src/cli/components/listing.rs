@@ -26,13 +26,9 @@ fn connection_of<'a>(
         .map(|it| ((&it.name, &it.node, &*it.instance), it))
         .collect();
     move |component| {
-        // Older releases report no instance id.
-        let mut ids = [&*component.instance, ""].into_iter();
-        ids.find_map(|id| {
-            known
-                .get(&(&component.domain, &component.node, id))
-                .copied()
-        })
+        known
+            .get(&(&component.domain, &component.node, &*component.instance))
+            .copied()
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
         let (waiting, traffic, history) =
             tokio::join!(waiting, traffic, DomainHistory::fetch(&client, args));
         let waiting = waiting?;
-        // The list is still useful without statistics, which an older node does not provide.
+        // The list is still useful without statistics.
         let traffic =
             traffic.inspect_err(|error| stderr_line!("switchyard: no statistics: {error}"));
         Ok((listing, waiting, traffic.unwrap_or_default(), history))

@@ -1,7 +1,6 @@
 //! `switchyard health`, and the uplink check that it shares with `cluster status`.
 
 mod container;
-mod released;
 
 use std::io;
 use std::io::ErrorKind;
@@ -30,7 +29,6 @@ use super::args::{CliCommand, HealthArgs};
 use super::connect::{self, ConnectArgs};
 use super::exit::CommandError;
 use super::output::print;
-use crate::admin::status::proto::DomainStatus;
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
 use crate::admin::verdict::{DomainState, Fault, uplinks_in};
 use crate::config;
@@ -80,7 +78,7 @@ async fn check_api(config: &NodeConfig, domain: Option<&Domain>) -> anyhow::Resu
     }
     let client = ApiClient::connect(api_target::local(api)?).await?;
     if let Some(domain) = domain {
-        return check_domain_via_api(&client, config, domain).await;
+        return check_domain_via_api(&client, domain).await;
     }
     match client.is_serving().await? {
         true => print("ready\n"),
@@ -88,18 +86,8 @@ async fn check_api(config: &NodeConfig, domain: Option<&Domain>) -> anyhow::Resu
     }
 }
 
-async fn check_domain_via_api(
-    client: &ApiClient,
-    config: &NodeConfig,
-    domain: &Domain,
-) -> anyhow::Result<()> {
-    let status = match client.check_domain(domain).await? {
-        Some(status) => status,
-        None => DomainStatus::new(
-            domain.as_str(),
-            &released::facts(client, config, domain).await?,
-        ),
-    };
+async fn check_domain_via_api(client: &ApiClient, domain: &Domain) -> anyhow::Result<()> {
+    let status = client.check_domain(domain).await?;
     match status.level() {
         DomainState::Ok | DomainState::Warning => print("ready\n"),
         DomainState::Unknown | DomainState::Down => {
@@ -142,9 +130,6 @@ async fn check_http(address: &ApiAddress, domain: Option<&Domain>) -> anyhow::Re
     match (response.status, domain) {
         (200, _) => print("ready\n")?,
         (503, _) => bail!("not ready: {}", reasons(body).as_deref().unwrap_or(body)),
-        (404, Some(_)) => {
-            bail!("{address} does not support --domain: upgrade that node, or ask another")
-        }
         (status, _) => bail!("{address}{path} answers with status {status}"),
     }
     Ok(())

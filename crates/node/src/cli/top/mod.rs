@@ -185,8 +185,7 @@ impl SnapshotPoller {
         let timed_out = |_| anyhow!("the node at {address} did not answer within {seconds} s");
         let (status, traffic, domains) =
             timeout(REQUEST_TIMEOUT, request).await.map_err(timed_out)?;
-        let domains =
-            domains.and_then(|it| Ok(it.context("this node runs an older version")?.domains));
+        let domains = domains.map(|it| it.domains);
         let snapshot = ClusterSnapshot::new(status?, traffic, domains);
         if snapshot.status.leader.is_empty()
             && self.target.nodes.len() > 1

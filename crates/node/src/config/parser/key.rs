@@ -13,8 +13,8 @@ use super::section::Section;
 pub(crate) struct ConfigKey<T> {
     name: &'static str,
     read: fn(&mut Section<'_>, &'static str, &mut T),
-    /// The canonical text of the value. Released nodes compare it for cluster-wide keys, so its
-    /// form must not change.
+    /// The canonical text of the value. Nodes of two releases compare it for cluster-wide keys, so
+    /// its form must not change.
     text: fn(&T) -> String,
     reload: Reload<T>,
     setting: Option<fn(&str, &str) -> Setting>,

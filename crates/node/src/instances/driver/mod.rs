@@ -154,7 +154,7 @@ impl Instances {
     /// waits for the nodes that are already stopping. Call it before the node begins to stop.
     pub(crate) async fn announce_stop(&self) {
         let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
-        let has_peers = topology.supports_continuity() && !topology.is_last_node();
+        let has_peers = !topology.is_last_node();
         let Some(row) = self.0.read(|_, cx| restart::announcement(cx, has_peers)) else {
             return;
         };

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use switchyard_listener::{Admission, ConflictBehaviour, Domain, RegisterError};
 use switchyard_registry::internal::Presence;
 use switchyard_registry::{
-    Claim, ClusterVersion, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration,
-    Policy, Registration, RegistrationError, RegistrationId, Succession, TokenDigest,
+    Claim, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration, Policy, Registration,
+    RegistrationError, RegistrationId, Succession, TokenDigest,
 };
 use tokio::time::Instant;
 
@@ -380,11 +380,10 @@ fn possible_predecessors(name: &Name, source: IpAddr, cx: Context<'_>) -> Vec<Re
 /// Whether the table lists an instance that gets the untagged responses before `id` (contract B2).
 fn has_older_instance(name: &Name, id: RegistrationId, cx: Context<'_>) -> bool {
     let own = cx.table.own_row(name, id);
-    own.filter(|_| cx.table.version >= ClusterVersion::V3)
-        .is_some_and(|own| {
-            let mut all = cx.table.iter_rows(name);
-            all.any(|it| it.registration.rank.order < own.registration.rank.order)
-        })
+    own.is_some_and(|own| {
+        let mut all = cx.table.iter_rows(name);
+        all.any(|it| it.registration.rank.order < own.registration.rank.order)
+    })
 }
 
 fn expect_tags(instance: &LocalInstance, id: InstanceId, cx: Context<'_>) {

@@ -6,7 +6,7 @@ use switchyard_listener::{
     RegisterRequest,
 };
 use switchyard_registry::internal::{LogEntry, NodeView, RegistryTable, SteppedReplica};
-use switchyard_registry::{ClusterVersion, DomainKey, NodeId, Timings};
+use switchyard_registry::{DomainKey, NodeId, Timings};
 
 use super::*;
 use crate::instances::LocalComponents;
@@ -50,7 +50,6 @@ impl Node {
             leader_contact: None,
             timings: Timings::default(),
             has_quorum: true,
-            version: ClusterVersion::CURRENT,
         };
         let (locals, now) = (&self.locals, self.now);
         let result = event(&mut self.lifecycle, Context { table, locals, now });

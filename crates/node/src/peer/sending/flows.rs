@@ -70,7 +70,7 @@ impl Flows {
     /// Whether [`Self::admit`] would accept a batch. If not, [`Self::take_relieved`] later
     /// lists its name.
     pub(crate) fn is_open(&mut self, to: &Destination) -> bool {
-        let mut is_open = congested_key(&self.congested, to).is_none();
+        let mut is_open = !self.congested.contains_key(to);
         for id in self.names.get(&to.name).into_iter().flatten() {
             let flow = &mut self.flows[*id];
             if flow.to.registration == to.registration && !flow.overtaken {
@@ -93,7 +93,7 @@ impl Flows {
         instance_set: InstanceSetHash,
         bytes: usize,
     ) -> Option<usize> {
-        if congested_key(&self.congested, to).is_some() {
+        if self.congested.contains_key(to) {
             return None;
         }
         let id = self.find(to, instance_set);
@@ -144,18 +144,14 @@ impl Flows {
     pub(crate) fn advance(&mut self, id: usize) {
         let flow = &mut self.flows[id];
         flow.progress += 1;
-        if let Some(key) = congested_key(&self.congested, &flow.to)
-            && let Some(progress) = self.congested.get_mut(&key)
-        {
+        if let Some(progress) = self.congested.get_mut(&flow.to) {
             *progress += 1;
         }
     }
 
     /// A counter that changes whenever the component makes progress.
     pub(crate) fn progress(&self, to: &Destination) -> u64 {
-        if let Some(key) = congested_key(&self.congested, to)
-            && let Some(progress) = self.congested.get(&key)
-        {
+        if let Some(progress) = self.congested.get(to) {
             // Counted separately, because flows may end during congestion.
             return *progress;
         }
@@ -280,39 +276,11 @@ impl Flows {
     }
 }
 
-/// The key under which the peer reported `to` as congested. A peer of cluster version 1 omits the
-/// registration.
-fn congested_key(congested: &HashMap<Destination, u64>, to: &Destination) -> Option<Destination> {
-    if congested.is_empty() {
-        return None;
-    }
-    [to.clone(), to.without_registration()]
-        .into_iter()
-        .find(|key| congested.contains_key(key))
-}
-
 #[cfg(test)]
 mod tests {
     use switchyard_registry::{DomainKey, NodeId};
 
     use super::*;
-
-    #[test]
-    fn congestion_reported_by_cluster_version_1_blocks_the_destination() {
-        let to = Destination {
-            name: Name::of_domain(DomainKey::prepared("bot.example")),
-            registration: RegistrationId(7),
-        };
-        let mut flows = Flows::new(1000);
-        for congested in [true, false] {
-            flows.set_congested(&to.without_registration(), congested);
-            assert_eq!(flows.is_open(&to), !congested);
-            assert_eq!(
-                flows.admit(&to, InstanceSetHash::default(), 10).is_none(),
-                congested
-            );
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     async fn contract_d2_r2_newer_stanzas_wait_for_flows_of_an_earlier_instance_set() {

@@ -106,7 +106,7 @@ impl Topology for Cluster {
         false
     }
 
-    fn has_survived(&self, _node: NodeId, _revision: u64) -> bool {
+    fn is_reachable(&self, _node: NodeId) -> bool {
         true
     }
 
@@ -128,15 +128,6 @@ impl Topology for Cluster {
 
     fn has_lease(&self) -> bool {
         !self.has_no_quorum.load(Ordering::Relaxed)
-    }
-
-    /// Its peers write whatever a link carries.
-    fn supports_continuity(&self) -> bool {
-        false
-    }
-
-    fn supports_replicas(&self) -> bool {
-        true
     }
 
     fn generation(&self) -> u64 {

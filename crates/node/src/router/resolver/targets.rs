@@ -123,9 +123,8 @@ pub(super) fn build(
             all.push(target);
         }
     }
-    let uses_tags = all.len() > 1 && topology.supports_replicas();
     let preferred = (scope == Scope::LocalFirst).then_some(own);
-    let selector = Selector::new(domain, &candidates, preferred, uses_tags).unwrap_or_default();
+    let selector = Selector::new(domain, &candidates, preferred).unwrap_or_default();
     for (index, target) in all.iter_mut().enumerate() {
         target.is_active = selector.is_active(index);
     }

@@ -64,8 +64,7 @@ impl IqSource {
         (self.generation, self.spelling) = (generation, spelling.into());
         let found = jid::prepared_domain(spelling).ok().and_then(|domain| {
             let (id, has_others) = resolver.identify(&domain, &self.instance)?;
-            let is_shared = has_others && resolver.domains.cluster.topology.supports_replicas();
-            Some(match is_shared {
+            Some(match has_others {
                 true => Requester::Tagged(Tag::new(&domain, id)),
                 false => Requester::Sole(Tag::new(&domain, id)),
             })

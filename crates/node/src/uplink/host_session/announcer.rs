@@ -93,7 +93,6 @@ impl<R: UplinkRouter> Announcer<R> {
             uplink.reconnect_request(row.id),
         );
         let replaced = rows::wait_until(cx, || open_row().is_none_or(|it| it != row));
-        // Releases before 0.4.0 ignore the request.
         if timeout(HANDOVER_STEP_TIMEOUT, replaced).await.is_err() {
             self.reconnect.cancel();
         }

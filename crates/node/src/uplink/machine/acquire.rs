@@ -407,7 +407,7 @@ fn availability(view: &impl UplinkView) -> Option<Availability> {
         let is_claimed = successor.is_some_and(|it| it.is_reachable);
         return (!is_claimed).then_some(Availability::Free);
     };
-    if successor.is_some() || holder.is_own || !view.supports_handover() {
+    if successor.is_some() || holder.is_own {
         return None;
     }
     if !holder.is_reachable {

@@ -35,7 +35,7 @@ impl UplinkMachine {
             && (incarnation.is_some() || !view.serves_without_lease());
         let is_listed = connection.listing == Listing::Open;
         let failure = match self.stop {
-            Some(true) if is_listed && view.supports_handover() && !view.is_last_node() => {
+            Some(true) if is_listed && !view.is_last_node() => {
                 return self.replace(ReplaceReason::HandOver, view, now);
             }
             Some(true) if view.is_last_node() => {
@@ -93,9 +93,6 @@ impl UplinkMachine {
             return;
         }
         let siblings = view.siblings();
-        if siblings > 0 && !view.forwards_probes() {
-            return;
-        }
         let is_proven = report.streak >= required_streak(siblings);
         let is_lossy = !is_proven && report.missing >= if was_lossy { 1 } else { LOSS_THRESHOLD };
         connection.is_lossy = is_lossy;
@@ -123,7 +120,6 @@ impl UplinkMachine {
         let server = connection.server;
         let closes_first = connection.is_privileged
             || view.has_privileges()
-            || !view.supports_handover()
             || reason == ReplaceReason::HandOver && !server.survives_overlap();
         connection.closes_first = closes_first;
         self.suspects_stale |= connection.is_lossy;

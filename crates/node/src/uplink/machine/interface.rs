@@ -35,8 +35,6 @@ pub(crate) trait UplinkView {
     /// Whether this node has an instance of the domain to deliver to without a lease (contract R6),
     /// or is the last to stop and has yet to bounce what its instances have not taken.
     fn serves_without_lease(&self) -> bool;
-    /// Whether all members act on offers and notice when their uplink is taken over.
-    fn supports_handover(&self) -> bool;
     fn is_last_node(&self) -> bool;
     /// Whether this node should be the next holder. The configured uplinks are dealt out in turn to
     /// the reachable nodes other than the present holder.
@@ -56,8 +54,6 @@ pub(crate) trait UplinkView {
     /// The number of other domains with an uplink to this server. Their connections can receive
     /// this domain's stanzas.
     fn siblings(&self) -> usize;
-    /// Whether all members pass on the probes that they receive for another connection.
-    fn forwards_probes(&self) -> bool;
 }
 
 /// An action for the driver. At most one *operation* runs at a time: `Register`, `Resume`,

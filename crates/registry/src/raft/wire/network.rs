@@ -182,12 +182,7 @@ impl RaftPeer {
                     return Ok(response);
                 }
             }
-            match client.append_entries(request.clone()).await {
-                Err(status) if status.code() == tonic::Code::InvalidArgument => {
-                    client.append_entries(for_version_1(request)).await
-                }
-                outcome => outcome,
-            }
+            client.append_entries(request).await
         }))
     }
 
@@ -396,20 +391,6 @@ fn append_time(entries: &[LogEntry]) -> Duration {
         .first()
         .map_or(0, |entry| pb::Entry::from(entry).encoded_len());
     MAX_APPEND_TIME * (1 + size / MAX_APPEND_BYTES) as u32
-}
-
-/// Omits the commands that version 1 rejects, for a node that was added or downgraded after they
-/// were written. They only maintain the list of absent domains, which such a node does not have.
-fn for_version_1(mut request: pb::AppendEntriesRequest) -> pb::AppendEntriesRequest {
-    use pb::command::Kind::{Expected, HourPassed};
-    for entry in &mut request.entries {
-        if let Some(pb::entry::Payload::Batch(batch)) = &mut entry.payload {
-            batch
-                .commands
-                .retain(|command| !matches!(command.kind, Some(Expected(_) | HourPassed(_))));
-        }
-    }
-    request
 }
 
 fn append_outcome(response: pb::AppendEntriesResponse) -> Option<AppendEntriesResponse<u64>> {

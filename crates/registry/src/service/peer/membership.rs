@@ -262,6 +262,14 @@ impl membership_server::Membership for MembershipService {
             ));
         }
         self.addresses.check(&batch).await?;
+        if batch
+            .0
+            .iter()
+            .any(|it| matches!(it, TableCommand::NodeJoined { .. }))
+        {
+            let checked = self.core.check_release(from).await;
+            checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
         let written = self.core.write(batch).await;
         Ok(Response::new(pb::ProposeResponse { index: written? }))
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::Findings;
 use crate::cluster::MemberReport;
 use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
 use crate::pb::peer as pb;
-use crate::{ClusterVersion, Findings};
 
 /// The inputs of a diagnosis.
 pub(super) struct Diagnosis<'a> {
@@ -40,7 +40,6 @@ impl Diagnosis<'_> {
         warnings.extend(drained);
         warnings.extend(differences.warnings);
         warnings.extend(self.mixed_versions());
-        warnings.extend(self.low_cluster_version());
         warnings.extend(self.voter_count());
         Findings { problems, warnings }
     }
@@ -49,7 +48,7 @@ impl Diagnosis<'_> {
         let nodes = self.status.nodes.iter();
         nodes.filter_map(|node| match self.reports.get(&node.id)? {
             MemberReport::Received(report) => Some((&*node.node, report)),
-            MemberReport::Unsupported | MemberReport::Missing(_) => None,
+            MemberReport::Missing(_) => None,
         })
     }
 
@@ -130,15 +129,8 @@ impl Diagnosis<'_> {
 
     fn mixed_versions(&self) -> Option<String> {
         let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-        for node in &self.status.nodes {
-            let version = match self.reports.get(&node.id) {
-                Some(MemberReport::Received(report)) => &report.version,
-                Some(MemberReport::Unsupported) => {
-                    "an earlier version that does not report its configuration"
-                }
-                Some(MemberReport::Missing(_)) | None => continue,
-            };
-            versions.entry(version).or_default().push(&node.node);
+        for (name, report) in self.received() {
+            versions.entry(&report.version).or_default().push(name);
         }
         let versions = versions.iter();
         let versions =
@@ -150,21 +142,6 @@ impl Diagnosis<'_> {
                 versions.join("; ")
             )
         })
-    }
-
-    fn low_cluster_version(&self) -> Option<String> {
-        let current = ClusterVersion::CURRENT.0;
-        // A member that never joined has version 0 and is reported as a problem.
-        let older = self
-            .status
-            .nodes
-            .iter()
-            .filter(|node| (1..current).contains(&node.cluster_version));
-        let older: Vec<&str> = older.map(|node| &*node.node).collect();
-        (!older.is_empty()).then(|| format!(
-                "the cluster version is {}; features of version {current} stay off until every member is upgraded \
-                 (not yet confirmed: {})",
-self.status.cluster_version, older.join(", ")))
     }
 
     fn voter_count(&self) -> Option<String> {

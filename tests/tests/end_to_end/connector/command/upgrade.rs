@@ -12,8 +12,7 @@ use crate::upgrade::release::Release;
 /// Runs `test` with the first node released and the second current, and the other way round.
 fn in_mixed_clusters(test: impl Fn(&mut Cluster) -> Result<()>) -> Result<()> {
     let release = Release::from_environment()?;
-    // Earlier releases run no commands.
-    for released in [0, 1].into_iter().filter(|_| release.cluster_version >= 4) {
+    for released in [0, 1] {
         let mut cluster = Cluster::prepare(3)?;
         cluster[released].install(&release.binary);
         start_prepared(&mut cluster, &replicas("standby"))?;
@@ -56,10 +55,7 @@ fn contract_c7_a_command_moves_to_a_node_of_another_version_and_passes_its_role_
 #[ignore = "needs a release: tests/upgrade/run"]
 fn contract_c7_a_released_node_follows_the_share_of_a_late_command() -> Result<()> {
     let release = Release::from_environment()?;
-    for stops_node in [false, true]
-        .into_iter()
-        .filter(|_| release.cluster_version >= 4)
-    {
+    for stops_node in [false, true] {
         let mut cluster = Cluster::prepare(3)?;
         cluster[1].install(&release.binary);
         start_prepared(&mut cluster, &replicas("recipient"))?;

@@ -112,10 +112,6 @@ mod upgrade {
     #[ignore = "needs a release: tests/upgrade/run"]
     fn contract_u10_a_loop_through_a_released_listener_or_connector_is_refused() -> Result<()> {
         let release = Release::from_environment()?;
-        // Earlier releases have no connector.
-        if release.cluster_version < 4 {
-            return Ok(());
-        }
         let mut cluster = Cluster::prepare(2)?;
         cluster[1].install(&release.binary);
         start_prepared(&mut cluster, &replicas("standby"))?;

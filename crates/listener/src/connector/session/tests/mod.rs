@@ -1,9 +1,8 @@
-//! Scenarios with a node of version 0.2.0. `revised` covers later nodes, and `model` combines
-//! faults at random.
+//! Scenarios with a node. `limits` covers its limits and pings, and `model` combines faults at random.
 
 mod command;
+mod limits;
 mod model;
-mod revised;
 
 use std::time::Duration;
 
@@ -220,9 +219,12 @@ fn a_stopping_connector_waits_for_bounces_and_bounces_later_input() {
     it.session.stop(it.now);
     it.component_writes(&message(2));
     assert!(it.component_reads().contains("id='2' type='error'"));
-    assert!(!it.node_reads().contains(END));
+    let output = it.node_reads();
+    assert!(
+        output.contains("<end ") && !output.contains(END),
+        "{output}"
+    );
     it.node_writes(&format!("<a xmlns='{SM}' h='1'/>"));
-    assert!(it.node_reads().ends_with(END));
     it.node_writes(END);
     assert!(it.component_reads().contains("<system-shutdown "));
 }
@@ -299,7 +301,10 @@ fn malformed_input_ends_the_instance_after_the_earlier_stanzas() {
     it.component_writes(&(message(1) + "<a></b>"));
     it.node_writes(&format!("<a xmlns='{SM}' h='1'/>"));
     let output = it.node_reads();
-    assert!(output.starts_with(&message(1)) && output.ends_with(END));
+    assert!(
+        output.starts_with(&message(1)) && output.contains("condition='not-well-formed'"),
+        "{output}"
+    );
     it.node_writes(END);
     assert!(it.component_reads().contains("<not-well-formed "));
 }

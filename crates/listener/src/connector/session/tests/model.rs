@@ -194,9 +194,7 @@ impl World {
             unacknowledged: VecDeque::new(),
             acknowledged: 0,
         });
-        let mut accepted = accepted(Some("token"));
-        accepted.capabilities.is_revised = self.rng.bool();
-        self.session.accepted(accepted, self.now);
+        self.session.accepted(accepted(Some("token")), self.now);
     }
 
     /// One event on a socket of the connector. False if there was none.

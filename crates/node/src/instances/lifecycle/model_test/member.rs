@@ -4,7 +4,7 @@
 use switchyard_listener::ConnectionId;
 use switchyard_registry::internal::{LogEntry, NodeView, RegistryTable, SteppedReplica};
 use switchyard_registry::{
-    ClusterVersion, Incarnation, Loss, Name, NodeId, RegistrationError, RegistrationId, Timings,
+    Incarnation, Loss, Name, NodeId, RegistrationError, RegistrationId, Timings,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -112,7 +112,6 @@ impl Member {
             leader_contact: self.leader_contact,
             timings: Timings::default(),
             has_quorum: self.has_quorum,
-            version: ClusterVersion::CURRENT,
         }
     }
 

@@ -170,9 +170,6 @@ impl UplinkView for Seen<'_> {
     fn serves_without_lease(&self) -> bool {
         false
     }
-    fn supports_handover(&self) -> bool {
-        true
-    }
     fn is_last_node(&self) -> bool {
         false
     }
@@ -199,9 +196,6 @@ impl UplinkView for Seen<'_> {
     }
     fn siblings(&self) -> usize {
         0
-    }
-    fn forwards_probes(&self) -> bool {
-        true
     }
 }
 

@@ -1,5 +1,4 @@
-//! A session with a node of revision 1, which states its limits, signs its pings and understands
-//! `<end/>`.
+//! A session with a node that states its limits and signs its pings.
 
 use super::*;
 use crate::component::ResumeToken;
@@ -7,10 +6,10 @@ use crate::component::ResumeToken;
 const WRITE_TIMEOUT: u64 = 3000;
 const TOKEN: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
-fn revised() -> AcceptedStream {
+fn with_limits() -> AcceptedStream {
     AcceptedStream {
         capabilities: NodeCapabilities::read(
-            format!("<s resumption='1' revision='1' max_stanza_size='2000' write_timeout='{WRITE_TIMEOUT}'>")
+            format!("<s resumption='1' max_stanza_size='2000' write_timeout='{WRITE_TIMEOUT}'>")
                 .as_bytes(),
         ),
         ..accepted(Some(TOKEN))
@@ -24,7 +23,7 @@ fn connected(pipelined: &str) -> Fixture {
     let mut it = Fixture { session, now };
     it.component_writes(pipelined);
     assert_eq!(it.component_reads(), "");
-    it.session.accepted(revised(), now);
+    it.session.accepted(with_limits(), now);
     assert_eq!(it.component_reads(), "<handshake/>");
     it
 }
@@ -101,7 +100,7 @@ fn contract_x3_v5_an_unfinished_response_above_the_limit_is_refused_and_replaced
 fn contract_x3_a_command_keeps_its_instance_after_an_oversized_stanza() {
     let now = Instant::now();
     let mut session = ConnectorSession::for_command(header(), TIMEOUT, now);
-    session.accepted(revised(), now);
+    session.accepted(with_limits(), now);
     session.attach(&header());
     session.component_input(format!("<message>{}", "x".repeat(2000)).as_bytes(), now);
     let closing_bytes = session.take_closing_bytes().unwrap();
@@ -155,7 +154,7 @@ fn contract_b6_only_a_reply_to_a_real_ping_makes_an_instance_responsive() {
         let mut it = connected("");
         it.component_writes(&format!("<iq type='result' id='{id}'/>"));
         it.lose_node();
-        it.session.accepted(revised(), it.now);
+        it.session.accepted(with_limits(), it.now);
         assert_eq!(it.node_reads().contains("<responsive "), is_responsive);
     }
 }
