@@ -10,7 +10,7 @@ pub use crate::connector::{
 pub use crate::meter::{COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING, CommandProgress, PingStanding};
 pub use crate::outbox::{FramedDelivery, StanzaBuffer, UplinkEpochs, stanzas_in};
 pub use crate::port::accept_on;
-pub use crate::server::{dial_on, verify_dialback_on};
+pub use crate::server::verify_dialback_on;
 pub use crate::settings::{Declaration, Declarations};
 pub use crate::signature_methods;
 pub use crate::tls::{Signature, SignatureVerdict};

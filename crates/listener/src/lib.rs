@@ -22,7 +22,7 @@
 //! | `ping` | the scheduler of component pings and uplink probes |
 //! | `client` | the client side of the XEP-0114 handshake |
 //! | `component` | the server side of XEP-0114 |
-//! | `server` | s2s streams: [`Listener::serve_servers`] accepts them, and [`dial`] opens one |
+//! | `server` | s2s streams: [`Listener::serve_servers`] accepts them, and a [`Dial`] opens one |
 //! | `uplink` | [`HostStream`], a connection to a server as its component |
 //! | `connector` | [`Connector`], which keeps a component connected while its instance moves |
 
@@ -30,7 +30,6 @@ mod client;
 mod command_exit;
 mod component;
 mod connector;
-mod deprecated;
 mod flow;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -55,17 +54,16 @@ pub use component::{
     ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
 };
 pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
-pub use deprecated::*;
 pub use guard::{ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork};
 pub use meter::{Backlog, BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer, Timestamp};
 pub use outbox::{
     CloseReason, Compactor, Delivery, DeliveryPart, OpenConnection, Origin, Outbox, OutboxAccount,
     Progress, PushError, Receipt, ReceiptSink, Sender, Share as OutboxShare,
 };
-pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError, accept};
+pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics};
 pub use server::{
     Claim, Dial, DialbackSecret, Established, InboundSession, Proof, ServerRouter, StreamEnd,
-    StreamTimings, Verdict, dial, verify_dialback,
+    StreamTimings, Verdict,
 };
 pub use settings::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Balance, ConflictBehaviour,
@@ -83,13 +81,3 @@ pub use xmpp::{
     StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,
     escape_bidi, filter, is_bidi_control, jid, may_bounce, xml, xml::for_servers,
 };
-
-// A type alias cannot stand for a trait, or for an enum whose variants are imported.
-#[deprecated(note = "use `LimiterKey`")]
-pub use guard::LimiterKey as Source;
-#[deprecated(note = "use `BlockReason`")]
-pub use meter::BlockReason as Holdup;
-#[deprecated(note = "use `ReceiptSink`")]
-pub use outbox::ReceiptSink as Consignor;
-#[deprecated(note = "use `Forwarding`")]
-pub use xmpp::Forwarding as Passage;

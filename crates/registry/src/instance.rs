@@ -18,7 +18,6 @@ pub type TokenDigest = [u8; 32];
 /// An instance record: the part of a row that passes, with the row's rank, from one connection of
 /// an instance to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InstanceRecord {
     /// The instance.
     pub instance: InstanceId,
@@ -37,7 +36,6 @@ pub struct InstanceRecord {
 
 /// A connection's request for an instance record, so that its instance can outlive it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InstanceRequest {
     /// See [`InstanceRecord::source`].
     pub source: IpAddr,
@@ -50,7 +48,6 @@ pub struct InstanceRequest {
 /// Which instance a connection continues. All but [`Self::Resumes`] also accept an awaited instance
 /// from the same source, and start a new instance if there is nothing to continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Succession {
     /// No particular instance.
     Any,
@@ -67,7 +64,6 @@ pub enum Succession {
 
 /// The hold of an instance whose connection has ended and which is expected back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Hold {
     /// How long the instance keeps its role and share, in milliseconds.
     pub hold_ms: u32,
@@ -77,7 +73,6 @@ pub struct Hold {
 
 /// A connected or awaited instance with its record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RegisteredInstance {
     /// Its row. If it is awaited, this is its last row, and `hold_ms` is that of the [`Hold`].
     pub registration: Registration,

@@ -27,7 +27,6 @@ mod cluster_version;
 #[cfg(test)]
 mod cluster_version_test;
 mod config;
-mod deprecated;
 mod dialer;
 mod event_log;
 #[path = "../../../tests/golden/mod.rs"]
@@ -72,12 +71,11 @@ pub use caller::{Caller, certificate_has_name};
 pub use cluster::{Drain, NoQuorum, RaftStatus};
 pub use cluster_version::ClusterVersion;
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
-pub use deprecated::*;
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream};
 pub use joining::{JoinError, Recovery, RecoveryError};
 pub use name::Name;
 pub use node_secret::NodeSecret;
-pub use pb::{cluster as cluster_api, registry_api};
+pub use pb::{cluster as cluster_api, registry as registry_api};
 pub use profile::{Findings, Profile, Setting};
 pub use raft::disk::OpenError;
 pub use raft::wire::ClusterId;

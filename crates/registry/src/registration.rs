@@ -146,7 +146,6 @@ impl Claim {
 /// The rule that selects an instance for a stanza. All instances of a name have the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, strum::Display)]
 #[strum(serialize_all = "lowercase")]
-#[non_exhaustive]
 pub enum Policy {
     /// The routing modules decide. By default they prefer the node where the stanza enters.
     #[default]
@@ -183,7 +182,6 @@ pub struct Rank {
 /// Whether an instance takes new traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
-#[non_exhaustive]
 pub enum InstanceRole {
     /// It takes traffic according to its policy.
     Active,

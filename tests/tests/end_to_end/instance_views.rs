@@ -91,6 +91,7 @@ async fn check_api(node: &Node, from_revision: u64, instance: &str) -> Result<()
     let request = LookupRequest {
         domain: RESUMED.to_owned(),
         linearizable: true,
+        ..LookupRequest::default()
     };
     let found = api.lookup(request).await?.into_inner();
     ensure!(found.components.iter().all(|it| it.instance != instance));

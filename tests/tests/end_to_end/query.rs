@@ -135,6 +135,7 @@ fn contract_a1_the_api_serves_lookups_lists_and_watches() -> Result<()> {
             let request = LookupRequest {
                 domain: "A.Example".to_owned(),
                 linearizable: true,
+                ..LookupRequest::default()
             };
             let found = client.lookup(request).await?.into_inner();
             ensure!(found.revision >= revision, "{found:?} before {revision}");

@@ -177,8 +177,6 @@ pub struct RegisterRequest {
     pub conflict: ConflictBehaviour,
     /// The scope in which two registrations conflict.
     pub scope: ConflictScope,
-    /// See [`ListenerConfig::share`](crate::ListenerConfig::share).
-    pub share: bool,
     /// The listener's balance policy.
     pub balance: Option<Balance>,
     /// How long stanzas wait for the component after its connection has ended (contract P2).
@@ -218,7 +216,6 @@ impl fmt::Display for ConnectionId {
 
 /// Whether a client may run its component (`docs/reference/resumption.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Permit {
     /// It must not start. An earlier lease remains valid.
     Denied,

@@ -54,7 +54,6 @@ impl fmt::Debug for ResumeToken {
 
 /// What a client requested before its handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Resumption {
     /// A new instance that this token can resume.
     Enable(ResumeToken),
@@ -66,7 +65,6 @@ pub enum Resumption {
 
 /// What relates a new connection to earlier ones.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Arrival {
     /// The client's address, according to the PROXY header if there is one.
     pub source: IpAddr,
@@ -98,7 +96,6 @@ impl LoginObstacle {
 
 /// The outcome of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Admission {
     /// Registered without a token, even if [`Resumption::Enable`] was requested.
     Plain,
@@ -113,7 +110,6 @@ pub enum Admission {
 
 /// Why a connection ended, if its instance is expected to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Suspension {
     /// The node or its listener is stopping, or a resumption failed after it was registered.
     Moved,

@@ -34,7 +34,6 @@ const SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_UNAUTHENTICATED: usize = 4096;
 
 /// The settings of a [`Connector`].
-#[non_exhaustive]
 pub struct ConnectorConfig {
     /// Where components connect.
     pub listen: SocketAddr,

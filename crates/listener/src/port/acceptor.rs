@@ -76,29 +76,12 @@ impl Acceptor {
 
 /// Accepts the next connection on `socket`. After a failure it calls `on_error`, logs, pauses and
 /// retries.
-pub async fn accept(
-    socket: &tokio::net::TcpListener,
-    on_error: impl Fn(),
-) -> (tokio::net::TcpStream, SocketAddr) {
-    retry_accept(|| socket.accept(), || socket.local_addr(), on_error).await
-}
-
-/// [`accept`] on a real or simulated socket.
-#[doc(hidden)]
 pub async fn accept_on(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, SocketAddr) {
-    retry_accept(|| socket.accept(), || socket.local_addr(), on_error).await
-}
-
-async fn retry_accept<T, F: Future<Output = io::Result<T>>>(
-    accept: impl Fn() -> F,
-    local_addr: impl Fn() -> io::Result<SocketAddr>,
-    on_error: impl Fn(),
-) -> T {
     // The usual cause, a lack of descriptors, affects all ports of the process. Simulated processes
     // never reach this limit, because their `accept` cannot fail.
     static LOG: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
     loop {
-        match accept().await {
+        match socket.accept().await {
             Ok(accepted) => return accepted,
             Err(error) if is_per_connection(&error) => {
                 tracing::debug!(%error, "Connection lost before it was accepted");
@@ -106,7 +89,7 @@ async fn retry_accept<T, F: Future<Output = io::Result<T>>>(
             Err(error) => {
                 on_error();
                 if let Some(suppressed) = LOG.admit() {
-                    let listener = local_addr().ok().map(tracing::field::display);
+                    let listener = socket.local_addr().ok().map(tracing::field::display);
                     tracing::warn!(
                         event = "accept_failed",
                         %error, listener, suppressed,

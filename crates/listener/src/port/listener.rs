@@ -16,9 +16,7 @@ use super::slots::SlotPool;
 use super::sockets;
 use crate::guard::ConnectionLimiter;
 use crate::outbox::OutboxAccount;
-use crate::settings::{
-    Declarations, InstanceOptions, ListenerConfig, LiveConfig, SettingsSnapshot,
-};
+use crate::settings::{Declarations, ListenerConfig, LiveConfig, SettingsSnapshot};
 use crate::system::TcpListener;
 
 /// Default limit per listener on unauthenticated connections, and on authenticated servers.
@@ -242,16 +240,6 @@ pub struct ListenerHandle {
     pub(crate) unbound: CancellationToken,
 }
 
-/// A reload tried to change a listener's address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a listener on {bound} cannot move to {wanted}: bind another")]
-pub struct ReloadError {
-    /// The current address.
-    pub bound: SocketAddr,
-    /// The address in the new configuration.
-    pub wanted: SocketAddr,
-}
-
 // === impl ListenerHandle ===
 
 impl ListenerHandle {
@@ -279,44 +267,11 @@ impl ListenerHandle {
         &self.config
     }
 
-    /// Applies `config` to new connections. Open connections keep their configuration, except for
-    /// the settings that they read from [`Self::config`].
-    ///
-    /// # Errors
-    ///
-    /// When `config` has a different address. Nothing is changed then.
-    pub fn reload(&self, config: ListenerConfig) -> Result<(), ReloadError> {
-        self.check_address(&config)?;
-        self.config.replace(config);
-        Ok(())
-    }
-
-    /// Replaces the options for instances, which [`Self::reload`] leaves unchanged.
-    pub fn set_instance_options(&self, options: InstanceOptions) {
-        self.config.set_instance_options(options);
-    }
-
-    /// Like [`Self::reload`], and replaces the options for instances and the declared components
-    /// (contract L5) in the same step.
-    #[doc(hidden)]
-    pub fn reload_all(
-        &self,
-        config: ListenerConfig,
-        instances: InstanceOptions,
-        declarations: Arc<Declarations>,
-    ) -> Result<(), ReloadError> {
-        self.check_address(&config)?;
-        let snapshot = SettingsSnapshot::new(Arc::new(config), instances, declarations);
-        self.config.publish(snapshot);
-        Ok(())
-    }
-
-    fn check_address(&self, config: &ListenerConfig) -> Result<(), ReloadError> {
-        let (bound, wanted) = (self.address(), config.address);
-        match wanted == bound {
-            true => Ok(()),
-            false => Err(ReloadError { bound, wanted }),
-        }
+    /// Applies `config`, which has the listener's address, and the declared components (contract L5)
+    /// to new connections. Open connections keep their settings, except for the live ones.
+    pub fn reload(&self, config: ListenerConfig, declarations: Arc<Declarations>) {
+        self.config
+            .publish(SettingsSnapshot::new(Arc::new(config), declarations));
     }
 
     /// Removes the listener, which must be serving. It stops accepting, and its connections

@@ -13,9 +13,9 @@ pub(crate) mod proxy_source;
 mod slots;
 pub(crate) mod sockets;
 
+pub use acceptor::accept_on;
 pub(crate) use acceptor::{AcceptedSocket, ListenerState, StopSignal};
-pub use acceptor::{accept, accept_on};
-pub use listener::{BindError, Listener, ListenerHandle, ReloadError};
+pub use listener::{BindError, Listener, ListenerHandle};
 pub(crate) use metrics::Gauge;
 pub use metrics::ListenerMetrics;
 pub(crate) use peer_log::{PeerEvent, PeerEventKind};

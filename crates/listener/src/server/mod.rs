@@ -25,7 +25,7 @@ pub use inbound_session::InboundSession;
 pub use incoming::{IncomingAction, IncomingNegotiation};
 pub use outgoing::{
     Dial, Established, OutgoingAction, OutgoingNegotiation, ServerFeatures, StreamEnd,
-    StreamPurpose, StreamTimings, dial, dial_on, verify_dialback, verify_dialback_on,
+    StreamPurpose, StreamTimings, verify_dialback_on,
 };
 
 /// The routing and policy behind a server-to-server listener. Implemented by the node.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::access::AccessRule;
-use super::listener_config::{InstanceOptions, ListenerConfig};
+use super::listener_config::{ConflictBehaviour, InstanceOptions, ListenerConfig};
 use super::live_config::LiveConfig;
 use super::snapshot::ComponentSettings;
 use crate::xmpp::Component;
@@ -79,8 +79,8 @@ impl ConnectionSettings {
     /// only if it covers the whole connection.
     pub(crate) fn instance_options(&self) -> InstanceOptions {
         InstanceOptions {
-            rejoin: self.fixed.instances.rejoin,
-            ..self.live(|latest| latest.instances)
+            rejoin: self.fixed.config.instances.rejoin,
+            ..self.live(|latest| latest.config.instances)
         }
     }
 
@@ -95,7 +95,7 @@ impl ConnectionSettings {
     pub(crate) fn must_register_again(&self, latest: &ComponentSettings) -> bool {
         let (old, new) = (&self.fixed.config, &latest.config);
         // An exclusive registration would keep out the copies that the table now allows.
-        let is_opened_up = new.share && !old.share;
+        let is_opened_up = new.conflict == ConflictBehaviour::Share && old.conflict != new.conflict;
         latest.declared != self.fixed.declared
             || new.s2s != old.s2s
             || self.is_declared() && (new.balance != old.balance || is_opened_up)

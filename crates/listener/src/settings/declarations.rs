@@ -24,8 +24,8 @@ pub struct Declaration {
     pub hold: Duration,
     /// `None`: the listener's rule applies.
     pub access: Option<Arc<AccessRule>>,
-    /// What happens to a second copy, on any node. `None`: all copies stay.
-    pub conflict: Option<ConflictBehaviour>,
+    /// What happens to a second copy, on any node.
+    pub conflict: ConflictBehaviour,
     /// Replaces [`ListenerConfig::hidden_components`].
     pub hidden: Option<bool>,
     /// Replaces [`ListenerConfig::max_stanza_size`].
@@ -43,7 +43,7 @@ impl Declaration {
             balance: Balance::Standby,
             hold: DECLARED_HOLD,
             access: None,
-            conflict: None,
+            conflict: ConflictBehaviour::Share,
             hidden: None,
             max_stanza_size: None,
             instances: InstanceOptions {
@@ -59,11 +59,11 @@ impl Declaration {
         ListenerConfig {
             secrets: Secrets::new(Some(self.secrets.clone()), BTreeMap::new()),
             disconnect_revoked: true,
-            share: self.conflict.is_none(),
-            conflict: self.conflict.unwrap_or_default(),
+            conflict: self.conflict,
+            instances: self.instances,
             conflict_scope: match self.conflict {
-                Some(_) => ConflictScope::Cluster,
-                None => ConflictScope::Node,
+                ConflictBehaviour::Share => ConflictScope::Node,
+                _ => ConflictScope::Cluster,
             },
             hidden_components: self.hidden.unwrap_or(listener.hidden_components),
             max_stanza_size: self.max_stanza_size.unwrap_or(listener.max_stanza_size),

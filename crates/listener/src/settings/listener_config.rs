@@ -55,9 +55,6 @@ pub struct ListenerConfig {
     pub conflict: ConflictBehaviour,
     /// Whether names conflict per node or across the cluster (contract R3). Default: per node.
     pub conflict_scope: ConflictScope,
-    /// Whether a component joins the instances on this node, in which case `conflict` does not
-    /// apply. Default: false.
-    pub share: bool,
     /// Which of several instances receives a stanza. A change applies to new connections. Default:
     /// `None`, which is [`Balance::Standby`] for a connector's command and otherwise [`Balance::Local`].
     pub balance: Option<Balance>,
@@ -92,6 +89,8 @@ pub struct ListenerConfig {
     pub servers: Option<ServerRules>,
     /// The limits of each component's outbox. Default: see [`OutboxLimits`].
     pub outbox: OutboxLimits,
+    /// Pings and room joins. Default: neither.
+    pub instances: InstanceOptions,
 }
 
 impl ListenerConfig {
@@ -120,7 +119,6 @@ impl ListenerConfig {
             hidden_components: false,
             conflict: ConflictBehaviour::Disconnect,
             conflict_scope: ConflictScope::Node,
-            share: false,
             balance: None,
             max_stanza_size: 1024 * 1024,
             state_timeout: NEGOTIATION_TIMEOUT,
@@ -135,6 +133,7 @@ impl ListenerConfig {
             domains: None,
             servers: None,
             outbox: OutboxLimits::default(),
+            instances: InstanceOptions::default(),
         }
     }
 }
@@ -148,6 +147,8 @@ pub enum ConflictBehaviour {
     Disconnect,
     /// The existing connection gets `conflict`, and the new one is accepted.
     KickOld,
+    /// The new connection joins the instances on this node.
+    Share,
 }
 
 /// Where a name must be unique (contract R3).
@@ -209,11 +210,8 @@ pub struct ServerRules {
     pub certificates: Certificates,
 }
 
-/// How a listener supervises its instances. It complements [`ListenerConfig`], which cannot gain
-/// fields. Set it with
-/// [`ListenerHandle::set_instance_options`](crate::ListenerHandle::set_instance_options).
+/// How a listener supervises its instances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InstanceOptions {
     /// An instance that stops replying to pings for this long is disconnected. Default: `None`, no
     /// pings.

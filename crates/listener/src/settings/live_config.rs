@@ -5,8 +5,8 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::watch;
 
-use super::listener_config::{InstanceOptions, ListenerConfig};
-use super::snapshot::{ComponentSettings, SettingsSnapshot};
+use super::listener_config::ListenerConfig;
+use super::snapshot::SettingsSnapshot;
 
 /// The configuration of a running listener, replaced atomically and read without a lock.
 #[derive(Debug)]
@@ -18,8 +18,7 @@ pub struct LiveConfig {
 
 impl LiveConfig {
     pub(crate) fn new(config: ListenerConfig) -> Self {
-        let snapshot =
-            SettingsSnapshot::new(Arc::new(config), InstanceOptions::default(), Arc::default());
+        let snapshot = SettingsSnapshot::new(Arc::new(config), Arc::default());
         Self {
             snapshot: ArcSwap::from_pointee(snapshot),
             changes: watch::Sender::default(),
@@ -43,12 +42,6 @@ impl LiveConfig {
         Guard::from_inner(self.current())
     }
 
-    /// The current options for instances.
-    #[must_use]
-    pub fn instance_options(&self) -> InstanceOptions {
-        self.snapshot().listener.instances
-    }
-
     /// Subscribes to later changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<()> {
@@ -58,27 +51,6 @@ impl LiveConfig {
     /// Replaces all settings, and notifies subscribers.
     pub(crate) fn publish(&self, snapshot: SettingsSnapshot) {
         self.snapshot.store(Arc::new(snapshot));
-        self.changes.send_replace(());
-    }
-
-    /// Replaces only the listener's configuration.
-    pub(crate) fn replace(&self, config: ListenerConfig) {
-        let config = Arc::new(config);
-        self.amend(|listener| listener.config = Arc::clone(&config));
-    }
-
-    /// Replaces only the listener's options for instances.
-    pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
-        self.amend(|listener| listener.instances = options);
-    }
-
-    fn amend(&self, change: impl Fn(&mut ComponentSettings)) {
-        self.snapshot.rcu(|old| {
-            let mut listener = old.listener.clone();
-            change(&mut listener);
-            let declarations = Arc::clone(&old.declarations);
-            SettingsSnapshot::new(listener.config, listener.instances, declarations)
-        });
         self.changes.send_replace(());
     }
 }

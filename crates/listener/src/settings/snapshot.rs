@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::declarations::Declarations;
-use super::listener_config::{InstanceOptions, ListenerConfig};
+use super::listener_config::ListenerConfig;
 use super::secrets::{SecretSet, Secrets};
 use crate::guard::Secret;
 use crate::xmpp::{Component, Domain};
@@ -13,7 +13,6 @@ use crate::xmpp::{Component, Domain};
 #[derive(Debug, Clone)]
 pub(crate) struct ComponentSettings {
     pub(crate) config: Arc<ListenerConfig>,
-    pub(crate) instances: InstanceOptions,
     /// The name of the declaration that these settings come from.
     pub(crate) declared: Option<Domain>,
 }
@@ -28,15 +27,10 @@ pub(crate) struct SettingsSnapshot {
 }
 
 impl SettingsSnapshot {
-    pub(crate) fn new(
-        config: Arc<ListenerConfig>,
-        instances: InstanceOptions,
-        declarations: Arc<Declarations>,
-    ) -> Self {
+    pub(crate) fn new(config: Arc<ListenerConfig>, declarations: Arc<Declarations>) -> Self {
         let declared = declarations.iter().map(|(name, declaration)| {
             let settings = ComponentSettings {
                 config: Arc::new(declaration.applied_to(&config)),
-                instances: declaration.instances,
                 declared: Some(name.clone()),
             };
             (name.clone(), settings)
@@ -45,7 +39,6 @@ impl SettingsSnapshot {
             declared: declared.collect(),
             listener: ComponentSettings {
                 config,
-                instances,
                 declared: None,
             },
             declarations,
@@ -101,8 +94,8 @@ mod tests {
             is_subdomain: name.ends_with(".*"),
             hidden: false,
         };
-        let (instances, declarations) = (InstanceOptions::default(), Arc::new(declared.collect()));
-        let snapshot = SettingsSnapshot::new(Arc::new(listener), instances, declarations);
+        let declarations = Arc::new(declared.collect());
+        let snapshot = SettingsSnapshot::new(Arc::new(listener), declarations);
         let found = snapshot.resolve(&component);
         let secrets = found.config.secrets.shared().into_iter();
         let secrets = secrets.flat_map(SecretSet::secrets);

@@ -42,6 +42,3 @@ pub use server::{ListenerTls, ServerTls, TlsMode};
 pub use signature::{Signature, SignatureVerdict};
 pub use trust::{RevocationLists, TrustAnchors, TrustError};
 pub use x509::{Validity, rfc3339, server_name};
-
-#[deprecated(note = "use `CertificatePolicy`")]
-pub use s2s::CertificatePolicy as Wanted;

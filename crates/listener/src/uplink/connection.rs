@@ -82,27 +82,12 @@ impl HostStream {
     /// # Errors
     ///
     /// When the server does not accept the connection.
-    pub async fn open(socket: tokio::net::TcpStream, dial: HostDial) -> Result<Self, DialError> {
-        Self::connect(socket, dial).await.map_err(|it| it.error)
-    }
-
-    /// Like [`Self::open`], but classifies the error.
-    ///
-    /// # Errors
-    ///
-    /// When the server does not accept the connection.
-    pub async fn connect(socket: tokio::net::TcpStream, dial: HostDial) -> Result<Self, HostError> {
-        Self::connect_on(socket.into(), dial).await
-    }
-
-    /// [`Self::connect`] on a real or simulated socket.
-    #[doc(hidden)]
     pub async fn connect_on(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
         let header_by = dial.deadline;
         Self::connect_checked(socket, dial, header_by, async { Ok(()) }).await
     }
 
-    /// Like [`Self::connect`], with an earlier deadline for the server's header. If Switchyard
+    /// Like [`Self::connect_on`], with an earlier deadline for the server's header. If Switchyard
     /// responds, `check` must succeed before the handshake.
     #[doc(hidden)]
     pub async fn connect_checked(
@@ -173,12 +158,6 @@ impl HostStream {
         let mut conversation = Initiator::new(transport, Limits::routed(), timeouts);
         conversation.write(&joining.open()).await?;
         Ok(conversation)
-    }
-
-    /// Whether the stream id is like ejabberd's.
-    #[must_use]
-    pub const fn is_ejabberd(&self) -> bool {
-        matches!(self.server_type, Some(ServerType::Ejabberd) | None)
     }
 
     /// See [`ServerType::guess`].

@@ -8,7 +8,6 @@ pub(super) const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-streams";
 
 /// The class of a failure, which decides how soon to connect again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum HostFault {
     /// TCP or TLS failed, or no XMPP server responded.
     Unreachable,
@@ -26,7 +25,6 @@ pub enum HostFault {
 /// A failed attempt to connect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{error}")]
-#[non_exhaustive]
 pub struct HostError {
     /// Its class.
     pub fault: HostFault,
@@ -36,7 +34,6 @@ pub struct HostError {
 
 /// The end of an open stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HostEnd {
     /// Its class.
     pub fault: HostFault,

@@ -25,7 +25,6 @@ const PADDING: (u64, u64) = (2048, 256 * 1024);
 
 /// Statistics of the last 64 probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeReport {
     /// Probes that are overdue although a later one has returned.
     pub missing: u32,

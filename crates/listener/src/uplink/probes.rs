@@ -29,7 +29,6 @@ const BURST: usize = 4096;
 
 /// Identifies a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeId {
     /// See [`Probes::connection`].
     pub connection: u64,

@@ -7,7 +7,6 @@ use strum::{Display, EnumString, VariantNames};
 /// The software at the other end of an uplink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
-#[non_exhaustive]
 pub enum ServerType {
     /// Prosody. Unknown servers are treated the same way.
     Prosody,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::{
-    ConnectionLimiter, Connector, ConnectorConfig, Domain, InstanceOptions, Listener,
-    ListenerConfig, ListenerHandle, ListenerMetrics, NodeAddress, OutboxAccount, Secret,
+    ConnectionLimiter, Connector, ConnectorConfig, Domain, Listener, ListenerConfig,
+    ListenerHandle, ListenerMetrics, NodeAddress, OutboxAccount, Secret,
 };
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, yield_now};
@@ -63,9 +63,10 @@ impl Setup {
 
     pub(crate) fn apply(self, mut fixture: Fixture) -> Fixture {
         if self == Self::Recommended {
-            let mut options = InstanceOptions::default();
-            (options.ping_timeout, options.rejoin) = (Some(Duration::from_secs(10)), true);
-            fixture.handle.set_instance_options(options);
+            fixture.reload(|it| {
+                it.instances.ping_timeout = Some(Duration::from_secs(10));
+                it.instances.rejoin = true;
+            });
             let node = NodeAddress::new(fixture.address.ip().to_string(), fixture.address.port());
             let (listen, secret) = ((Ipv4Addr::LOCALHOST, 0).into(), || Ok(Secret::new(SECRET)));
             let connector =
@@ -171,7 +172,7 @@ impl Fixture {
     pub(crate) fn reload(&self, change: impl FnOnce(&mut ListenerConfig)) {
         let mut config = ListenerConfig::clone(&self.handle.config().load());
         change(&mut config);
-        self.handle.reload(config).unwrap();
+        self.handle.reload(config, Arc::default());
     }
 
     pub(crate) async fn connect(&self, domain: &str) -> Client {

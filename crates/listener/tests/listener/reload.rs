@@ -36,16 +36,6 @@ async fn contract_a4_new_connections_have_the_new_secret_and_open_ones_can_stay(
 }
 
 #[tokio::test]
-async fn a_listener_cannot_move() {
-    let fixture = Fixture::start().await;
-    let mut config = (*fixture.handle.config().current()).clone();
-    config.address.set_port(1);
-    let error = fixture.handle.reload(config).unwrap_err();
-    assert_eq!(error.wanted.port(), 1);
-    assert_ne!(fixture.handle.config().load().address.port(), 1);
-}
-
-#[tokio::test]
 async fn contract_a4_a_removed_listener_ends_only_its_own_connections() {
     let fixture = Fixture::start().await;
     let beside = fixture.beside(|_| {});

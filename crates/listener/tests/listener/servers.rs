@@ -12,7 +12,7 @@ use switchyard_listener::tls::{
 use switchyard_listener::{
     Claim, ConnectionLimiter, Delivery, Dial, DialbackSecret, Domain, InboundSession, Listener,
     ListenerConfig, Meter, Outbox, OutboxLimits, Proof, Router, Secret, ServerRouter, ServerRules,
-    Verdict, dial,
+    Verdict,
 };
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -218,7 +218,10 @@ impl Identities {
             deadline: Instant::now() + Duration::from_secs(20),
         };
         let socket = TcpStream::connect(address).await.unwrap();
-        let established = dial(socket, &options, secret).await.ok()?;
+        let established = options
+            .open_on(socket.into(), secret, options.deadline)
+            .await
+            .ok()?;
         Some((established.tls_version().is_some(), established.proof()))
     }
 }

@@ -289,7 +289,7 @@ impl Display for ListenerSummary<'_> {
         option_line(f, "access", &self.0.access_description)?;
         options(f, &COMPONENT_KEYS, config, &self.0.shaper_name)?;
         INSTANCE_KEYS
-            .summary(&self.0.instances, &InstanceOptions::default())
+            .summary(&config.instances, &InstanceOptions::default())
             .into_iter()
             .try_for_each(|(name, value)| option_line(f, name, value))
     }

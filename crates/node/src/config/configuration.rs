@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::internal::Declarations;
-use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle, ReloadError};
+use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
 use switchyard_registry::{DomainKey, Name};
 
 use super::node::WaitingLimits;
@@ -80,16 +80,12 @@ impl NodeConfig {
         &self,
         handle: &ListenerHandle,
         declarations: &Arc<Declarations>,
-    ) -> Result<(), ReloadError> {
+    ) {
         let is_own = |config: &ListenerConfig| config.address == handle.address();
-        let Some(config) = self.listener_configs().find(is_own) else {
-            return Ok(());
-        };
-        let mut listeners = self.listeners.iter();
-        match listeners.find(|listener| is_own(&listener.config)) {
-            Some(own) => handle.reload_all(config, own.instances, Arc::clone(declarations)),
+        if let Some(config) = self.listener_configs().find(is_own) {
             // An s2s listener has no components.
-            None => handle.reload(config),
+            let declarations = config.servers.is_none().then(|| Arc::clone(declarations));
+            handle.reload(config, declarations.unwrap_or_default());
         }
     }
 

@@ -104,7 +104,7 @@ fn cluster_wide_settings(config: &NodeConfig) -> Vec<Setting> {
     settings.extend(config.components.iter().flat_map(|it| it.settings()));
     for (position, listener) in (1..).zip(&config.listeners) {
         let keys = COMPONENT_KEYS.settings("", &listener.config).into_iter();
-        let keys = keys.chain(INSTANCE_KEYS.settings("", &listener.instances));
+        let keys = keys.chain(INSTANCE_KEYS.settings("", &listener.config.instances));
         let port = listener.config.address.port();
         settings.extend(keys.map(|key| key.of_listener("listen.component", position, port)));
     }

@@ -98,13 +98,7 @@ pub(super) fn declare(
         switch.expect(config.expected_under(rulings));
         let declarations = Arc::new(config.declarations(rulings));
         for listener in &listeners {
-            if let Err(error) = config.configure_listener(listener, &declarations) {
-                tracing::error!(
-                    event = "listener_reload_failed",
-                    %error,
-                    "Listener not reloaded"
-                );
-            }
+            config.configure_listener(listener, &declarations);
         }
         if !rulings.is_empty() {
             tracing::warn!(

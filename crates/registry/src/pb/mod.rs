@@ -3,8 +3,6 @@
 //! Owns the generated code and its JSON serialisation, and calls nothing else. Start at the
 //! `.proto` files.
 
-pub mod registry_api;
-
 use serde::{Serialize, Serializer};
 
 use self::cluster::node::Role;
@@ -17,7 +15,7 @@ pub(crate) mod peer {
 
 /// `switchyard.registry.v1`: the component table, for programs.
 #[allow(missing_docs, unused_qualifications, clippy::all)]
-pub(crate) mod registry {
+pub mod registry {
     include!(concat!(env!("OUT_DIR"), "/switchyard.registry.v1.rs"));
 }
 

@@ -37,7 +37,6 @@ pub struct Routes {
 
 /// The instances of one domain at one moment.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Listing {
     /// The connected ones, in order of their keys.
     pub rows: Arc<Vec<Registration>>,

@@ -45,6 +45,7 @@ async fn contract_a1_any_node_responds_for_the_cluster() {
     let lookup = |linearizable| LookupRequest {
         domain: "B.Example".to_owned(),
         linearizable,
+        ..LookupRequest::default()
     };
     let response = registry.lookup(lookup(true)).await.unwrap().into_inner();
     assert_eq!(response.components.len(), 1);
@@ -61,6 +62,7 @@ async fn contract_a1_any_node_responds_for_the_cluster() {
     let nonsense = LookupRequest {
         domain: "a..b".to_owned(),
         linearizable: false,
+        ..LookupRequest::default()
     };
     let refusal = registry.lookup(nonsense).await.unwrap_err();
     assert_eq!(refusal.code(), Code::InvalidArgument);

@@ -50,6 +50,7 @@ impl Api {
         let request = LookupRequest {
             domain,
             linearizable: false,
+            ..LookupRequest::default()
         };
         Ok(!self
             .0

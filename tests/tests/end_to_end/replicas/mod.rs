@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_registry::registry_api::registry_client::RegistryClient;
-use switchyard_registry::registry_api::{ListRequest, LookupInstanceRequest};
+use switchyard_registry::registry_api::{ListRequest, LookupRequest};
 use switchyard_tests::os::thread;
 use switchyard_tests::{
     Cluster, Component, Cut, Element, Host, Listener, SECRET, SERVED_HOST, TIMEOUT, eventually,
@@ -152,7 +152,7 @@ fn contract_b1_every_node_and_lookup_make_the_same_choice() -> Result<()> {
                 for (user, index) in chosen.iter().enumerate() {
                     let (from, to) = (format!("{user}@users.test/<'>"), format!("{user}@{BOT}"));
                     let found = api
-                        .lookup(LookupInstanceRequest {
+                        .lookup(LookupRequest {
                             from,
                             to,
                             ..Default::default()

@@ -312,7 +312,6 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             connection: self.connection,
             conflict: config.conflict,
             scope: config.conflict_scope,
-            share: config.share,
             balance: config.balance,
             hold: config.hold,
             deadline: *self.deadline,

@@ -447,7 +447,7 @@ impl ComponentStream {
                 timeout.as_millis()
             );
             out.put_slice(terms.as_bytes());
-            if self.config.share || self.config.conflict == ConflictBehaviour::KickOld {
+            if self.config.conflict != ConflictBehaviour::Disconnect {
                 out.put_slice(b"' duplicates='1");
             }
             if let Some(obstacle) = self.obstacle {

@@ -17,7 +17,6 @@ const MAX_LOG_LIMITS: usize = 64;
 /// Where a connector finds a node's component listener. A name with several addresses stands for
 /// several nodes.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct NodeAddress {
     /// A DNS name, or an IP address without brackets.
     pub host: String,

@@ -49,44 +49,11 @@ pub struct Dial {
     pub deadline: Instant,
 }
 
-/// Opens a stream on `socket`, and authenticates `dial.own` on it.
-///
-/// # Errors
-///
-/// If the connection, TLS or authentication fails or times out.
-pub async fn dial(
-    socket: tokio::net::TcpStream,
-    dial: &Dial,
-    secret: DialbackSecret,
-) -> Result<Established, DialError> {
-    dial_on(socket.into(), dial, secret).await
-}
-
-/// [`dial`] on a real or simulated socket.
-#[doc(hidden)]
-pub async fn dial_on(
-    socket: TcpStream,
-    dial: &Dial,
-    secret: DialbackSecret,
-) -> Result<Established, DialError> {
-    dial.open_on(socket, secret, dial.deadline).await
-}
-
 /// Asks the authoritative server on `socket` to verify the key of `claim`.
 ///
 /// # Errors
 ///
 /// If the server gives no verdict.
-pub async fn verify_dialback(
-    socket: tokio::net::TcpStream,
-    dial: &Dial,
-    claim: Claim,
-) -> Result<Verdict, DialError> {
-    verify_dialback_on(socket.into(), dial, claim).await
-}
-
-/// [`verify_dialback`] on a real or simulated socket.
-#[doc(hidden)]
 pub async fn verify_dialback_on(
     socket: TcpStream,
     dial: &Dial,

@@ -1,6 +1,6 @@
 //! Reports a `[[component]]` that contradicts itself or the rest of the file.
 
-use switchyard_listener::{Balance, Domain, ListenerConfig, SecretSet};
+use switchyard_listener::{Balance, ConflictBehaviour, Domain, ListenerConfig, SecretSet};
 
 use super::DeclaredComponent;
 use crate::config::parser::{FromFiles, Section};
@@ -48,9 +48,10 @@ impl DeclaredComponent {
 
     /// Reports the keys for several copies, if `conflict_behaviour` allows only one.
     pub(super) fn check_single_copy(&self, section: &Section<'_>) {
-        let Some(behaviour) = self.declaration.conflict else {
+        let behaviour = self.declaration.conflict;
+        if behaviour == ConflictBehaviour::Share {
             return;
-        };
+        }
         let cause = format!("conflict_behaviour = \"{behaviour}\" allows only one copy");
         if self.copies > 1 {
             section.error_at_key("copies", &format!("{cause}: remove one of the two keys"));

@@ -13,8 +13,8 @@ use switchyard_listener::{Domain, InstanceOptions};
 use switchyard_registry::Setting;
 
 use super::listen::{
-    AccessRules, INSTANCE_KEYS, SecretOrigin, conflict, conflict_text, hold, millis_text,
-    read_secret_set, secrets_text, size, size_text,
+    AccessRules, INSTANCE_KEYS, SecretOrigin, hold, millis_text, read_secret_set, secrets_text,
+    size, size_text,
 };
 use super::parser::{
     ConfigKey, ConfigValue, FromFiles, KeyTable, Parsed, Section, boolean, integer, key, list,
@@ -75,13 +75,7 @@ const KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
     key!("copies", copies, integer(1..=MAX_COPIES))
         .cluster_wide()
         .always_shown(""),
-    key!(
-        "conflict_behaviour",
-        declaration.conflict,
-        conflict,
-        conflict_text
-    )
-    .cluster_wide(),
+    key!("conflict_behaviour", declaration.conflict, one_of).cluster_wide(),
     key!(
         "hidden_components",
         declaration.hidden,

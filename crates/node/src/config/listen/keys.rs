@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use switchyard_listener::tls::TlsMode;
 use switchyard_listener::{
-    Balance, ConflictBehaviour, DomainPatterns, InstanceOptions, ListenerConfig, Secret, SecretSet,
+    Balance, DomainPatterns, InstanceOptions, ListenerConfig, Secret, SecretSet,
 };
 
 use crate::config::parser::{
@@ -35,11 +35,9 @@ const COMPONENT_ONLY: &[ConfigKey<KeyTarget>] = &[
     key!("check_from", check_from, boolean).cluster_wide(),
     key!("strict", strict, boolean),
     key!("hidden_components", hidden_components, boolean).cluster_wide(),
-    ConfigKey::new("conflict_behaviour", read_conflict, |config| {
-        conflict_text((!config.share).then_some(config.conflict))
-    })
-    .cluster_wide()
-    .always_shown(""),
+    key!("conflict_behaviour", conflict, one_of)
+        .cluster_wide()
+        .always_shown(""),
     key!("conflict_scope", conflict_scope, one_of)
         .cluster_wide()
         .always_shown(""),
@@ -89,35 +87,6 @@ const COMMON: &[ConfigKey<KeyTarget>] = &[
 /// The maximum `write_timeout` in milliseconds: one day. Stanzas for a component that has stopped
 /// reading do not bounce before this timeout.
 const MAX_WRITE_TIMEOUT: u64 = 24 * 3600 * 1000;
-
-/// The values of `conflict_behaviour`. The released [`ConflictBehaviour`] cannot gain a variant.
-#[derive(strum::EnumString, strum::VariantNames)]
-#[strum(serialize_all = "snake_case")]
-enum OnConflict {
-    Disconnect,
-    KickOld,
-    Share,
-}
-
-/// Parses a `conflict_behaviour`. `"share"` is `None`, because copies then have no conflict.
-pub(crate) fn conflict(value: ConfigValue<'_>) -> Parsed<Option<ConflictBehaviour>> {
-    Ok(match one_of(value)? {
-        OnConflict::Disconnect => Some(ConflictBehaviour::Disconnect),
-        OnConflict::KickOld => Some(ConflictBehaviour::KickOld),
-        OnConflict::Share => None,
-    })
-}
-
-pub(crate) fn conflict_text(behaviour: Option<ConflictBehaviour>) -> String {
-    behaviour.map_or_else(|| "share".to_owned(), |behaviour| behaviour.to_string())
-}
-
-fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut KeyTarget) {
-    if let Some(behaviour) = section.optional(key, conflict) {
-        config.share = behaviour.is_none();
-        config.conflict = behaviour.unwrap_or_default();
-    }
-}
 
 fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut KeyTarget) {
     let Some(given) = section.list(key, string) else {
@@ -276,8 +245,11 @@ mod tests {
             read("ping_timeout = \"infinity\"").unwrap(),
             read("ping_timeout = 10000\nrejoin = true").unwrap(),
         );
-        assert_eq!(off.listeners[0].instances, InstanceOptions::default());
-        let options = on.listeners[0].instances;
+        assert_eq!(
+            off.listeners[0].config.instances,
+            InstanceOptions::default()
+        );
+        let options = on.listeners[0].config.instances;
         assert_eq!(options.ping_timeout, Some(Duration::from_secs(10)));
         assert!(options.rejoin);
         assert_eq!(

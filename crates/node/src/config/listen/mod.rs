@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use strum::{EnumString, VariantNames};
 use switchyard_listener::{
-    AccessRule, Balance, ConflictBehaviour, ConflictScope, Domain, InstanceOptions, ListenerConfig,
-    Secrets,
+    AccessRule, Balance, ConflictBehaviour, ConflictScope, Domain, ListenerConfig, Secrets,
 };
 
 use super::ComponentTls;
@@ -23,8 +22,7 @@ use super::parser::{
 pub(super) use access::{AccessRules, Acl};
 pub(crate) use keys::{COMPONENT_KEYS, INSTANCE_KEYS, SERVER_KEYS};
 pub(super) use keys::{
-    conflict, conflict_text, hold, millis, millis_text, secrets_text, size, size_text, timeout,
-    tls_mode,
+    hold, millis, millis_text, secrets_text, size, size_text, timeout, tls_mode,
 };
 pub(crate) use secrets::{
     ListenerSecrets, SecretOrigin, read_inline_secret, read_secret, read_secret_set,
@@ -46,7 +44,6 @@ const REPLACED_KEYS: [&str; 4] = ["balance", "hold", "ping_timeout", "rejoin"];
 pub(crate) struct ComponentListener {
     /// The listener crate's settings. `hosts` is filled in by `Config::listener_configs`.
     pub(crate) config: ListenerConfig,
-    pub(crate) instances: InstanceOptions,
     /// The handshake secrets and their origin.
     pub(crate) secrets: ListenerSecrets,
     /// The name and clauses of the access rule, for `check-config`.
@@ -82,12 +79,11 @@ impl ComponentListener {
         config.access = Arc::new(access);
         config.max_rate = max_rate;
         COMPONENT_KEYS.read(&mut section, &mut config);
-        let mut instances = InstanceOptions::default();
-        INSTANCE_KEYS.read(&mut section, &mut instances);
+        INSTANCE_KEYS.read(&mut section, &mut config.instances);
         if config.conflict_scope == ConflictScope::Cluster {
             let reason =
                 "conflict_scope = \"cluster\" allows only one instance: remove one of the two keys";
-            if config.share {
+            if config.conflict == ConflictBehaviour::Share {
                 section.error_at_key("conflict_behaviour", reason);
             } else if config.balance.is_some_and(|it| it != Balance::Local) {
                 section.warn_at_key("balance", reason);
@@ -95,7 +91,7 @@ impl ComponentListener {
         }
         if config.balance == Some(Balance::Standby)
             && config.conflict_scope == ConflictScope::Node
-            && !config.share
+            && config.conflict != ConflictBehaviour::Share
         {
             let reason = "without conflict_behaviour = \"share\", two copies cannot use the same \
                           node: set it, or declare the component with [[component]]";
@@ -124,7 +120,6 @@ impl ComponentListener {
         config.tls = tls.as_ref().map(|tls| tls.value.tls.clone());
         Some(Self {
             config,
-            instances,
             secrets,
             access_description,
             shaper_name,
@@ -194,7 +189,9 @@ impl ComponentListener {
                 (Some(name), more) => format!("{name} and {more} more"),
             };
             let why = match *key {
-                "conflict_behaviour" if self.config.share => continue,
+                "conflict_behaviour" if self.config.conflict == ConflictBehaviour::Share => {
+                    continue;
+                }
                 "conflict_scope" if self.config.conflict_scope == ConflictScope::Node => continue,
                 // Sample files spell out this default for the listener's own components.
                 "conflict_behaviour" if !kicks && !self.secrets.is_empty() => continue,
@@ -221,7 +218,7 @@ impl ComponentListener {
     pub(crate) fn changes_since(&self, old: &Self) -> Vec<&'static str> {
         let mut changes = self.secrets.changes_since(&old.secrets);
         changes.extend(COMPONENT_KEYS.live_changes(&old.config, &self.config));
-        changes.extend(INSTANCE_KEYS.live_changes(&old.instances, &self.instances));
+        changes.extend(INSTANCE_KEYS.live_changes(&old.config.instances, &self.config.instances));
         changes.extend((self.tls != old.tls).then_some("tls"));
         changes
     }

@@ -171,7 +171,7 @@ impl Attempt {
             };
         }
         let rivals = cx.locals.rivals(&name, application.placement());
-        if !rivals.is_empty() && application.request.conflict == ConflictBehaviour::Disconnect {
+        if !rivals.is_empty() && application.request.conflict != ConflictBehaviour::KickOld {
             // The error names the other registration if its form differs (contract R4).
             let other = rivals.iter().find(|it| it.name != name);
             let other = other.map_or_else(String::new, |it| format!(" as {}", it.name));

@@ -69,8 +69,8 @@ impl Application {
     pub(super) fn claim(&self) -> Claim {
         let claim = match (self.request.scope, self.request.conflict) {
             (ConflictScope::Node, _) => Claim::Shared,
-            (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
             (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
+            (ConflictScope::Cluster, _) => Claim::Exclusive,
         };
         match self.is_resuming() {
             true => claim.for_reregistration(),
@@ -81,7 +81,7 @@ impl Application {
     pub(super) fn placement(&self) -> Placement {
         Placement {
             policy: policy_of(self.balance()),
-            shares_node: self.request.share,
+            shares_node: self.request.conflict == ConflictBehaviour::Share,
             is_draining: false,
         }
     }

@@ -53,7 +53,6 @@ impl Lease {
             Intent::New(token) => (
                 token?,
                 request.conflict == ConflictBehaviour::KickOld
-                    && !request.share
                     && cx.table.iter_rows(&name).next().is_some(),
             ),
             Intent::Resume(token) => (token, false),

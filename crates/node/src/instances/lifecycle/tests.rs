@@ -79,7 +79,6 @@ impl Node {
             connection: ConnectionId(connection),
             conflict,
             scope: ConflictScope::Node,
-            share: false,
             balance: Some(Balance::Local),
             hold: Duration::ZERO,
             deadline: self.now + Duration::from_secs(5),

@@ -220,9 +220,11 @@ impl Stream {
                     hidden: false,
                 },
                 connection: self.id(),
-                conflict: listener.conflict,
+                conflict: match listener.share {
+                    true => switchyard_listener::ConflictBehaviour::Share,
+                    false => listener.conflict,
+                },
                 scope: listener.scope,
-                share: listener.share,
                 balance: Some(listener.balance),
                 hold: listener.hold,
                 deadline: env.clock(self.node) + Duration::from_micros(self.deadline - env.now),
