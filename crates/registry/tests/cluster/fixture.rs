@@ -109,8 +109,18 @@ pub(crate) async fn start(config: Config) -> Result<Node, JoinError> {
 
 /// Starts a node that listens on `address` instead of its advertised one.
 pub(crate) async fn start_at(address: &str, config: Config) -> Result<Node, JoinError> {
+    start_prepared(address, config, |_| {}).await
+}
+
+/// Calls `prepare` before the node serves its peers.
+pub(crate) async fn start_prepared(
+    address: &str,
+    config: Config,
+    prepare: impl FnOnce(&Registry),
+) -> Result<Node, JoinError> {
     let address: SocketAddr = address.parse().unwrap();
     let (registry, services) = Registry::open(config).await.unwrap();
+    prepare(&registry);
     let mut routes = RoutesBuilder::default();
     services.add_to(&mut routes);
     let server = serve(address, routes.routes()).await;

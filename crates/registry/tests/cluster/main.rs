@@ -8,6 +8,8 @@ mod fixture;
 #[allow(clippy::unwrap_used)]
 mod members;
 #[allow(clippy::unwrap_used)]
+mod releases;
+#[allow(clippy::unwrap_used)]
 mod scope;
 #[allow(clippy::unwrap_used)]
 mod slow_link;

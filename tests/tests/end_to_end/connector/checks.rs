@@ -1,10 +1,12 @@
 //! What a connector without a command finds out before any component connects (contract C8).
 
 use std::fs;
+use std::io::{self, Write};
+use std::net::TcpListener;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use switchyard_tests::{Cluster, Host, SECRET, cli};
+use switchyard_tests::{Cluster, Host, SECRET, TIMEOUT, cli};
 
 use super::fixture::{Connector, start, talk};
 
@@ -55,6 +57,39 @@ fn contract_c8_another_server_is_named_and_gets_no_handshake_for_a_command() -> 
     ensure!(host.connections("a.test") == 0 && !supervising.log().contains("registered"));
     let _a = plain.connect("a.test")?;
     plain.wait_for_log(&format!("plain proxy: {WORDS}"))
+}
+
+#[test]
+fn contract_c8_an_old_node_is_refused_with_the_upgrade_step() -> Result<()> {
+    const WORDS: &str = "older than 0.4.0: upgrade the nodes to 0.4.0 or later";
+    // The attributes of releases 0.1.0, 0.2.0 and 0.3.0.
+    for attributes in [
+        "",
+        " resumption='1'",
+        " resumption='1' revision='1' causes='1' checks='1'",
+    ] {
+        let node = TcpListener::bind("127.0.0.1:0")?;
+        let address = node.local_addr()?;
+        let connector = Connector::start([address], &["--domain", "a.test", "--", "true"])?;
+        // Neither the first attempt nor the next one gets a handshake.
+        for _ in 0..2 {
+            let (mut socket, _) = node.accept()?;
+            let header = format!(
+                "<?xml version='1.0'?><stream:stream xmlns='jabber:component:accept' \
+                 xmlns:stream='http://etherx.jabber.org/streams' from='a.test'{attributes} id='{}'>",
+                "0".repeat(32)
+            );
+            socket.write_all(header.as_bytes())?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
+            let sent = io::read_to_string(socket)?;
+            ensure!(
+                sent.contains(" release='") && !sent.contains("<handshake"),
+                "{sent}"
+            );
+        }
+        connector.wait_for_log(WORDS)?;
+    }
+    Ok(())
 }
 
 #[test]
