@@ -54,7 +54,9 @@ pub use component::{
     ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
 };
 pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
-pub use guard::{ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork};
+pub use guard::{
+    ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork, decode_text,
+};
 pub use meter::{Backlog, BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer, Timestamp};
 pub use outbox::{
     CloseReason, Compactor, Delivery, DeliveryPart, OpenConnection, Origin, Outbox, OutboxAccount,

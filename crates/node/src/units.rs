@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use chrono::{DateTime, Utc};
+
 /// `999B`, `1.2KiB`, `120MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
     scaled(bytes as f64, 1024.0, ["B", "KiB", "MiB", "GiB", "TiB"])
@@ -40,24 +42,12 @@ pub(crate) fn unix_millis(time: SystemTime) -> u64 {
 
 /// `2026-03-01 04:05:06`, in UTC.
 pub(crate) fn date_time(unix_millis: u64) -> String {
-    const DAYS_IN_400_YEARS: u64 = 146_097;
-    let (days, s) = (unix_millis / 86_400_000, unix_millis / 1000 % 86_400);
-    let (mut year, mut month) = (1970 + days / DAYS_IN_400_YEARS * 400, 1);
-    let mut day = days % DAYS_IN_400_YEARS;
-    while let Some(rest) = day.checked_sub(days_in(year, month)) {
-        (day, year, month) = (rest, year + month / 12, month % 12 + 1);
-    }
-    let (day, hour, minute, second) = (day + 1, s / 3600, s / 60 % 60, s % 60);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
-}
-
-const fn days_in(year: u64, month: u64) -> u64 {
-    match month {
-        2 if year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
+    let time = i64::try_from(unix_millis)
+        .ok()
+        .and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC)
+        .format("%F %T")
+        .to_string()
 }
 
 fn scaled(mut value: f64, step: f64, units: [&str; 5]) -> String {

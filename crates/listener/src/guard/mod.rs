@@ -16,5 +16,5 @@ pub use limiter::{ConnectionLimiter, ConnectionPermit, LimiterKey};
 pub use log_limit::LogLimit;
 pub(crate) use log_limit::Printable;
 pub(crate) use refusal_delays::RefusalDelays;
-pub use secret::Secret;
+pub use secret::{Secret, decode_text};
 pub use source_network::SourceNetwork;

@@ -21,9 +21,8 @@ impl Secret {
     /// # Errors
     ///
     /// Describes what is wrong with the file, without quoting it.
-    pub fn from_file_contents(contents: &[u8]) -> Result<Self, &'static str> {
-        let text = decode(contents);
-        let text = std::str::from_utf8(&text).map_err(|_| "the file is not UTF-8")?;
+    pub fn from_file_contents(contents: &[u8]) -> Result<Self, String> {
+        let text = decode_text(contents)?;
         let mut lines: Vec<_> = text
             .split(['\r', '\n'])
             .filter(|line| !line.is_empty())
@@ -32,9 +31,9 @@ impl Secret {
             lines.retain(|line| !line.trim().is_empty());
         }
         match lines[..] {
-            [] => Err("the file is empty"),
+            [] => Err("the file is empty".to_owned()),
             [line] => Ok(Self::new(line)),
-            _ => Err("the file has more than one line: it must contain only the secret"),
+            _ => Err("the file has more than one line: it must contain only the secret".to_owned()),
         }
     }
 
@@ -51,22 +50,23 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The UTF-8 bytes of a text file, without its byte order mark. UTF-16 with a byte order mark,
-/// which Windows PowerShell writes, is converted. Other contents are returned unchanged.
-fn decode(contents: &[u8]) -> Cow<'_, [u8]> {
-    let converted = match contents {
-        [0xEF, 0xBB, 0xBF, text @ ..] => return Cow::Borrowed(text),
-        [0xFF, 0xFE, text @ ..] => from_utf16(text, u16::from_le_bytes),
-        [0xFE, 0xFF, text @ ..] => from_utf16(text, u16::from_be_bytes),
-        _ => None,
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark, which Windows PowerShell writes.
+///
+/// # Errors
+///
+/// Says how to save the file, without quoting it.
+pub fn decode_text(contents: &[u8]) -> Result<Cow<'_, str>, String> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(contents);
+    let cause = if text.contains('\0') {
+        "the file has NUL bytes, as UTF-16 without a byte order mark does".to_owned()
+    } else if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next();
+        let line = valid.unwrap_or_default().split('\n').count();
+        format!("line {line} has a character in another encoding")
+    } else {
+        return Ok(text);
     };
-    converted.map_or(Cow::Borrowed(contents), Cow::Owned)
-}
-
-fn from_utf16(text: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Vec<u8>> {
-    let units = text.chunks(2).map(|pair| pair.try_into().ok().map(unit));
-    let units: Vec<u16> = units.collect::<Option<_>>()?;
-    String::from_utf16(&units).ok().map(String::into_bytes)
+    Err(format!("{cause}: save the file as UTF-8"))
 }
 
 #[cfg(test)]

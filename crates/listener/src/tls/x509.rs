@@ -1,142 +1,77 @@
-//! Minimal X.509 parsing, validity periods, and domains as certificates spell them.
+//! What rustls does not expose of a certificate, and domains as certificates spell them.
 
 use std::time::Duration;
 
-use pkcs8::der;
-use pkcs8::der::asn1::{BitStringRef, GeneralizedTime, ObjectIdentifier, UintRef, UtcTime};
-use pkcs8::der::{AnyRef, DateTime, Decode, Reader, SliceReader, Tag};
+use pkcs8::der::DateTime;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use x509_parser::certificate::{X509Certificate, X509CertificateParser};
+use x509_parser::nom::Parser;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::public_key::PublicKey;
 
 use super::provider;
 
-/// rsaEncryption (RFC 8017 appendix C).
-const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
-/// commonName (RFC 5280 appendix A.1).
-const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-
-/// The parts of a certificate (RFC 5280 §4.1) that rustls does not expose. rustls reports neither
-/// the validity period nor whether a certificate is self-signed, and parses only version 3.
+/// A certificate (RFC 5280 §4.1). rustls reports neither the validity period nor whether a
+/// certificate is self-signed, and parses only version 3.
 pub(super) struct Certificate<'a> {
     pub(super) validity: Validity,
-    issuer: &'a [u8],
-    subject: &'a [u8],
     /// The `SubjectPublicKeyInfo` in DER, which is the form that rustls uses.
     pub(super) public_key: &'a [u8],
-    key_algorithm: &'a [u8],
-    key: &'a [u8],
-    /// The bytes that the signature covers.
-    signed: &'a [u8],
-    signature_algorithm: &'a [u8],
-    signature: &'a [u8],
+    parsed: X509Certificate<'a>,
 }
 
 impl<'a> Certificate<'a> {
     /// `None` if it is malformed.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        Self::read(bytes).ok()
+        // Anybody can send a certificate, and nothing here needs its extensions.
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let (rest, parsed) = parser.parse(bytes).ok()?;
+        let validity = Validity {
+            not_before: parsed.validity.not_before.timestamp().try_into().ok()?,
+            not_after: parsed.validity.not_after.timestamp().try_into().ok()?,
+        };
+        rest.is_empty().then(|| Self {
+            validity,
+            public_key: parsed.subject_pki.raw,
+            parsed,
+        })
     }
 
     /// Whether the issuer equals the subject and the certificate's own key made its signature.
     pub(super) fn is_self_signed(&self) -> bool {
-        let algorithms = provider().signature_verification_algorithms;
-        self.subject == self.issuer
-            && algorithms.all.iter().any(|algorithm| {
-                *algorithm.signature_alg_id() == *self.signature_algorithm
-                    && *algorithm.public_key_alg_id() == *self.key_algorithm
-                    && algorithm
-                        .verify_signature(self.key, self.signed, self.signature)
+        let Self { parsed, .. } = self;
+        let (key, signature) = (
+            &parsed.subject_pki.subject_public_key,
+            &parsed.signature_value,
+        );
+        let (oid, signed) = (
+            parsed.signature_algorithm.algorithm.as_bytes(),
+            parsed.tbs_certificate.as_ref(),
+        );
+        let mut algorithms = provider().signature_verification_algorithms.all.iter();
+        parsed.subject.as_raw() == parsed.issuer.as_raw()
+            && algorithms.any(|it| {
+                // The identifier starts with the tag and the length of its OID.
+                it.signature_alg_id().get(2..2 + oid.len()) == Some(oid)
+                    && it
+                        .verify_signature(&key.data, signed, &signature.data)
                         .is_ok()
             })
     }
 
-    /// The length of the modulus, if the key is an RSA key (RFC 8017 appendix A.1.1).
+    /// The length of the modulus, if the key is an RSA key.
     pub(super) fn rsa_bits(&self) -> Option<usize> {
-        let mut algorithm = SliceReader::new(self.key_algorithm).ok()?;
-        if ObjectIdentifier::decode(&mut algorithm) != Ok(RSA) {
-            return None;
+        match self.parsed.subject_pki.parsed().ok()? {
+            PublicKey::RSA(key) => BigUint::from_bytes_be(key.modulus).bits().try_into().ok(),
+            _ => None,
         }
-        let mut key = SliceReader::new(self.key).ok()?;
-        let mut key = SliceReader::new(sequence(&mut key).ok()?).ok()?;
-        let modulus = UintRef::decode(&mut key).ok()?.as_bytes();
-        let unused = modulus.first()?.leading_zeros() as usize;
-        Some(modulus.len() * 8 - unused)
     }
 
     /// The common name of its subject, if it has one.
     pub(super) fn common_name(&self) -> Option<String> {
-        let mut subject = SliceReader::new(self.subject).ok()?;
-        let mut parts = SliceReader::new(sequence(&mut subject).ok()?).ok()?;
-        loop {
-            let mut part = SliceReader::new(AnyRef::decode(&mut parts).ok()?.value()).ok()?;
-            let mut attribute = SliceReader::new(sequence(&mut part).ok()?).ok()?;
-            if ObjectIdentifier::decode(&mut attribute) == Ok(COMMON_NAME) {
-                let name = AnyRef::decode(&mut attribute).ok()?.value();
-                return Some(String::from_utf8_lossy(name).into_owned());
-            }
-        }
+        let name = self.parsed.subject.iter_common_name().next()?;
+        Some(String::from_utf8_lossy(name.as_slice()).into_owned())
     }
-
-    fn read(bytes: &'a [u8]) -> der::Result<Self> {
-        let mut file = SliceReader::new(bytes)?;
-        let mut certificate = SliceReader::new(sequence(&mut file)?)?;
-        file.finish()?;
-        let signed = certificate.tlv_bytes()?;
-        let signature_algorithm = sequence(&mut certificate)?;
-        let signature = bits(&mut certificate)?;
-        certificate.finish()?;
-
-        let mut tbs = SliceReader::new(signed)?;
-        let mut tbs = SliceReader::new(sequence(&mut tbs)?)?;
-        if Tag::peek(&tbs)?.is_context_specific() {
-            // version
-            tbs.tlv_bytes()?;
-        }
-        let _serial_number = tbs.tlv_bytes()?;
-        let _signature_algorithm = tbs.tlv_bytes()?;
-        let issuer = tbs.tlv_bytes()?;
-        let mut validity = SliceReader::new(sequence(&mut tbs)?)?;
-        let subject = tbs.tlv_bytes()?;
-        let public_key = tbs.tlv_bytes()?;
-        let mut key = SliceReader::new(public_key)?;
-        let mut key = SliceReader::new(sequence(&mut key)?)?;
-        Ok(Self {
-            validity: Validity {
-                not_before: time(&mut validity)?,
-                not_after: time(&mut validity)?,
-            },
-            issuer,
-            subject,
-            public_key,
-            key_algorithm: sequence(&mut key)?,
-            key: bits(&mut key)?,
-            signed,
-            signature_algorithm,
-            signature,
-        })
-    }
-}
-
-/// Reads a SEQUENCE and returns its contents.
-fn sequence<'a>(reader: &mut SliceReader<'a>) -> der::Result<&'a [u8]> {
-    let any = AnyRef::decode(reader)?;
-    any.header().tag().assert_eq(Tag::Sequence)?;
-    Ok(any.value())
-}
-
-/// Reads a BIT STRING of whole bytes.
-fn bits<'a>(reader: &mut SliceReader<'a>) -> der::Result<&'a [u8]> {
-    let bits = BitStringRef::decode(reader)?;
-    bits.as_bytes()
-        .ok_or_else(|| Tag::BitString.value_error().into())
-}
-
-/// Reads a time, as Unix seconds.
-fn time(reader: &mut SliceReader<'_>) -> der::Result<u64> {
-    let since_1970 = match Tag::peek(reader)? {
-        Tag::UtcTime => UtcTime::decode(reader)?.to_unix_duration(),
-        _ => GeneralizedTime::decode(reader)?.to_unix_duration(),
-    };
-    Ok(since_1970.as_secs())
 }
 
 /// A certificate's validity period, with inclusive bounds in Unix seconds.

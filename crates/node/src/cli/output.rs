@@ -4,6 +4,8 @@ use std::fmt;
 use std::io::ErrorKind;
 
 use anyhow::Context;
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 use serde::Serialize;
 use switchyard_listener::escape_bidi;
 
@@ -66,39 +68,27 @@ pub(crate) fn wrapped(label: &str, text: &str, width: usize) -> String {
 
 /// Rows of text in aligned columns.
 #[derive(Debug)]
-pub(crate) struct TextTable<const N: usize> {
-    rows: Vec<[String; N]>,
-}
+pub(crate) struct TextTable<const N: usize>(Table);
 
 impl<const N: usize> TextTable<N> {
     /// An empty table with `headings`.
     pub(crate) fn new(headings: [&str; N]) -> Self {
-        Self {
-            rows: vec![headings.map(str::to_owned)],
+        let mut table = Table::new();
+        table.load_style(NOTHING).add_row(headings);
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 2));
         }
+        Self(table)
     }
 
     pub(crate) fn push(&mut self, row: [String; N]) {
-        self.rows.push(row);
-    }
-
-    fn width(&self, column: usize) -> usize {
-        let widths = self.rows.iter().map(|row| row[column].chars().count());
-        widths.max().unwrap_or_default()
+        self.0.add_row(row);
     }
 }
 
 impl<const N: usize> fmt::Display for TextTable<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let widths: [usize; N] = std::array::from_fn(|column| self.width(column));
-        for row in &self.rows {
-            let mut line = String::new();
-            for (cell, width) in row.iter().zip(widths) {
-                line.push_str(&format!("{cell:<width$}  "));
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
-        Ok(())
+        writeln!(f, "{}", self.0.trim_fmt())
     }
 }
 

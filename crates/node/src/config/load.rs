@@ -11,7 +11,7 @@ use super::mongooseim::SKIPPED;
 use super::node::read_waiting;
 use super::parser::{
     ConfigSnapshot, ConfigValue, Diagnostics, EnvLookup, FileChange, Section, UnusedKeys,
-    Variables, boolean, check_syntax, decode, quote_variables, socket_address,
+    Variables, boolean, check_syntax, quote_variables, socket_address,
 };
 use super::uplink::UplinkChecks;
 use super::{
@@ -94,7 +94,9 @@ pub(super) fn load_with_defaults(
         file: file.to_owned(),
         error,
     };
-    let text = std::fs::read(file).and_then(decode).map_err(unreadable)?;
+    let contents = std::fs::read(file).map_err(unreadable)?;
+    let text = switchyard_listener::decode_text(&contents)
+        .map_err(|why| unreadable(io::Error::other(why)))?;
     let snapshot = ConfigSnapshot::new(&text).with_defaults(defaults);
     Ok(parse_snapshot(file, snapshot.clone(), running, &|name| {
         snapshot.variable(name)

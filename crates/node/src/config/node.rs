@@ -136,7 +136,7 @@ pub(crate) fn name(value: ConfigValue<'_>) -> Parsed<String> {
     if is_name(name) {
         return Ok(name.to_owned());
     }
-    value.reject("a name is 1 to 63 letters, digits, hyphens, underscores and dots")
+    value.reject("a name is 1 to 63 ASCII letters, digits, hyphens, underscores and dots")
 }
 
 /// Whether `name` is safe to use in tables, metric labels and `NAME=ADDRESS`.

@@ -246,7 +246,7 @@ const MAX_SECRET_LEN: usize = 4096;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretFileError {
     #[error("{0}")]
-    Contents(&'static str),
+    Contents(String),
     #[error("it is not a file")]
     NotAFile,
     #[error("the file is longer than {MAX_SECRET_LEN} bytes: it must contain only the secret")]

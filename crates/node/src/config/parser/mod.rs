@@ -23,7 +23,7 @@ pub(super) use key::key;
 pub(crate) use key::{ConfigKey, KeyTable, list, set};
 pub(crate) use section::{Section, reject_plaintext};
 pub(crate) use snapshot::{ConfigSnapshot, FileChange};
-pub(super) use syntax::{check_syntax, decode};
+pub(super) use syntax::check_syntax;
 pub(crate) use users::user_name;
 pub(super) use value::{
     ConfigValue, Parsed, boolean, bytes, domain, host_port, integer, one_of, port,

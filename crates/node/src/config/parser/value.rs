@@ -156,6 +156,13 @@ pub(crate) fn text(value: ConfigValue<'_>) -> Parsed<String> {
 pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<u64> {
     move |value| match value.number()? {
         Some(number) => in_range(value, number, &range),
+        None if value
+            .get()
+            .as_str()
+            .is_some_and(|it| it.parse::<u64>().is_ok()) =>
+        {
+            value.reject("expected an integer, found a string: remove the quotes")
+        }
         None => value.expected("an integer"),
     }
 }
@@ -215,7 +222,12 @@ pub(crate) fn one_of<T: FromStr + VariantNames>(value: ConfigValue<'_>) -> Parse
     let given = string(value)?;
     given.parse().or_else(|_| {
         let names = T::VARIANTS.iter().copied();
-        value.reject(format_args!("no such value: {}", suggestion(given, names)))
+        let hint = match T::VARIANTS.iter().find(|it| it.eq_ignore_ascii_case(given)) {
+            Some(name) => format!("use lower case, \"{name}\""),
+            None if given.is_ascii() => suggestion(given, names),
+            None => format!("it has non-ASCII characters; {}", suggestion(given, names)),
+        };
+        value.reject(format_args!("no such value: {hint}"))
     })
 }
 

@@ -7,6 +7,7 @@ use switchyard_listener::Secret;
 use switchyard_listener::tls::{CertificateChain, PrivateKey};
 
 use super::{errors, parse};
+use crate::config::load;
 
 const START: &str = "node.name = 'n'\n[[listen.component]]\nport = 1\n";
 
@@ -48,6 +49,71 @@ fn a_secret_or_token_does_not_depend_on_how_its_file_was_saved() {
                 warns
             );
         }
+    }
+}
+
+#[test]
+fn a_configuration_does_not_depend_on_how_its_file_was_saved() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for contents in variants(&format!("{START}password = 'grün'\n")) {
+        fs::write(&file, contents).unwrap();
+        let loaded = load(file.path()).unwrap();
+        assert_eq!(
+            loaded.config.listeners[0].config.secrets,
+            Secret::new("grün").into()
+        );
+    }
+}
+
+#[test]
+fn a_file_in_another_encoding_is_refused_with_the_cause() {
+    let directory = tempfile::tempdir().unwrap();
+    let [file, secret] = ["n.toml", "s"].map(|name| directory.path().join(name));
+    let text = format!("{START}password_file = 's'\n");
+    let refusal = |configuration: &[u8], password: &[u8]| {
+        fs::write(&file, configuration).unwrap();
+        fs::write(&secret, password).unwrap();
+        format!("{:#}", anyhow::Error::from(load(&file).err().unwrap()))
+    };
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        let unmarked = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(unit));
+        for error in [
+            refusal(&unmarked(&text), b"hunter2"),
+            refusal(text.as_bytes(), &unmarked("hunter2")),
+        ] {
+            assert!(error.contains("NUL bytes, as UTF-16"), "{error}");
+        }
+    }
+    let error = refusal(&[START.as_bytes(), b"password = 'gr\xfcn'"].concat(), b"");
+    assert!(
+        error.contains("line 4 has a character in another encoding"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_slip_of_editing_gets_one_message_with_its_remedy() {
+    let valid = format!("{START}password = 'x'\n");
+    for (text, remedy) in [
+        (valid.replace('\n', "\r"), "save the file with LF or CRLF"),
+        (format!("```toml\n{valid}"), "Markdown fence: remove it"),
+        (valid.replace("'n'", "'nœud'"), "ASCII letters"),
+        (valid.replace("= 1", "= '8881'"), "remove the quotes"),
+        (
+            format!("general.loglevel = 'INFO'\n{valid}"),
+            "use lower case",
+        ),
+        (
+            format!("general.loglevel = 'ｉｎｆｏ'\n{valid}"),
+            "non-ASCII characters",
+        ),
+        (String::new(), "the file is empty"),
+    ] {
+        let errors = errors(&text);
+        assert!(
+            errors.contains(remedy) && errors.lines().count() == 1,
+            "{errors}"
+        );
     }
 }
 

@@ -118,7 +118,7 @@ fn contract_l1_errors_have_line_numbers() {
         (
             "name = \"node1\"",
             "name = \"no de\"",
-            "7: \"node.name\": a name is 1 to 63 letters, digits, hyphens, underscores and dots",
+            "7: \"node.name\": a name is 1 to 63 ASCII letters, digits, hyphens, underscores and dots",
         ),
         (
             "port = 8889",
@@ -188,28 +188,30 @@ fn contract_l1_errors_have_line_numbers() {
         (
             "[[listen.component]]\nport = 8889",
             "[listen.component]\nport = 8889",
-            "26: duplicate key component",
+            "26: duplicate key",
         ),
         // syntax
         ("[api]", "[api", "14: unclosed table, expected `]`"),
-        ("[http]", "[node]", "16: duplicate key node"),
+        ("[http]", "[node]", "16: duplicate key"),
         (
             "name = \"node1\"",
             "name = node1",
-            "7: the value of name is neither a number nor true or false: text needs quotes, \
-             name = \"...\"",
+            "7: the value is neither a number nor true or false: text needs quotes",
         ),
         (
             "name = \"node1\"",
             "name = the first",
-            "7: the value of name is neither a number nor true or false: text needs quotes, \
-             name = \"...\"",
+            "7: the value is neither a number nor true or false: text needs quotes",
         ),
-        ("name = \"node1\"", "name =", "7: name has no value"),
+        (
+            "name = \"node1\"",
+            "name =",
+            "7: string values must be quoted, expected literal string",
+        ),
         (
             "hosts = [\"Example.org\"]",
             "hosts = [example.org]",
-            "3: a value in hosts is neither a number nor true or false: text needs quotes",
+            "3: string values must be quoted, expected literal string",
         ),
         // conflicts between keys
         (
