@@ -30,52 +30,59 @@ mod client;
 mod command_exit;
 mod component;
 mod connector;
-mod flow;
-#[doc(hidden)]
+pub mod flow;
 pub mod fuzzing;
 mod guard;
-#[doc(hidden)]
-pub mod internal;
 mod meter;
 mod outbox;
 mod ping;
 mod port;
 mod server;
 mod settings;
-mod system;
-mod timers;
+pub mod system;
+pub mod timers;
 pub mod tls;
 mod uplink;
 mod wire;
 mod xmpp;
 
 pub use component::{
-    Admission, Arrival, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
-    ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
+    Admission, Arrival, CHECK_INTERVAL, ConnectionId, ConnectorReport, OWN_CLUSTER_TEXT, Permit,
+    RegisterError, RegisterRequest, Registrar, ResumeToken, Resumption, RouteSession, Router,
+    SteppedStream, Supervision, Suspension, uplink_check_name,
 };
-pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
+pub use connector::{
+    CheckResults, CommandStage, CommandStatus, Connector, ConnectorConfig, ConnectorState,
+    ConnectorStatus, ConnectorStep, NodeAddress, SecretSource, SteppedConnector, boot_time,
+};
 pub use guard::{
     ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork, decode_text,
 };
-pub use meter::{Backlog, BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer, Timestamp};
-pub use outbox::{
-    CloseReason, Compactor, Delivery, DeliveryPart, OpenConnection, Origin, Outbox, OutboxAccount,
-    Progress, PushError, Receipt, ReceiptSink, Sender, Share as OutboxShare,
+pub use meter::{
+    Backlog, BlockReason, BlockedGuard, COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING,
+    CommandProgress, Counts, Endpoint, Meter, Observer, PingStanding, Timestamp,
 };
-pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics};
+pub use outbox::{
+    CloseReason, Compactor, Delivery, DeliveryPart, FramedDelivery, OpenConnection, Origin, Outbox,
+    OutboxAccount, Progress, PushError, Receipt, ReceiptSink, Sender, Share as OutboxShare,
+    StanzaBuffer, UplinkEpochs, stanzas_in,
+};
+pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, accept_on};
 pub use server::{
     Claim, Dial, DialbackSecret, Established, InboundSession, Proof, ServerRouter, StreamEnd,
-    StreamTimings, Verdict,
+    StreamTimings, Verdict, verify_dialback_on,
 };
 pub use settings::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Balance, ConflictBehaviour,
-    ConflictScope, Decision, DomainPatterns, InstanceOptions, JidPart, ListenerConfig, LiveConfig,
-    OutboxLimits, PartTest, RegexpError, SecretSet, Secrets, ServerRules,
+    ConflictScope, Decision, Declaration, Declarations, DomainPatterns, InstanceOptions, JidPart,
+    ListenerConfig, LiveConfig, OutboxLimits, PartTest, RegexpError, SecretSet, Secrets,
+    ServerRules,
 };
 pub use system::{Program, ProgramEvent};
+pub use tls::{Signature, SignatureVerdict};
 pub use uplink::{
     HostDial, HostEnd, HostError, HostFault, HostHandshake, HostRouter, HostStream, ProbeId,
-    ProbeReport, Probes, ServerType,
+    ProbeReport, Probes, ServerType, Silence, take_repeatable_bounces,
 };
 pub use wire::{DialError, WhenWoken};
 pub use xmpp::{

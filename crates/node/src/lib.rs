@@ -1,7 +1,6 @@
 //! The `switchyard` program: a cluster of routers for XMPP components (XEP-0114).
 //!
-//! It is a library only for its own tests and fuzz targets. Other programs can use
-//! `switchyard-listener` and `switchyard-registry`.
+//! It is a library only for its own tests and fuzz targets.
 //!
 //! `docs/internals/architecture.md` lists the modules. Start at `serve`, which connects them, or at
 //! `router`, the path of a stanza.
@@ -14,7 +13,6 @@ mod config;
 mod entity;
 mod events;
 mod federation;
-#[doc(hidden)]
 pub mod fuzzing;
 #[path = "../../../tests/golden/mod.rs"]
 #[cfg(test)]

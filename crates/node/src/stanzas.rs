@@ -4,8 +4,8 @@ use bytes::{Bytes, BytesMut};
 use quick_xml::events::Event;
 use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
-pub(crate) use switchyard_listener::internal::{FramedDelivery, StanzaBuffer, stanzas_in};
 use switchyard_listener::{Delivery, DeliveryPart, Progress, Stanza, StanzaKind, jid};
+pub(crate) use switchyard_listener::{FramedDelivery, StanzaBuffer, stanzas_in};
 
 /// Splits `delivery` wherever `key` changes from one stanza to the next.
 pub(crate) fn split<K: PartialEq>(

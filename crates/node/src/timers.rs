@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use switchyard_listener::ListenerConfig;
-pub(crate) use switchyard_listener::internal::timers::COMMAND_LEASE;
-use switchyard_listener::internal::timers::{self as listener, fits, sum};
-use switchyard_registry::internal::timers::{self as registry, DEFAULT_TIMINGS};
+pub(crate) use switchyard_listener::timers::COMMAND_LEASE;
+use switchyard_listener::timers::{self as listener, fits, sum};
 use switchyard_registry::keepalive::PEER_SILENCE;
+use switchyard_registry::timers::{self as registry, DEFAULT_TIMINGS};
 
 /// How long a cluster with default timings takes to replace a failed leader.
 const ELECTION: Duration = registry::election_timeout(&DEFAULT_TIMINGS);

@@ -34,8 +34,6 @@ mod event_log;
 mod golden;
 mod incarnation;
 mod instance;
-#[doc(hidden)]
-pub mod internal;
 mod joining;
 pub mod keepalive;
 mod leader;
@@ -58,30 +56,40 @@ mod simulation;
 mod stepped;
 mod table;
 mod tasks;
-mod timers;
+pub mod timers;
 
-pub use crate::instance::{
-    ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,
-    Succession, TokenDigest,
-};
-pub use crate::name::{DomainKey, PrepareDomain};
-pub use crate::registration::Claim;
-pub use crate::registration::{InstanceRole, Placement, Policy, Rank};
 pub use caller::{Caller, certificate_has_name};
-pub use cluster::{Drain, NoQuorum, RaftStatus};
+pub use cluster::{Drain, Fitness, NoQuorum, NodeFault, RaftStatus};
 pub use cluster_version::ClusterVersion;
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream};
+pub use event_log::{TableFeed, TableUpdate};
+pub use instance::{
+    ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,
+    Succession, TokenDigest,
+};
 pub use joining::{JoinError, Recovery, RecoveryError};
-pub use name::Name;
+pub use name::{DomainKey, Name, PrepareDomain};
 pub use node_secret::NodeSecret;
 pub use pb::{cluster as cluster_api, registry as registry_api};
 pub use profile::{Findings, Profile, Setting};
-pub use raft::disk::OpenError;
+pub use raft::disk::{
+    OpenError, RegistryEnvironment, replace_private_file, replace_private_file_with,
+};
 pub use raft::wire::ClusterId;
-pub use registration::{Incarnation, NewRegistration, NodeId, Registration, RegistrationId};
-pub use registrations::RegistrationError;
-pub use registry::Registry;
+pub use record::{Epoch, RecordKey, RecordRow, UplinkKey, UplinkRecord, UplinkTopic};
+pub use registration::{
+    Claim, Incarnation, InstanceRole, NewRegistration, NodeId, Placement, Policy, Rank,
+    Registration, RegistrationId,
+};
+pub use registrations::{
+    DeclaredNames, DomainClaims, NameVote, RegistrationError, Ruling, Rulings,
+};
+pub use registry::{ClusterMember, Registry};
 pub use service::peer::{PeerGate, PeerServices};
 pub use service::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, Balancer, MAX_REQUEST_BYTES};
-pub use table::{Listing, Loss, NodeEvent, NodeInfo, Routes};
+pub use stepped::{LogEntry, SteppedLeader, SteppedReplica};
+pub use table::{
+    Delta, FullRow, IncarnationEnd, InstanceRow, Listing, Loss, NodeEvent, NodeInfo, NodeView,
+    Precedence, Presence, RegistryTable, Routes, TableChange,
+};

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{SimulatedListener, SimulatedStream};
+use switchyard_listener::system::{SimulatedListener, SimulatedStream};
 use tokio::io::ReadBuf;
 
 use super::{Cut, Direction};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use socket2::SockRef;
-use switchyard_listener::internal::system::{
+use switchyard_listener::system::{
     self, SimulatedListener, SimulatedStream, Simulator, SocketOption,
 };
 use tokio::io::ReadBuf;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use socket2::SockRef;
-use switchyard_listener::internal::system::{SocketOption, TcpInfo, TcpListener, TcpStream};
+use switchyard_listener::system::{SocketOption, TcpInfo, TcpListener, TcpStream};
 use switchyard_tests::simulation::{self, Machine};
 use switchyard_tests::{PortBlock, TIMEOUT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

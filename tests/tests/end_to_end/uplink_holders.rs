@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use switchyard_listener::internal::system::{self, SocketOption};
+use switchyard_listener::system::{self, SocketOption};
 use switchyard_tests::os::TcpListener;
 use switchyard_tests::os::thread::sleep;
 use switchyard_tests::{

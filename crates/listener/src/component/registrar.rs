@@ -56,7 +56,6 @@ pub trait Registrar: Send + Sync + 'static {
 
     /// Waits while [`Self::admit`] would refuse the component for a reason that may soon end. The
     /// registrar limits that time, which does not count towards `state_timeout`.
-    #[doc(hidden)]
     fn until_admissible(
         &self,
         _component: &Component,
@@ -67,7 +66,6 @@ pub trait Registrar: Send + Sync + 'static {
 
     /// Waits while [`Self::admit`] is busy with earlier logins. That time does not count towards
     /// `state_timeout` either.
-    #[doc(hidden)]
     fn until_turn(
         &self,
         _arrival: &Arrival,
@@ -102,23 +100,19 @@ pub trait Registrar: Send + Sync + 'static {
     }
 
     /// Whether a login would wait for a quorum, or be refused without one.
-    #[doc(hidden)]
     fn lacks_quorum(&self) -> bool {
         false
     }
 
     /// Ready when the listeners know what the other nodes declare (contract L6).
-    #[doc(hidden)]
     fn update_declarations(&self) -> impl Future<Output = Result<(), RegisterError>> + Send {
         std::future::ready(Ok(()))
     }
 
     /// Takes what a connector has said in a check.
-    #[doc(hidden)]
     fn note_report(&self, _report: ConnectorReport) {}
 
     /// Identifies this node's cluster to an uplink (contract U10). `None` until it has joined one.
-    #[doc(hidden)]
     fn cluster_id(&self) -> Option<u64> {
         Some(0)
     }
@@ -138,13 +132,11 @@ pub trait Registrar: Send + Sync + 'static {
     }
 
     /// Whether the table lists more than one instance of `component`. This asks no other node.
-    #[doc(hidden)]
     fn has_several_instances(&self, _component: &Component) -> bool {
         false
     }
 
     /// Waits until [`Self::has_several_instances`] has become `wanted`.
-    #[doc(hidden)]
     fn until_several_instances(
         &self,
         _component: &Component,
@@ -154,13 +146,11 @@ pub trait Registrar: Send + Sync + 'static {
     }
 
     /// Like [`Self::has_other_instance`], for an instance with at least this standing (contract B6).
-    #[doc(hidden)]
     fn has_instance_with(&self, _component: &Component, _standing: PingStanding) -> bool {
         false
     }
 
     /// Whether the instance of `connection` gets new traffic.
-    #[doc(hidden)]
     fn takes_traffic(&self, _component: &Component, _connection: ConnectionId) -> bool {
         true
     }

@@ -42,7 +42,6 @@ pub struct ConnectorConfig {
     /// The secret that components must prove.
     pub secret: SecretSource,
     /// Further secrets that they may prove instead.
-    #[doc(hidden)]
     pub more_secrets: Vec<SecretSource>,
     /// How long a component stays connected without a node. Default: 60 s.
     pub timeout: Duration,
@@ -71,7 +70,6 @@ impl ConnectorConfig {
 
     /// Keeps other copies from starting while the command of the instance with `token` cannot be
     /// killed. Returns only if the secret cannot be read.
-    #[doc(hidden)]
     pub async fn keep_role(&self, domain: &Domain, token: String) {
         if let Some(client) = self.role_client(domain, token) {
             match client.keep().await {}
@@ -143,7 +141,6 @@ impl Connector {
     }
 
     /// The connector's readiness and counters.
-    #[doc(hidden)]
     #[must_use]
     pub fn status(&self) -> ConnectorStatus {
         self.shared.dial_context.status.clone()
@@ -151,7 +148,6 @@ impl Connector {
 
     /// Checks the CA and the secrets against every node, now and periodically, for
     /// [`Self::status`]. `domain` is that of [`Self::supervise`].
-    #[doc(hidden)]
     pub fn checks(&self, domain: Option<Domain>) -> impl Future<Output = Infallible> + use<> {
         let files = Arc::clone(&self.shared.authenticator.files);
         Checker::new(Arc::clone(&self.shared.dial_context), files, domain).run()

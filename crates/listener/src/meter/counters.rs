@@ -181,7 +181,6 @@ impl Meter {
     }
 
     /// The connector at the other end may run its command.
-    #[doc(hidden)]
     pub fn note_permit(&self) {
         let mut faults = self.faults.lock();
         let command = &mut faults.get_or_insert_default().command;
@@ -284,7 +283,6 @@ impl Meter {
     }
 
     /// Why the connector at the other end could not take over.
-    #[doc(hidden)]
     #[must_use]
     pub fn unfitness(&self) -> Option<String> {
         if self.is_connector_silent() && self.command_progress() == CommandProgress::Waiting {
@@ -294,7 +292,6 @@ impl Meter {
     }
 
     /// Whether the component still waits for `<handshake/>`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_logging_in(&self) -> bool {
         self.is_logging_in.load(Ordering::Relaxed)
@@ -306,7 +303,6 @@ impl Meter {
     }
 
     /// How far the connector at the other end has come with its command.
-    #[doc(hidden)]
     #[must_use]
     pub fn command_progress(&self) -> CommandProgress {
         self.faults
@@ -318,7 +314,6 @@ impl Meter {
 
     /// How long the other end has sent nothing, although stanzas or probes wait for it. Times below
     /// a second may be reported as zero.
-    #[doc(hidden)]
     #[must_use]
     pub fn stall(&self) -> Duration {
         self.faults
@@ -328,7 +323,6 @@ impl Meter {
     }
 
     /// What pings show about the component.
-    #[doc(hidden)]
     #[must_use]
     pub fn ping_standing(&self) -> PingStanding {
         *self.ping_standing.lock()
@@ -425,7 +419,6 @@ pub trait Observer: Debug + Send + Sync {
 
     /// Like [`Self::ended`], which the listener calls only through this method. The stream began to
     /// close `at` this time.
-    #[doc(hidden)]
     fn closed(&self, peer: SocketAddr, reason: &str, _is_hung: bool, _at: SystemTime) {
         self.ended(peer, reason);
     }

@@ -111,7 +111,6 @@ impl OutboxAccount {
     }
 
     /// The current counts, to which the rules of flow control apply.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn budget(&self) -> Budget {

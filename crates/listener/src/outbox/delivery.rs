@@ -87,7 +87,6 @@ impl Delivery {
 
     /// Whether its connection was fenced before it was acknowledged. The client then resends it
     /// under `<uncertain/>`, so it must not be delivered late or bounce again.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         let origin = self.origin.as_ref();

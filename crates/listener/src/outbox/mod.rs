@@ -268,7 +268,6 @@ impl Outbox {
     }
 
     /// Records the node's ids for the connection and its stream. Later calls do not change them.
-    #[doc(hidden)]
     pub fn identify(&self, connection: u64, resumable_stream: Option<(u64, u64)>) {
         self.connection.get_or_init(|| connection);
         if let Some(stream) = resumable_stream {
@@ -277,21 +276,18 @@ impl Outbox {
     }
 
     /// The id of the connection, once the node has registered it.
-    #[doc(hidden)]
     #[must_use]
     pub fn connection(&self) -> Option<u64> {
         self.connection.get().copied()
     }
 
     /// The id of the stream, if another connection can resume it.
-    #[doc(hidden)]
     #[must_use]
     pub fn resumable_stream(&self) -> Option<(u64, u64)> {
         self.resumable_stream.get().copied()
     }
 
     /// Leaves the connection's unacknowledged stanzas to its client, and acknowledges no more.
-    #[doc(hidden)]
     pub fn fence(&self) {
         self.fence.set();
     }
@@ -301,7 +297,6 @@ impl Outbox {
     }
 
     /// Fences only the deliveries with these origin numbers, in ascending order. It works once.
-    #[doc(hidden)]
     pub fn fence_ranges(&self, ranges: impl Iterator<Item = Range<u64>>) {
         self.fence.set_ranges(ranges.collect());
     }

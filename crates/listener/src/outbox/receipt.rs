@@ -59,13 +59,11 @@ pub trait ReceiptSink: Send + Sync + 'static {
 
     /// Precedes a report that includes unacknowledged stanzas, which this node may have to bounce.
     /// Returns true to get [`Self::decided`].
-    #[doc(hidden)]
     fn undecided(&self, _number: u64) -> bool {
         false
     }
 
     /// Those stanzas were acknowledged, or their bounces were delivered.
-    #[doc(hidden)]
     fn decided(&self, _number: u64) {}
 }
 

@@ -217,7 +217,6 @@ pub struct InstanceOptions {
     /// pings.
     pub ping_timeout: Option<Duration>,
     /// Whether an instance that nothing can replace gets no pings. Default: false.
-    #[doc(hidden)]
     pub needs_replacement: bool,
     /// Whether room joins are replayed to the instance that replaces another. Default: false.
     pub rejoin: bool,

@@ -17,7 +17,6 @@ pub trait Program {
     fn start(&mut self) -> io::Result<u32>;
 
     /// Fails if [`Self::start`] is bound to. It is called while the command is not running.
-    #[doc(hidden)]
     fn check(&self) -> Result<(), String> {
         Ok(())
     }
@@ -29,7 +28,6 @@ pub trait Program {
     fn kill(&mut self);
 
     /// Fails if a process of the command is known to be out of reach of signals.
-    #[doc(hidden)]
     fn check_signals(&self) -> io::Result<()> {
         Ok(())
     }
@@ -52,7 +50,6 @@ pub enum ProgramEvent {
     Gone,
 }
 
-#[doc(hidden)]
 impl Program for Box<dyn Program> {
     fn start(&mut self) -> io::Result<u32> {
         (**self).start()

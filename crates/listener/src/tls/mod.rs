@@ -38,7 +38,6 @@ pub use provider::provider;
 pub(crate) use s2s::check_name;
 pub use s2s::{CertificatePolicy, DialTls, ServerProof};
 pub use server::{ListenerTls, ServerTls, TlsMode};
-#[doc(hidden)]
 pub use signature::{Signature, SignatureVerdict};
 pub use trust::{RevocationLists, TrustAnchors, TrustError};
 pub use x509::{Validity, rfc3339, server_name};

@@ -26,7 +26,6 @@ pub struct Signature<'a> {
 
 /// Implements the three signature methods of `ServerCertVerifier` or `ClientCertVerifier`. The
 /// optional argument is a function of the verifier and a [`Signature`].
-#[doc(hidden)]
 #[macro_export]
 macro_rules! signature_methods {
     () => {
@@ -47,9 +46,9 @@ macro_rules! signature_methods {
             message: &[u8],
             certificate: &$crate::tls::rustls::pki_types::CertificateDer<'_>,
             signed: &$crate::tls::rustls::DigitallySignedStruct,
-        ) -> $crate::internal::SignatureVerdict {
-            let verify: fn(&Self, $crate::internal::Signature<'_>) -> _ = $verify;
-            let signature = $crate::internal::Signature {
+        ) -> $crate::SignatureVerdict {
+            let verify: fn(&Self, $crate::Signature<'_>) -> _ = $verify;
+            let signature = $crate::Signature {
                 is_tls13: $is_tls13,
                 message,
                 certificate,

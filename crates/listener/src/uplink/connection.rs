@@ -89,7 +89,6 @@ impl HostStream {
 
     /// Like [`Self::connect_on`], with an earlier deadline for the server's header. If Switchyard
     /// responds, `check` must succeed before the handshake.
-    #[doc(hidden)]
     pub async fn connect_checked(
         socket: TcpStream,
         dial: HostDial,
@@ -127,7 +126,6 @@ impl HostStream {
 
     /// Checks that a component port responds on `socket`. It sends no handshake, so the server
     /// keeps the domain's connection.
-    #[doc(hidden)]
     pub async fn check(socket: TcpStream, dial: HostDial) -> Result<(), HostError> {
         let joining = dial.joining.clone();
         let mut conversation = Self::open_stream(socket, dial).await?;
@@ -167,7 +165,6 @@ impl HostStream {
     }
 
     /// Whether the server keeps its stanzas until this node acknowledges them.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_acknowledged(&self) -> bool {
         self.is_acknowledged
@@ -182,7 +179,6 @@ impl HostStream {
     }
 
     /// Accepts the server's stanzas of up to `bytes`, if that is above the usual limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn accept_stanzas_up_to(mut self, bytes: usize) -> Self {
         let limit = &mut self.conversation.framer.limits.max_stanza_size;
@@ -191,7 +187,6 @@ impl HostStream {
     }
 
     /// Keeps the connection of a silent server, and leaves it to the receiver of `reports` to end it.
-    #[doc(hidden)]
     #[must_use]
     pub fn report_silence(mut self, reports: watch::Sender<Option<Silence>>) -> Self {
         let writing = &self.conversation.transport.writing;

@@ -25,24 +25,20 @@ pub trait HostRouter: RouteSession {
     fn pass_probe(&self, _domain: &Domain, _probe: Bytes) {}
 
     /// The connection was given up as silent. Stanzas may still arrive on it, but they are old.
-    #[doc(hidden)]
     fn replaced(&mut self) {}
 
     /// Whether a bounce may have no way to the server once this connection has closed.
-    #[doc(hidden)]
     fn is_last_route(&self) -> bool {
         false
     }
 
     /// Whether any stanza from the server has neither arrived nor bounced.
-    #[doc(hidden)]
     fn has_outstanding(&self) -> bool {
         false
     }
 
     /// Stops delivering those stanzas. Returns their bounces, and the other replies that wait for
     /// this server.
-    #[doc(hidden)]
     fn take_bounces(&mut self) -> Vec<Delivery> {
         Vec::new()
     }

@@ -103,7 +103,6 @@ impl Probes {
     }
 
     /// Whether the server has returned a probe as recently as it does on a working connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_responsive(&self) -> bool {
         let replied_at = self.state.lock().policy.scheduler.replied_at;
@@ -111,7 +110,6 @@ impl Probes {
     }
 
     /// Whether a server that returns probes has yet to return one.
-    #[doc(hidden)]
     #[must_use]
     pub fn owes_reply(&self) -> bool {
         self.has_replied() && self.state.lock().policy.scheduler.backlog().is_some()
@@ -124,14 +122,12 @@ impl Probes {
     }
 
     /// Whether the server returns no probes, although the connection is open.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_ignored(&self) -> watch::Receiver<bool> {
         self.is_ignored.subscribe()
     }
 
     /// When the oldest of the recent missing probes was sent.
-    #[doc(hidden)]
     #[must_use]
     pub fn missing_since(&self) -> Option<Instant> {
         self.state.lock().policy.missing_since()

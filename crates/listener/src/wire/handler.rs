@@ -97,7 +97,6 @@ pub trait RouteSession: Send + 'static {
 
     /// Waits while a stanza for the address `to` would block the connection, so that the rest of a
     /// long one stays in the kernel. Call [`Self::flush`] first. Cancel safe.
-    #[doc(hidden)]
     fn wait_for_receiver(&mut self, _to: &[u8]) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -109,13 +108,11 @@ pub trait RouteSession: Send + 'static {
     }
 
     /// Like [`Self::checkpoint`], for a session that may need several markers.
-    #[doc(hidden)]
     fn checkpoints(&mut self) -> Vec<Weak<Sender>> {
         vec![self.checkpoint()]
     }
 
     /// An origin number above those of the stanzas routed so far, and not above any later one.
-    #[doc(hidden)]
     fn next_number(&self) -> u64 {
         0
     }
@@ -132,12 +129,10 @@ pub trait RouteSession: Send + 'static {
 
     /// The rest of a closed stream must be read now, so a slow receiver must no longer block it. Its
     /// stanzas queue instead, and the overflow bounces.
-    #[doc(hidden)]
     fn stop_blocking(&mut self) {}
 
     /// Whether the sender should not move to another node yet, because its later stanzas could
     /// overtake some that this node still has. Call [`Self::flush`] first.
-    #[doc(hidden)]
     fn may_be_overtaken(&self) -> bool {
         false
     }

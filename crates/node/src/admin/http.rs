@@ -16,9 +16,8 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
-use switchyard_listener::ConnectionLimiter;
-use switchyard_listener::internal::accept_on;
-use switchyard_listener::internal::system::{TcpListener, TcpStream};
+use switchyard_listener::system::{TcpListener, TcpStream};
+use switchyard_listener::{ConnectionLimiter, accept_on};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

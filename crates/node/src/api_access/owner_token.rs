@@ -12,8 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{self, Path, PathBuf};
 
 use switchyard_listener::Secret;
-use switchyard_registry::Caller;
-use switchyard_registry::internal::replace_private_file;
+use switchyard_registry::{Caller, replace_private_file};
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
 const FILE_NAME: &str = "api.token";

@@ -12,7 +12,7 @@ use axum::body::Bytes;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use switchyard_listener::SourceNetwork;
-use switchyard_listener::internal::system::{HashMap, RandomState};
+use switchyard_listener::system::{HashMap, RandomState};
 use switchyard_registry::Caller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use anyhow::anyhow;
-use switchyard_listener::internal::system::lookup_host;
+use switchyard_listener::system::lookup_host;
 use switchyard_listener::{Domain, Secret};
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::domains_client::DomainsClient;

@@ -42,7 +42,6 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs a command line, which starts with the program's name, and returns the exit code.
-#[doc(hidden)]
 #[must_use]
 pub fn run(arguments: Vec<OsString>) -> u8 {
     let command = match Args::try_parse_from(arguments) {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use tokio::time::{Instant, timeout};
 
 use super::api_client::{ApiClient, ApiTarget, block_on};

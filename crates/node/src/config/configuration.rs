@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::Declarations;
-use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
+use switchyard_listener::{Declarations, DomainPatterns, ListenerConfig, ListenerHandle};
 use switchyard_registry::{DomainKey, Name};
 
 use super::node::WaitingLimits;

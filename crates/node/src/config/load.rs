@@ -96,7 +96,7 @@ pub(super) fn load_with_defaults(
     };
     let contents = std::fs::read(file).map_err(unreadable)?;
     let text = switchyard_listener::decode_text(&contents)
-        .map_err(|why| unreadable(io::Error::other(why)))?;
+        .map_err(|why| unreadable(std::io::Error::other(why)))?;
     let snapshot = ConfigSnapshot::new(&text).with_defaults(defaults);
     Ok(parse_snapshot(file, snapshot.clone(), running, &|name| {
         snapshot.variable(name)

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use switchyard_listener::internal::Declarations;
-use switchyard_listener::internal::timers::DECLARED_HOLD;
-use switchyard_listener::{Balance, Domain, Secret, SecretSet};
-use switchyard_registry::internal::{NameVote, Rulings};
-use switchyard_registry::{DomainKey, Name, Policy};
+use switchyard_listener::timers::DECLARED_HOLD;
+use switchyard_listener::{Balance, Declarations, Domain, Secret, SecretSet};
+use switchyard_registry::{DomainKey, Name, NameVote, Policy, Rulings};
 
 use super::NodeConfig;
 

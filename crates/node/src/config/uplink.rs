@@ -7,12 +7,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::Declaration;
-use switchyard_listener::internal::system::HashSet;
+use switchyard_listener::system::HashSet;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
-use switchyard_listener::{Domain, Secret, SecretSet, ServerType};
+use switchyard_listener::{Declaration, Domain, Secret, SecretSet, ServerType};
 use switchyard_registry::Setting;
 
 use super::listen::{millis, millis_text, read_secret};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::spawn_blocking;
+use switchyard_listener::system::spawn_blocking;
 use switchyard_registry::{Registration, Routes};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use switchyard_registry::Incarnation;
-use switchyard_registry::internal::{Delta, IncarnationEnd, TableChange};
+use switchyard_registry::{Delta, Incarnation, IncarnationEnd, TableChange};
 
 use super::event::EventKind;
 use super::proto::Event;

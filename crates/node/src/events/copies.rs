@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{self, HashMap};
+use switchyard_listener::system::{self, HashMap};
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 use switchyard_registry::{Incarnation, NodeId, RegistrationId};
 
 use super::proto::Event;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
-use switchyard_listener::internal::system::{self, spawn_blocking};
-use switchyard_registry::internal::replace_private_file;
+use switchyard_listener::system::{self, spawn_blocking};
+use switchyard_registry::replace_private_file;
 use tokio::time::{sleep, timeout};
 
 use super::log::EventLog;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 use switchyard_registry::{Incarnation, NodeId, RegistrationId, Registry};
 
 use super::contacts::Contacts;

@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use switchyard_listener::internal::system;
-use switchyard_registry::Registry;
-use switchyard_registry::internal::{TableFeed, TableUpdate};
+use switchyard_listener::system;
+use switchyard_registry::{Registry, TableFeed, TableUpdate};
 use tokio::time::{Instant, sleep_until};
 
 use super::contacts::Observer;

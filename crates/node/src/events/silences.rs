@@ -3,8 +3,8 @@
 
 use std::time::SystemTime;
 
-use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::internal::{Delta, FullRow, TableChange, UplinkTopic};
+use switchyard_listener::system::HashMap;
+use switchyard_registry::{Delta, FullRow, TableChange, UplinkTopic};
 
 use super::event::EventKind;
 use super::proto::Event;

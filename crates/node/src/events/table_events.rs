@@ -2,12 +2,10 @@
 
 use std::time::SystemTime;
 
-use switchyard_listener::internal::system::{HashMap, HashSet};
-use switchyard_registry::internal::{
-    Delta, FullRow, IncarnationEnd, TableChange, UplinkKey, UplinkRecord, UplinkTopic,
-};
+use switchyard_listener::system::{HashMap, HashSet};
 use switchyard_registry::{
-    Incarnation, InstanceRole, Name, NodeId, Policy, Registration, RegistrationId,
+    Delta, FullRow, Incarnation, IncarnationEnd, InstanceRole, Name, NodeId, Policy, Registration,
+    RegistrationId, TableChange, UplinkKey, UplinkRecord, UplinkTopic,
 };
 
 use super::event::{EventKind, Subject, WHOLE_NODE};

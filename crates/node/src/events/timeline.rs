@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 
 use super::event::EventKind;
 use super::proto::Event;

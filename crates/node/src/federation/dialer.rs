@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use switchyard_listener::internal::system::{StaggeredAttempts, TcpStream};
-use switchyard_listener::internal::verify_dialback_on;
+use switchyard_listener::system::{StaggeredAttempts, TcpStream};
 use switchyard_listener::tls::{CertificatePolicy, TlsMode, server_name};
-use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict};
+use switchyard_listener::{
+    Claim, Dial, DialbackSecret, Domain, Established, Verdict, verify_dialback_on,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::dns::{self, DNS_TIMEOUT, ServerResolver, ServerTarget, TargetList};

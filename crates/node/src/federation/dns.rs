@@ -11,10 +11,9 @@ use futures::{FutureExt, Stream, StreamExt};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::{RData, RecordType};
-use switchyard_listener::Domain;
-use switchyard_listener::internal::system;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
+use switchyard_listener::{Domain, system};
 use tokio::time::{sleep, timeout};
 
 use super::failure::{S2sFailure, S2sFailureKind};

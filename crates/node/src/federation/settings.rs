@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::tls::{CertificatePolicy, Certificates, DialTls, TlsMode};
 use switchyard_listener::{DialbackSecret, Domain};
 

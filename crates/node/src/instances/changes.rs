@@ -9,8 +9,7 @@ use std::sync::{Arc, Weak};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use switchyard_listener::Domain;
-use switchyard_registry::DomainKey;
-use switchyard_registry::internal::{Delta, RecordKey, TableChange, UplinkTopic};
+use switchyard_registry::{Delta, DomainKey, RecordKey, TableChange, UplinkTopic};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -238,7 +237,7 @@ impl Unread {
 mod tests {
     use std::time::Duration;
 
-    use switchyard_registry::internal::UplinkKey;
+    use switchyard_registry::UplinkKey;
 
     use super::*;
 

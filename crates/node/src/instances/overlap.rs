@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashSet;
+use switchyard_listener::system::HashSet;
 use tokio::time::Instant;
 
 /// The older instance sent its untagged requests before the overlap began. They are assumed to have

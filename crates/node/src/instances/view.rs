@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use switchyard_listener::Domain;
-use switchyard_listener::internal::CommandProgress;
-use switchyard_registry::internal::{Delta, TableChange, TableFeed, TableUpdate};
-use switchyard_registry::{Name, Registration, RegistrationId, Registry};
+use switchyard_listener::{CommandProgress, Domain};
+use switchyard_registry::{
+    Delta, Name, Registration, RegistrationId, Registry, TableChange, TableFeed, TableUpdate,
+};
 
 use super::changes::DomainChanges;
 use super::local_components::LocalComponents;

@@ -6,7 +6,7 @@
 mod line;
 mod output;
 
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 use tracing::Level;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::RwLock;
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 use tracing::dispatcher::get_default;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Subscriber};

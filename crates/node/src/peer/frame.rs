@@ -1,6 +1,6 @@
 //! Wire encoding of frames (`proto::Batch`) and their destinations.
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::{DomainKey, Name, RegistrationId};
 
 use super::{Destination, LinkBatch, proto};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};

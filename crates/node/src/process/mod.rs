@@ -17,7 +17,7 @@ mod sharded_map;
 mod signals;
 mod stdio;
 
-use switchyard_listener::internal::system::simulator;
+use switchyard_listener::system::simulator;
 
 pub(crate) use self::network::{
     PlainDialer, PlainPeerDialer, connect_address, simulated_addresses, watched,

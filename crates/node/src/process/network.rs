@@ -9,9 +9,7 @@ use axum::http::header::DATE;
 use axum::middleware::map_response;
 use axum::response::Response;
 use futures::future::BoxFuture;
-use switchyard_listener::internal::system::{
-    SocketOption, TcpStream, dial, lookup_host, simulator,
-};
+use switchyard_listener::system::{SocketOption, TcpStream, dial, lookup_host, simulator};
 use switchyard_registry::keepalive::{PEER_SILENCE, SocketState, Watchdog};
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
 

@@ -5,9 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchyard_listener::internal::system::{Simulator, simulator, spawn_blocking};
-use switchyard_registry::internal::RegistryEnvironment;
-use switchyard_registry::{Config, OpenError, PeerServices, Registry};
+use switchyard_listener::system::{Simulator, simulator, spawn_blocking};
+use switchyard_registry::{Config, OpenError, PeerServices, Registry, RegistryEnvironment};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 

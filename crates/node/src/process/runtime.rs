@@ -7,7 +7,7 @@ use std::{io, thread};
 
 use anyhow::Context;
 use futures::FutureExt;
-use switchyard_listener::internal::system::{Simulator, disk_ready, simulator};
+use switchyard_listener::system::{Simulator, disk_ready, simulator};
 use tokio::runtime::{Builder, EnterGuard, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;

@@ -6,7 +6,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::{env, io};
 
 use sd_notify::NotifyState;
-use switchyard_listener::internal::system::simulator;
+use switchyard_listener::system::simulator;
 
 /// Sends `states` to systemd, if it has started this process.
 pub(crate) fn notify_service_manager(states: &[NotifyState<'_>]) -> io::Result<()> {

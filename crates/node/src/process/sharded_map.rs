@@ -4,7 +4,7 @@ use std::hash::Hash;
 use std::ops::Deref;
 
 use dashmap::DashMap;
-use switchyard_listener::internal::system::{RandomState, simulator};
+use switchyard_listener::system::{RandomState, simulator};
 
 /// The default number of shards depends on the number of CPUs.
 const SIMULATED_SHARDS: usize = 8;

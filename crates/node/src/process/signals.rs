@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use rustix::process::Signal;
-use switchyard_listener::internal::system::{Simulator, simulator};
+use switchyard_listener::system::{Simulator, simulator};
 use tokio::signal::unix::{self, SignalKind};
 
 /// The arrivals of one signal.

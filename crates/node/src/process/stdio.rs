@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use switchyard_listener::internal::system::simulator;
+use switchyard_listener::system::simulator;
 use tracing::Dispatch;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 

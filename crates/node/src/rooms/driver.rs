@@ -8,8 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use switchyard_listener::internal::system;
-use switchyard_listener::{Delivery, Domain, LogLimit};
+use switchyard_listener::{Delivery, Domain, LogLimit, system};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::NodeId;
 
 use super::join::{Join, JoinChange, JoinId, NO_STREAM};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 
-use switchyard_listener::internal::system::{HashMap, RandomState};
+use switchyard_listener::system::{HashMap, RandomState};
 
 use super::join::JoinId;
 use super::xml::Occupant;

@@ -2,8 +2,9 @@
 
 use memchr::{memchr2, memmem};
 use switchyard_listener::{Domain, Stanza, Tree, jid};
-use switchyard_registry::internal::Precedence;
-use switchyard_registry::{InstanceId, NodeId, Placement, Policy, Rank, RegistrationId};
+use switchyard_registry::{
+    InstanceId, NodeId, Placement, Policy, Precedence, Rank, RegistrationId,
+};
 
 use crate::instances::{Tag, hash, mix};
 use crate::stanzas::{is_request, is_response};

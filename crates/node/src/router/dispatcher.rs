@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use switchyard_listener::internal::flow::Ceiling;
+use switchyard_listener::flow::Ceiling;
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{
     Delivery, Domain, Origin, Outbox, Receipt, Sender, Stanza, Timestamp, jid,

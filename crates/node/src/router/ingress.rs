@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchyard_listener::internal::take_repeatable_bounces;
 use switchyard_listener::{
     Claim, Delivery, Domain, InboundSession, Meter, Outbox, Router, Sender, ServerRouter,
-    StanzaCondition, Verdict,
+    StanzaCondition, Verdict, take_repeatable_bounces,
 };
 use switchyard_registry::Incarnation;
 

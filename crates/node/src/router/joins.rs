@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use switchyard_listener::{Delivery, Domain, Outbox, Timestamp};
-use switchyard_registry::internal::{Epoch, UplinkRecord, UplinkTopic};
+use switchyard_registry::{Epoch, UplinkRecord, UplinkTopic};
 
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::StreamExt;
-use switchyard_listener::internal::system::TcpListener;
+use switchyard_listener::system::TcpListener;
 use switchyard_registry::cluster_api::domains_server::SERVICE_NAME as DOMAINS;
 use switchyard_registry::keepalive::NO_PING_TIMEOUT;
 use switchyard_registry::{API_DESCRIPTOR_SET, API_SERVICES, MAX_REQUEST_BYTES};

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use sha2::{Digest, Sha512};
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 use switchyard_registry::NodeSecret;
 
 pub(crate) use self::data_dir::FormerSingleNode;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::info::Info;
 use strum::VariantArray;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::Registry;
 
 use super::ports::ComponentPorts;

@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use futures::TryStreamExt;
-use switchyard_listener::internal::system::TcpListener;
+use switchyard_listener::system::TcpListener;
 use switchyard_registry::keepalive::{Heartbeats, PEER_SILENCE};
 use switchyard_registry::{Caller, PeerGate};
 use tokio::time::timeout;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::TcpListener;
+use switchyard_listener::system::TcpListener;
 use switchyard_listener::{BindError, ConnectionLimiter, Listener, ListenerHandle, OutboxAccount};
 use tokio::net::TcpSocket;
 use tokio::sync::Semaphore;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
 use sd_notify::NotifyState;
-use switchyard_listener::internal::system::spawn_blocking;
+use switchyard_listener::system::spawn_blocking;
 use switchyard_registry::Registry;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use switchyard_listener::internal::system::{self, spawn_blocking};
+use switchyard_listener::system::{self, spawn_blocking};
 use switchyard_listener::{Listener, ListenerConfig};
 use switchyard_registry::Registry;
 use tokio::time::timeout;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::system::spawn_blocking;
+use switchyard_listener::system::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::config::{self, ConfigSnapshot, FileChange, NodeConfig};

@@ -5,8 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use switchyard_registry::Registry;
-use switchyard_registry::internal::NodeFault;
+use switchyard_registry::{NodeFault, Registry};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_rustls::rustls::pki_types::UnixTime;

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use switchyard_registry::Incarnation;
-use switchyard_registry::internal::NodeFault;
+use switchyard_registry::{Incarnation, NodeFault};
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a lack of descriptors, a new link that does not open, or a recovery must last to count.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
-use switchyard_listener::internal::signature_methods;
+use switchyard_listener::signature_methods;
 use switchyard_listener::tls::{
     CipherSuites, ClientVerification, Identity, RevocationLists, ServerTls, ServerTlsError,
     TlsVersion, TrustAnchors, provider,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::signature_methods;
+use switchyard_listener::signature_methods;
 use switchyard_listener::tls::{RevocationLists, ServerProof, TrustAnchors, provider};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};

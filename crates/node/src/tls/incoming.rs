@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use switchyard_listener::internal::accept_on;
-use switchyard_listener::internal::system::{TcpListener, TcpStream};
+use switchyard_listener::system::{TcpListener, TcpStream};
 use switchyard_listener::tls::{self, dns_names};
-use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit};
+use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit, accept_on};
 use switchyard_registry::keepalive::Watchdog;
 use switchyard_registry::{Caller, PeerStream};
 use tokio::sync::mpsc;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use switchyard_listener::internal::signature_methods;
+use switchyard_listener::signature_methods;
 use switchyard_listener::tls::{
     RevocationLists, TrustAnchors, check_chain_length, dns_names, provider,
 };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use memchr::memmem;
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, Stanza, StanzaKind, Tree, jid};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Outbox;
-use switchyard_registry::Claim;
-use switchyard_registry::internal::UplinkRecord;
+use switchyard_registry::{Claim, UplinkRecord};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::UplinkRouter;

@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
-use switchyard_registry::internal::{RecordKey, UplinkRecord, UplinkTopic};
-use switchyard_registry::{Name, NodeId, Registration, Registry};
+use switchyard_registry::{
+    Name, NodeId, RecordKey, Registration, Registry, UplinkRecord, UplinkTopic,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::table::{Outage, Uplink, UplinkGroup, Uplinks};

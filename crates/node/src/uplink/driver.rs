@@ -11,13 +11,12 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{self, TcpStream};
+use switchyard_listener::system::{self, TcpStream};
 use switchyard_listener::{
     ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
     ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, SecretSet, ServerType,
 };
-use switchyard_registry::internal::UplinkTopic;
-use switchyard_registry::{Claim, DomainKey};
+use switchyard_registry::{Claim, DomainKey, UplinkTopic};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;

@@ -3,8 +3,8 @@
 
 use std::time::SystemTime;
 
-use switchyard_listener::internal::system;
-use switchyard_listener::internal::timers::MAX_REPORT_DELAY;
+use switchyard_listener::system;
+use switchyard_listener::timers::MAX_REPORT_DELAY;
 
 use super::machine::{StatusChange, UplinkCommand, UplinkEvent, UplinkRecord, UplinkView};
 use super::rows::{self, UplinkRows};

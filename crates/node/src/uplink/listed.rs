@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::Name;
-use switchyard_registry::internal::{Delta, TableChange, TableUpdate, UplinkRecord, UplinkTopic};
+use switchyard_listener::system::HashMap;
+use switchyard_registry::{Delta, Name, TableChange, TableUpdate, UplinkRecord, UplinkTopic};
 use tokio::time::{Instant, sleep_until};
 
 use super::context::UplinkContext;

@@ -6,9 +6,11 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 
-use switchyard_listener::internal::system::{self, TcpStream};
-use switchyard_listener::internal::{OWN_CLUSTER_TEXT, uplink_check_name};
-use switchyard_listener::{DialError, Domain, HostDial, HostError, HostFault, HostStream};
+use switchyard_listener::system::{self, TcpStream};
+use switchyard_listener::{
+    DialError, Domain, HostDial, HostError, HostFault, HostStream, OWN_CLUSTER_TEXT,
+    uplink_check_name,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::context::UplinkContext;

@@ -4,7 +4,7 @@
 use std::hash::Hash;
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use tokio::time::Instant;
 
 use super::machine::RecordOwner;

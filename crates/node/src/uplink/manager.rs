@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
 use switchyard_registry::Name;
 use tokio_util::sync::CancellationToken;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use switchyard_listener::Stanza;
-use switchyard_registry::internal::UplinkTopic;
+use switchyard_registry::UplinkTopic;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;

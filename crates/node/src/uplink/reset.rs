@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::UplinkEpochs;
-use switchyard_registry::internal::{UplinkRecord, UplinkTopic};
+use switchyard_listener::UplinkEpochs;
+use switchyard_registry::{UplinkRecord, UplinkTopic};
 use tokio::time::Instant;
 
 use super::context::UplinkContext;

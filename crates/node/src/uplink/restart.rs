@@ -3,9 +3,10 @@
 //!
 //! Every node follows all commands of a domain, since one can move to any node.
 
-use switchyard_listener::internal::system::HashMap;
-use switchyard_registry::internal::{InstanceRow, NodeView, UplinkRecord, UplinkTopic};
-use switchyard_registry::{DomainKey, Name, Policy, TokenDigest};
+use switchyard_listener::system::HashMap;
+use switchyard_registry::{
+    DomainKey, InstanceRow, Name, NodeView, Policy, TokenDigest, UplinkRecord, UplinkTopic,
+};
 use tokio::time::Instant;
 
 use super::context::{UplinkContext, UplinkState};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use switchyard_registry::internal::{RecordRow, UplinkTopic};
 use switchyard_registry::{
-    Claim, Incarnation, Name, Registration, RegistrationError, RegistrationId,
+    Claim, Incarnation, Name, RecordRow, Registration, RegistrationError, RegistrationId,
+    UplinkTopic,
 };
 use tokio::time::Instant;
 

@@ -9,10 +9,9 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dashmap::DashSet;
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::system::{HashMap, HashSet};
 use switchyard_listener::{Delivery, Domain, LogLimit, ProbeId, Probes};
-use switchyard_registry::internal::{RecordKey, UplinkKey, UplinkTopic};
-use switchyard_registry::{Name, RegistrationId};
+use switchyard_registry::{Name, RecordKey, RegistrationId, UplinkKey, UplinkTopic};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

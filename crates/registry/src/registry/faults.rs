@@ -11,14 +11,12 @@ use crate::{NodeId, OnNoQuorum};
 
 impl Registry {
     /// This node's fault, and whether it has withdrawn.
-    #[doc(hidden)]
     #[must_use]
     pub const fn fitness(&self) -> &Fitness {
         &self.core.fitness
     }
 
     /// For how long the running read or write of the log has waited for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn disk_stall(&self) -> Duration {
         self.core.store.stall.age()
@@ -26,14 +24,12 @@ impl Registry {
 
     /// Whether this node's clients should try the others. While all wait for their disks, none is
     /// better off.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.view(|view| view.is_isolated(Instant::now())) && !self.core.quorum.is_cluster_stalled()
     }
 
     /// Whether a registration would wait for a quorum, or fail without one.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_quorum_to_register(&self) -> bool {
         self.core.config.on_no_quorum != OnNoQuorum::AcceptLocal
@@ -41,14 +37,12 @@ impl Registry {
     }
 
     /// Whether this node was frozen or cut off within the last `time`, for at least an election timeout.
-    #[doc(hidden)]
     #[must_use]
     pub fn was_out_of_contact(&self, time: Duration) -> bool {
         self.core.quorum.had_gap_within(time)
     }
 
     /// Since when this node has had its lease without a gap. `None` while it has none.
-    #[doc(hidden)]
     #[must_use]
     pub fn lease_start(&self) -> Option<Instant> {
         self.lease.start_time()
@@ -56,7 +50,6 @@ impl Registry {
 
     /// Whether this node has its lease, and a quorum or the voters to get one. It keeps routing
     /// while it waits for a leader that can reach it.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_in_majority(&self) -> bool {
         let quorum = &self.core.quorum;
@@ -66,13 +59,11 @@ impl Registry {
 
     /// Whether another node is joined, in service and without a fault. `None` if that is not known,
     /// or the cluster may have no quorum.
-    #[doc(hidden)]
     pub fn has_successor(&self) -> BoxFuture<'_, Option<bool>> {
         self.has_successor_besides(Vec::new())
     }
 
     /// Like [`Self::has_successor`], without the `excluded` nodes.
-    #[doc(hidden)]
     pub fn has_successor_besides(&self, excluded: Vec<NodeId>) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async move {
             if !self.fitness().is_left_behind() {
@@ -99,7 +90,6 @@ impl Registry {
     }
 
     /// The fault that keeps this node from storing or receiving the log, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn log_fault(&self) -> Option<NodeFault> {
         if self.core.check_disk().is_err() {

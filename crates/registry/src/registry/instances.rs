@@ -29,7 +29,6 @@ impl Registry {
     /// # Errors
     ///
     /// When the cluster has committed nothing for as long as a registration may take.
-    #[doc(hidden)]
     pub async fn until_room(&self, is_urgent: bool) -> Result<(), RegistrationError> {
         self.reconciler.until_room(is_urgent).await
     }
@@ -50,7 +49,6 @@ impl Registry {
     }
 
     /// The error that [`Self::drain_instance`] would return.
-    #[doc(hidden)]
     pub fn check_drain(&self) -> Result<(), RegistrationError> {
         match self.core.quorum.is_lost() {
             true => Err(RegistrationError::NoQuorum),
@@ -59,26 +57,22 @@ impl Registry {
     }
 
     /// Like [`Self::drain_instance`], but the change may wait for a quorum.
-    #[doc(hidden)]
     pub fn mark_draining(&self, name: &Name, id: RegistrationId) {
         self.reconciler.drain(name, id);
     }
 
     /// Lists a row that has an instance record as draining, or returns it to service with its share.
     /// [`Self::unregister_with_hold`] returns it too. The change may wait for a quorum.
-    #[doc(hidden)]
     pub fn set_aside(&self, name: &Name, id: RegistrationId, is_aside: bool) {
         self.reconciler.set_aside(name, id, is_aside);
     }
 
     /// Changes the hold of a row that has an instance record. The change may wait for a quorum.
-    #[doc(hidden)]
     pub fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
         self.reconciler.set_hold(name, id, hold_ms);
     }
 
     /// Reads this node's copy of the table, which does not change meanwhile.
-    #[doc(hidden)]
     pub fn view<T>(&self, read: impl FnOnce(NodeView<'_>) -> T) -> T {
         let (lease_end, has_quorum) = (self.lease.end_time(), !self.core.quorum.is_lost());
         let leader_contact = self.core.quorum.leader_contact();
@@ -95,7 +89,6 @@ impl Registry {
     }
 
     /// Subscribes to this node's copy of the table.
-    #[doc(hidden)]
     #[must_use]
     pub fn table_feed(&self) -> TableFeed {
         TableFeed::new(Arc::clone(&self.core.replica))

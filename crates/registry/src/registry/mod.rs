@@ -88,7 +88,6 @@ impl Registry {
     ///
     /// The body of an `async fn` is compiled in the crate that polls it. This function and others
     /// that reach into Raft box their futures, so that the node does not compile openraft again.
-    #[doc(hidden)]
     pub fn open_in(
         config: Config,
         environment: Arc<dyn RegistryEnvironment>,
@@ -408,7 +407,6 @@ impl Registry {
     }
 
     /// Whose the domains without a component are.
-    #[doc(hidden)]
     #[must_use]
     pub const fn claims(&self) -> &DomainClaims {
         &self.claims

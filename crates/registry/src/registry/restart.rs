@@ -19,7 +19,6 @@ pub struct ClusterMember {
 
 impl Registry {
     /// The members as far as this node knows, also before it has joined. Empty unless it is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn members(&self) -> Vec<ClusterMember> {
         let stored = self.core.replica.read(|state| state.membership.clone());
@@ -41,7 +40,6 @@ impl Registry {
     }
 
     /// The address of the peer port of the member `id`, also while it has left.
-    #[doc(hidden)]
     #[must_use]
     pub fn member_address(&self, id: NodeId) -> Option<String> {
         let stored = self.core.replica.read(|state| state.membership.clone());
@@ -50,7 +48,6 @@ impl Registry {
     }
 
     /// Whether a majority of the voters has joined and not left, as far as this node knows.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_joined_majority(&self) -> bool {
         let stored = self.core.replica.read(|state| state.membership.clone());

@@ -161,7 +161,6 @@ impl Routes {
     }
 
     /// Like [`Self::lookup`], without copying the rows.
-    #[doc(hidden)]
     #[must_use]
     pub fn shared_rows(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
         let rows = Arc::clone(&self.domains.get(domain)?.rows);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_listener::internal::system::SocketOption;
+use switchyard_listener::system::SocketOption;
 use switchyard_tests::os::{Instant, TcpStream, mpsc, thread};
 use switchyard_tests::simulation::Machine;
 use switchyard_tests::{Cluster, Component, Host, HostFailure, Node, TIMEOUT, eventually, http};

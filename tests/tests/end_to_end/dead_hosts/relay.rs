@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use socket2::{SockFilter, SockRef};
-use switchyard_listener::internal::system::SocketOption;
+use switchyard_listener::system::SocketOption;
 use switchyard_tests::os::mpsc::{Receiver, channel};
 use switchyard_tests::os::{TcpListener, TcpStream, thread};
 use switchyard_tests::{TIMEOUT, simulation};

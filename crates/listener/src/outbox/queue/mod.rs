@@ -88,7 +88,6 @@ impl Outbox {
     }
 
     /// Like [`Self::push`].
-    #[doc(hidden)]
     pub fn push_framed(&self, delivery: FramedDelivery) -> Result<(), PushError> {
         self.push_from(PushSource::Local, delivery)
     }
@@ -103,7 +102,6 @@ impl Outbox {
     }
 
     /// Like [`Self::push_from_peer`].
-    #[doc(hidden)]
     pub fn push_framed_from_peer(&self, delivery: FramedDelivery) -> Result<(), PushError> {
         self.push_from(PushSource::Peer, delivery)
     }
@@ -148,14 +146,12 @@ impl Outbox {
     }
 
     /// True when [`Self::push_from_peer`] fails whatever the memory budget.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_at_hard_limit(&self) -> bool {
         self.is_congested() && self.load(&self.state.lock()).is_at_hard_limit()
     }
 
     /// True when there is no backlog that stanzas which can wait would add to.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_clear(&self) -> bool {
         self.load(&self.state.lock()).is_clear()
@@ -409,7 +405,6 @@ impl Outbox {
     }
 
     /// Says why the connection is about to end, for the log. The first explanation wins.
-    #[doc(hidden)]
     pub fn explain(&self, why: &str) {
         let mut state = self.state.lock();
         if state.closed.is_none() {
@@ -418,7 +413,6 @@ impl Outbox {
     }
 
     /// See [`Self::explain`].
-    #[doc(hidden)]
     #[must_use]
     pub fn explanation(&self) -> Option<String> {
         self.state.lock().explanation.as_deref().map(str::to_owned)

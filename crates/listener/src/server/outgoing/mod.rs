@@ -167,7 +167,6 @@ impl Dial {
     }
 
     /// [`Self::open`] on a real or simulated socket.
-    #[doc(hidden)]
     pub async fn open_on(
         &self,
         socket: TcpStream,

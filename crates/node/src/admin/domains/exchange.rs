@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::{self, HashMap, HashSet};
+use switchyard_listener::system::{self, HashMap, HashSet};
 use switchyard_registry::{DomainKey, InstanceRecord, NodeId, Policy, Registration};
 
 use super::exchange::Exchange;

@@ -12,8 +12,7 @@ use axum::routing::get;
 use parking_lot::Mutex;
 use strum::VariantArray;
 use switchyard_listener::Domain;
-use switchyard_registry::internal::UplinkRecord;
-use switchyard_registry::{MAX_REQUEST_BYTES, Registration};
+use switchyard_registry::{MAX_REQUEST_BYTES, Registration, UplinkRecord};
 use tokio::time::{Instant, sleep};
 
 use super::exchange::Exchange;

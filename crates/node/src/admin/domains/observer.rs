@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{self, HashMap};
-use switchyard_listener::internal::{CommandProgress, PingStanding};
+use switchyard_listener::system::{self, HashMap};
+use switchyard_listener::{CommandProgress, PingStanding};
 use switchyard_registry::{DomainKey, RegistrationId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use switchyard_listener::internal::system::HashSet;
+use switchyard_listener::system::HashSet;
 
 use crate::admin::traffic::proto::Connection;
 use crate::admin::traffic::{Role, RowKind, RowState, is_default_policy};

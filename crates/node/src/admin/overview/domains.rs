@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::Serialize;
-use switchyard_listener::internal::system;
+use switchyard_listener::system;
 
 use super::Level;
 use crate::admin::status::proto::{DomainStatus, Instance};

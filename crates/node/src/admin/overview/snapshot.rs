@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use switchyard_listener::escape_bidi;
-use switchyard_listener::internal::system::HashSet;
+use switchyard_listener::system::HashSet;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
 
 use super::column::duration;

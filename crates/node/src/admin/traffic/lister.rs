@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::{HashMap, spawn_blocking};
+use switchyard_listener::system::{HashMap, spawn_blocking};
 use switchyard_registry::Registry;
 use tokio::sync::Mutex;
 use tokio::task::JoinError;

@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use switchyard_listener::BlockReason;
-use switchyard_listener::internal::system::{HashMap, HashSet};
-use switchyard_listener::internal::{ConnectorReport, PingStanding};
+use switchyard_listener::system::{HashMap, HashSet};
+use switchyard_listener::{BlockReason, ConnectorReport, PingStanding};
 use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
 

@@ -5,8 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
-use switchyard_listener::internal::PingStanding;
-use switchyard_listener::{Domain, jid};
+use switchyard_listener::{Domain, PingStanding, jid};
 use switchyard_registry::{Caller, DomainKey, NodeId, Registry};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,6 +1,6 @@
 //! The reasons for a verdict, and their wording.
 
-use switchyard_listener::internal::COMMAND_NOT_CONNECTED;
+use switchyard_listener::COMMAND_NOT_CONNECTED;
 
 use super::facts::UplinkFacts;
 use super::history::InstanceEnd;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::system::{HashMap, HashSet};
 
 use super::ending::EndKind;
 use crate::events::EventKind;

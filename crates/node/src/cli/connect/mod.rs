@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use sd_notify::NotifyState;
-use switchyard_listener::internal::system::{TcpListener, simulator};
+use switchyard_listener::system::{TcpListener, simulator};
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::server_name;
 use switchyard_listener::{Connector, ConnectorConfig, Domain, NodeAddress, Program, SecretSource};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::{CommandStage, ConnectorState, ConnectorStatus};
+use switchyard_listener::{CommandStage, ConnectorState, ConnectorStatus};
 
 use crate::admin::http::{HttpState, Readiness, ReadinessCheck};
 use crate::telemetry::metrics::{MetricsRegistry, Scrape};

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
-use switchyard_listener::internal::boot_time;
-use switchyard_listener::{Program, ProgramEvent};
+use switchyard_listener::{Program, ProgramEvent, boot_time};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::helper::Helper;

@@ -10,9 +10,8 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use switchyard_listener::internal::boot_time;
-use switchyard_listener::internal::timers::{COMMIT_TIMEOUT, KILL_RETRY, SUSPEND_CHECK_INTERVAL};
-use switchyard_listener::{ConnectorConfig, Domain};
+use switchyard_listener::timers::{COMMIT_TIMEOUT, KILL_RETRY, SUSPEND_CHECK_INTERVAL};
+use switchyard_listener::{ConnectorConfig, Domain, boot_time};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, sleep, timeout};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
 use bytes::{Buf, BytesMut};
-use switchyard_listener::internal::system::{OwnedReadHalf, OwnedWriteHalf, dial};
+use switchyard_listener::system::{OwnedReadHalf, OwnedWriteHalf, dial};
 use switchyard_listener::xml::{Framer, Limits, Outcome, StreamHeader};
 use switchyard_listener::{HostHandshake, Secret, Stanza, Tree};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use switchyard_listener::internal::system::OwnedWriteHalf;
+use switchyard_listener::system::OwnedWriteHalf;
 use switchyard_listener::{Connector, ConnectorConfig, NodeAddress, Secret, Stanza, StanzaKind};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;

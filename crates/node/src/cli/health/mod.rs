@@ -16,7 +16,7 @@ use hyper::client::conn::http1;
 use hyper::header::{CONNECTION, HOST};
 use hyper_util::rt::TokioIo;
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::{TcpStream, dial};
+use switchyard_listener::system::{TcpStream, dial};
 use switchyard_listener::tls::{TrustAnchors, provider, server_name};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use switchyard_registry::internal::timers::{election_timeout, min_lease};
+use switchyard_registry::timers::{election_timeout, min_lease};
 use switchyard_registry::{DEFAULT_VOTERS, OnNoQuorum, Timings};
 
 use super::node::is_name;

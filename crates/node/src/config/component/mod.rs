@@ -8,8 +8,7 @@ mod checks;
 use std::fmt;
 use std::sync::Arc;
 
-use switchyard_listener::internal::Declaration;
-use switchyard_listener::{Domain, InstanceOptions};
+use switchyard_listener::{Declaration, Domain, InstanceOptions};
 use switchyard_registry::Setting;
 
 use super::listen::{

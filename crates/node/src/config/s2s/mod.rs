@@ -10,7 +10,7 @@ mod policy;
 
 use std::hash::{DefaultHasher, Hash};
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::tls::rustls::pki_types::UnixTime;
 use switchyard_listener::tls::{CertificateChain, Certificates};
 use switchyard_listener::{DialbackSecret, Secret};

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash};
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::tls::{
     CertificatePolicy, Certificates, CipherSuites, DialTls, Identity, RevocationLists, ServerProof,
     TlsMode, TrustAnchors,

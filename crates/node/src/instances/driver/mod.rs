@@ -10,9 +10,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, maybe_done};
 use parking_lot::Mutex;
-use switchyard_listener::internal::PingStanding;
-use switchyard_listener::internal::system::{self, HashMap};
-use switchyard_listener::{Admission, CloseReason, ConnectionId, Delivery, Outbox, RegisterError};
+use switchyard_listener::system::{self, HashMap};
+use switchyard_listener::{
+    Admission, CloseReason, ConnectionId, Delivery, Outbox, PingStanding, RegisterError,
+};
 use switchyard_registry::{
     Loss, Name, NodeId, Registration, RegistrationError, RegistrationId, Registry,
 };

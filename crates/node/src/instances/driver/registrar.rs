@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use switchyard_listener::internal::{ConnectorReport, PingStanding};
 use switchyard_listener::{
-    Admission, Arrival, CloseReason, Component, ConnectionId, Permit, RegisterError,
-    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
+    Admission, Arrival, CloseReason, Component, ConnectionId, ConnectorReport, Permit,
+    PingStanding, RegisterError, RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::RegistrationError;
 use tokio::time::timeout;

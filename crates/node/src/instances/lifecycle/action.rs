@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::PingStanding;
-use switchyard_listener::{Admission, ConnectionId, RegisterError};
-use switchyard_registry::internal::NodeView;
+use switchyard_listener::{Admission, ConnectionId, PingStanding, RegisterError};
 use switchyard_registry::{
-    ConnectionKey, DomainKey, Hold, InstanceRequest, Name, NewRegistration, NodeId, Placement,
-    Registration, RegistrationId,
+    ConnectionKey, DomainKey, Hold, InstanceRequest, Name, NewRegistration, NodeId, NodeView,
+    Placement, Registration, RegistrationId,
 };
 use tokio::time::Instant;
 

@@ -7,10 +7,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use switchyard_listener::{Admission, ConflictBehaviour, Domain, RegisterError};
-use switchyard_registry::internal::Presence;
 use switchyard_registry::{
-    Claim, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration, Policy, Registration,
-    RegistrationError, RegistrationId, Succession, TokenDigest,
+    Claim, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration, Policy, Presence,
+    Registration, RegistrationError, RegistrationId, Succession, TokenDigest,
 };
 use tokio::time::Instant;
 

@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use switchyard_listener::{Balance, ConflictBehaviour, ConnectionId};
-use switchyard_registry::internal::{InstanceRow, Presence, RecordKey, RecordRow};
 use switchyard_registry::{
-    Claim, DomainKey, Hold, InstanceRequest, Name, Placement, RegistrationId, Succession,
+    Claim, DomainKey, Hold, InstanceRequest, InstanceRow, Name, Placement, Presence, RecordKey,
+    RecordRow, RegistrationId, Succession,
 };
 use tokio::time::Instant;
 

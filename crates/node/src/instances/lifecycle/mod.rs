@@ -26,9 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::PingStanding;
 use switchyard_listener::{
-    Admission, CloseReason, ConnectionId, Permit, RegisterError, Suspension,
+    Admission, CloseReason, ConnectionId, Permit, PingStanding, RegisterError, Suspension,
 };
 use switchyard_registry::{
     ConnectionKey, DomainKey, Hold, Loss, Name, Policy, RegistrationError, RegistrationId,

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use switchyard_listener::{CloseReason, Permit};
-use switchyard_registry::Policy;
-use switchyard_registry::internal::Presence;
+use switchyard_registry::{Policy, Presence};
 use tokio::time::Instant;
 
 use super::action::{Action, Context, Wait, earliest};

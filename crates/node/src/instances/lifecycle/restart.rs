@@ -7,8 +7,9 @@
 //! Nodes that stop together also take turns, in the order of these rows (contract S12). Each then
 //! finds a successor for its uplinks, and the last one bounces what waits before it closes them.
 
-use switchyard_registry::internal::{NodeView, RecordKey, RecordRow};
-use switchyard_registry::{Claim, DomainKey, Name, NewRegistration, NodeId};
+use switchyard_registry::{
+    Claim, DomainKey, Name, NewRegistration, NodeId, NodeView, RecordKey, RecordRow,
+};
 
 use super::action::{Context, millis};
 use crate::timers::LEASE_EXTENSION;

@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use switchyard_listener::internal::PingStanding;
-use switchyard_registry::Name;
-use switchyard_registry::internal::{InstanceRow, Presence};
+use switchyard_listener::PingStanding;
+use switchyard_registry::{InstanceRow, Name, Presence};
 use tokio::time::Instant;
 
 use super::action::{Action, Context};

@@ -1,12 +1,12 @@
 //! Single rules of the machine. `model_test` runs it with everything else.
 
-use switchyard_listener::internal::PingStanding;
 use switchyard_listener::{
     Balance, Component, ConflictBehaviour, ConflictScope, Domain, Outbox, OutboxLimits,
-    RegisterRequest,
+    PingStanding, RegisterRequest,
 };
-use switchyard_registry::internal::{LogEntry, NodeView, RegistryTable, SteppedReplica};
-use switchyard_registry::{DomainKey, NodeId, Timings};
+use switchyard_registry::{
+    DomainKey, LogEntry, NodeId, NodeView, RegistryTable, SteppedReplica, Timings,
+};
 
 use super::*;
 use crate::instances::LocalComponents;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{Delivery, Receipt, ReceiptSink, Timestamp};
 use switchyard_registry::{Incarnation, NodeId};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use switchyard_listener::internal::system::dial;
+use switchyard_listener::system::dial;
 use switchyard_registry::keepalive::PEER_SILENCE;
 use tokio::io::{AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::oneshot;

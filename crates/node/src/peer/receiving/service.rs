@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, select};
 use futures::stream::{FuturesUnordered, StreamExt, unfold};
 use futures::{FutureExt, Stream, stream};
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::HashSet;
+use switchyard_listener::system::HashSet;
 use switchyard_listener::{ReceiptSink, WhenWoken};
 use switchyard_registry::{Caller, Incarnation, NodeId, PeerGate};
 use tokio::sync::watch;

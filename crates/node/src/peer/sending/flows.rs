@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use slab::Slab;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::{Name, RegistrationId};
 use tokio::time::Instant;
 

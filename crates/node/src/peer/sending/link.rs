@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use strum::VariantArray;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{Backlog, Delivery, Meter, Outbox, Timestamp};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;

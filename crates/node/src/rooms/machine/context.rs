@@ -5,7 +5,7 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::internal::system::{HashMap, RandomState};
+use switchyard_listener::system::{HashMap, RandomState};
 use switchyard_listener::{Delivery, Domain, jid};
 use switchyard_registry::NodeId;
 

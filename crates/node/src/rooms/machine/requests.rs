@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use switchyard_listener::Domain;
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::system::{HashMap, HashSet};
 use switchyard_registry::NodeId;
 
 use super::context::{Context, TICK, Time};

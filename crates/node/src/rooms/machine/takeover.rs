@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 
 use super::context::{Context, Question, TICK, Time};
 use crate::rooms::join::{Join, JoinId};

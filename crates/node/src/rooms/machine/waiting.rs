@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::Delivery;
-use switchyard_listener::internal::flow::GATE_BYTES;
+use switchyard_listener::flow::GATE_BYTES;
 
 use super::context::{Context, Recipient, TICK, Time};
 use crate::rooms::xml::Occupant;

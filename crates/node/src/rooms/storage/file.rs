@@ -10,8 +10,8 @@ use std::path::Path;
 
 use memchr::memmem;
 use prost::Message;
-use switchyard_listener::internal::system;
-use switchyard_registry::internal::replace_private_file_with;
+use switchyard_listener::system;
+use switchyard_registry::replace_private_file_with;
 
 use super::encoding::{encode, merge};
 use crate::rooms::proto::SavedRecord;

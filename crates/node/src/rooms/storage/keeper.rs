@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
-use switchyard_registry::internal::ClusterMember;
+use switchyard_registry::ClusterMember;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

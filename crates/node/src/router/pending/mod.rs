@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::flow::{Ceiling, PendingBudget, PendingLoad};
-use switchyard_listener::internal::system::{HashMap, HashSet};
+use switchyard_listener::flow::{Ceiling, PendingBudget, PendingLoad};
+use switchyard_listener::system::{HashMap, HashSet};
 use switchyard_listener::{Domain, Outbox, OutboxAccount, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! Lets the stanzas that wait on an uplink's former holder go first (contract B4).
 
-use switchyard_registry::internal::UplinkTopic;
+use switchyard_registry::UplinkTopic;
 use tokio::time::Instant;
 
 use crate::instances::ClusterView;

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::HashSet;
+use switchyard_listener::system::HashSet;
 use switchyard_listener::{ConnectionId, Domain, Sender};
 use switchyard_registry::{InstanceId, Listing, Name, Policy};
 use tokio::time::Instant;

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::{Domain, Sender};
-use switchyard_registry::Registration;
-use switchyard_registry::internal::UplinkRecord;
+use switchyard_registry::{Registration, UplinkRecord};
 use tokio::time::Instant;
 
 use super::domains::Domains;

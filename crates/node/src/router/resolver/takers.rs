@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{ConnectionId, Domain};
 use tokio::time::Instant;
 

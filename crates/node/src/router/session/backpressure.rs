@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::flow::{
-    Ceiling, GRACE, Grace, OnFull, STALL_TIMEOUT, TrafficPattern,
-};
+use switchyard_listener::flow::{Ceiling, GRACE, Grace, OnFull, STALL_TIMEOUT, TrafficPattern};
 use switchyard_listener::{BlockReason, Domain, Sender, Timestamp};
 use tokio::time::{Instant, timeout, timeout_at};
 

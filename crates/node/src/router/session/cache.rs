@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid::domain_of;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{Domain, Stanza, filter, jid};
 
 use crate::router::batch::Envelope;

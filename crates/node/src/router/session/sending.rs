@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use switchyard_listener::internal::flow::TrafficPattern;
+use switchyard_listener::flow::TrafficPattern;
 use switchyard_listener::{Delivery, OutboxShare, RouteSession, Timestamp};
 use tokio::time::Instant;
 

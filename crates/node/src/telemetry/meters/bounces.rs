@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{Domain, Meter};
 use tokio::time::Instant;
 

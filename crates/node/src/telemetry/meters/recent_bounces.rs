@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use switchyard_listener::internal::system::{self, HashMap};
+use switchyard_listener::system::{self, HashMap};
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Span, Stanza, StanzaCondition};
 

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use switchyard_listener::internal::ConnectorReport;
-use switchyard_listener::{Counts, Delivery, Domain, Meter, Outbox, Stanza, jid};
+use switchyard_listener::{ConnectorReport, Counts, Delivery, Domain, Meter, Outbox, Stanza, jid};
 use tokio::time::{Instant, sleep};
 
 use super::bounces::{Bounces, DomainBounces};

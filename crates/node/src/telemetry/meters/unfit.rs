@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::{CHECK_INTERVAL, ConnectorReport};
+use switchyard_listener::{CHECK_INTERVAL, ConnectorReport};
 use tokio::time::Instant;
 
 /// A report lasts for three of its connector's checks.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use memchr::{memchr, memmem};
 use parking_lot::{Mutex, RwLock};
-use switchyard_listener::internal::system::{self, HashMap, RandomState};
+use switchyard_listener::system::{self, HashMap, RandomState};
 use switchyard_listener::{Delivery, Stanza, jid};
 use tokio::time::Instant;
 

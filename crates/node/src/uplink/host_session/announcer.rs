@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use switchyard_listener::internal::system::HashSet;
-use switchyard_registry::internal::{RecordKey, UplinkRecord};
-use switchyard_registry::{DomainKey, RegistrationId};
+use switchyard_listener::system::HashSet;
+use switchyard_registry::{DomainKey, RecordKey, RegistrationId, UplinkRecord};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

@@ -8,14 +8,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use switchyard_listener::internal::system::HashMap;
 use switchyard_listener::jid::{self, domain_of};
+use switchyard_listener::system::HashMap;
 use switchyard_listener::{
     Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, Sender, ServerType,
     Stanza, StanzaBatch, StanzaCondition, StanzaKind, error_reply, may_bounce,
 };
-use switchyard_registry::DomainKey;
-use switchyard_registry::internal::{UplinkRecord, UplinkTopic};
+use switchyard_registry::{DomainKey, UplinkRecord, UplinkTopic};
 use tokio::time::Instant;
 
 use self::announcer::Announcer;

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::Silence;
-use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType};
-pub(crate) use switchyard_registry::internal::{Epoch, UplinkRecord};
+use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType, Silence};
 use switchyard_registry::{Claim, Incarnation, NodeId};
+pub(crate) use switchyard_registry::{Epoch, UplinkRecord};
 
 /// One incarnation of a node.
 pub(crate) type RecordOwner = (NodeId, Incarnation);

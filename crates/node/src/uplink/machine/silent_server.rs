@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::Silence;
+use switchyard_listener::Silence;
 use tokio::time::Instant;
 
 use super::interface::UplinkCommand;

@@ -31,7 +31,7 @@ use std::task::Poll;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
-use switchyard_listener::internal::system::Simulator;
+use switchyard_listener::system::Simulator;
 use switchyard_tests::simulation::{self, Process};
 use switchyard_tests::{Cluster, Component, TIMEOUT, eventually, os};
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::{ConnectorStep, SteppedConnector};
-use switchyard_listener::{Balance, Domain};
+use switchyard_listener::{Balance, ConnectorStep, Domain, SteppedConnector};
 
 use super::dialer::{Dialer, cancel};
 use super::env::{Env, MS, NEVER, Packet, SECOND, SocketId, State, Time};

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use switchyard_listener::{Admission, ConnectionId, RegisterError};
-use switchyard_registry::internal::LogEntry;
-use switchyard_registry::{ConnectionKey, RegistrationId};
+use switchyard_registry::{ConnectionKey, LogEntry, RegistrationId};
 
 use super::env::{Env, Time};
 use super::member::{Member, MemberEvent, PROPOSE_TIMEOUT, Purpose, Request};

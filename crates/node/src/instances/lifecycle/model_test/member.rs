@@ -2,9 +2,9 @@
 //! that join, renew the lease and reconcile.
 
 use switchyard_listener::ConnectionId;
-use switchyard_registry::internal::{LogEntry, NodeView, RegistryTable, SteppedReplica};
 use switchyard_registry::{
-    Incarnation, Loss, Name, NodeId, RegistrationError, RegistrationId, Timings,
+    Incarnation, LogEntry, Loss, Name, NodeId, NodeView, RegistrationError, RegistrationId,
+    RegistryTable, SteppedReplica, Timings,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use switchyard_listener::{CloseReason, Suspension};
-use switchyard_registry::internal::{LogEntry, Presence, RegistryTable};
-use switchyard_registry::{DomainKey, Name, Placement};
+use switchyard_registry::{DomainKey, LogEntry, Name, Placement, Presence, RegistryTable};
 
 use super::driver::Driver;
 use super::env::{Env, State, Time};

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use switchyard_registry::internal::{LogEntry, RegistryTable, SteppedLeader, SteppedReplica};
-use switchyard_registry::{Incarnation, NodeId, Timings};
+use switchyard_registry::{
+    Incarnation, LogEntry, NodeId, RegistryTable, SteppedLeader, SteppedReplica, Timings,
+};
 use tokio::time::Instant;
 
 use super::env::{Env, FIRST_COPY, MACHINES, MS, NEVER, SECOND, Time};

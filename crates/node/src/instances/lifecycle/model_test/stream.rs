@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::internal::{PingStanding, SteppedStream};
 use switchyard_listener::{
     Admission, Balance, CloseReason, Component, ConnectionId, Domain, Outbox, OutboxLimits, Permit,
-    RegisterError, RegisterRequest, StreamCondition, Suspension,
+    PingStanding, RegisterError, RegisterRequest, SteppedStream, StreamCondition, Suspension,
 };
 
 use super::driver::Driver;

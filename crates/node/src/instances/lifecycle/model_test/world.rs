@@ -1,8 +1,7 @@
 //! Runs a plan, from one event to the next.
 
 use switchyard_listener::ConflictBehaviour;
-use switchyard_registry::Registration;
-use switchyard_registry::internal::RegistryTable;
+use switchyard_registry::{Registration, RegistryTable};
 
 use super::checks::{CLEANUP_LIMIT, RECOVERY_LIMIT};
 use super::copy::ComponentCopy;

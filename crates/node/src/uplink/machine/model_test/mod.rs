@@ -9,8 +9,7 @@ mod turns;
 use std::collections::{BTreeMap, HashSet};
 use std::mem::discriminant;
 
-use switchyard_listener::internal::Silence;
-use switchyard_listener::{DialError, HostError, ProbeReport};
+use switchyard_listener::{DialError, HostError, ProbeReport, Silence};
 use switchyard_registry::{Claim, NodeId};
 
 use super::*;
