@@ -109,8 +109,7 @@ const _: () = {
 /// The shortest hold of an instance with a lease. When its node fails, only the hold keeps its
 /// rows, so that must also cover the time since the node's last renewal.
 pub(crate) const MIN_COMMAND_HOLD: Duration = sum(&[COMMAND_LEASE, Duration::from_secs(5)]);
-/// The time for a kicked copy to stop, if it has no lease row: it has no connector, or its node
-/// runs 0.2.0.
+/// The time for a kicked copy to stop, if it has no lease row because it has no connector.
 pub(crate) const KICK_DELAY: Duration = sum(&[listener::TERM_MARGIN, listener::KILL_RETRY]);
 /// What the hold of a lease row gains while a node stops. It covers the age of the node's last
 /// renewal, the new election, and the connector's time to stop its command.

@@ -152,7 +152,7 @@ impl Topology for LiveTopology {
     }
 
     fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>> {
-        self.registry.routes().shared_rows(name)
+        self.registry.routes().lookup(name)
     }
 
     fn listing(&self, name: &str) -> Listing {

@@ -66,14 +66,6 @@ pub struct Registration {
     pub rank: Rank,
 }
 
-impl Registration {
-    /// The id by which operators refer to this instance. `node` is the name of its node.
-    #[must_use]
-    pub fn instance_id(&self, node: &str) -> String {
-        format!("{node}/{}", self.id)
-    }
-}
-
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "N{}", self.0)

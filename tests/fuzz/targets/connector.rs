@@ -115,7 +115,7 @@ impl Run {
             b'c' => self.connector.component_writes(rest),
             b'n' => self.connector.node_writes(rest),
             b'A' => self.connect(
-                "resumption='1' revision='1' max_stanza_size='40000' write_timeout='3000'",
+                "resumption='1'  max_stanza_size='40000' write_timeout='3000'",
             ),
             b'O' => self.connect("resumption='1'"),
             b'P' => self.connect(""),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::check::ConnectorReport;
-use super::resumption::{Admission, Arrival, Resumption, Suspension};
+use super::resumption::{Admission, Arrival, Suspension};
 use crate::meter::PingStanding;
 use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
@@ -17,42 +17,23 @@ use crate::xmpp::Component;
 
 /// Registers component names. Implemented by the node.
 pub trait Registrar: Send + Sync + 'static {
-    /// Registers the name. When this returns `Ok`, the registration is committed in the cluster and
-    /// stanzas may already be in the outbox.
+    /// Registers the name, possibly for an earlier instance. When this admits it, the registration is
+    /// committed in the cluster and stanzas may already be in the outbox.
     ///
     /// # Errors
     ///
-    /// When the name is taken or the cluster is unavailable.
+    /// When the name is taken, the instance cannot be resumed, or the cluster is unavailable.
     ///
     /// ### To ensure correctness
     ///
     /// - Of two requests for one name on one node exactly one succeeds (contract R3), unless the
     ///   later one may kick the earlier or share the name.
     /// - If the future is dropped before it is ready, the caller calls [`Self::unregister`].
-    fn register(
-        &self,
-        request: RegisterRequest,
-    ) -> impl Future<Output = Result<(), RegisterError>> + Send;
-
-    /// Like [`Self::register`], but the connection may continue an earlier instance. The listener
-    /// calls only this method. The default supports no resumption.
-    ///
-    /// # Errors
-    ///
-    /// Also [`RegisterError::Conflict`] if the instance cannot be resumed on any node.
     fn admit(
         &self,
         request: RegisterRequest,
         arrival: Arrival,
-    ) -> impl Future<Output = Result<Admission, RegisterError>> + Send {
-        async move {
-            if let Some(Resumption::Resume(_) | Resumption::Release(_)) = arrival.resumption {
-                let text = "this server does not resume instances";
-                return Err(RegisterError::Conflict(text.to_owned()));
-            }
-            self.register(request).await.map(|()| Admission::Plain)
-        }
-    }
+    ) -> impl Future<Output = Result<Admission, RegisterError>> + Send;
 
     /// Waits while [`Self::admit`] would refuse the component for a reason that may soon end. The
     /// registrar limits that time, which does not count towards `state_timeout`.
@@ -79,10 +60,8 @@ pub trait Registrar: Send + Sync + 'static {
         &self,
         component: &Component,
         connection: ConnectionId,
-        _why: Suspension,
-    ) -> impl Future<Output = ()> + Send {
-        self.unregister(component, connection)
-    }
+        why: Suspension,
+    ) -> impl Future<Output = ()> + Send;
 
     /// For an admitted connection with [`Arrival::runs_command`]. With `None`, its client never
     /// starts the command.
@@ -125,12 +104,6 @@ pub trait Registrar: Send + Sync + 'static {
         connection: ConnectionId,
     ) -> impl Future<Output = ()> + Send;
 
-    /// Whether the cluster has more than one instance of `component`. If so, a connection whose
-    /// host stops acknowledging ends without waiting for `write_timeout` (contract S11).
-    fn has_other_instance(&self, _component: &Component) -> bool {
-        false
-    }
-
     /// Whether the table lists more than one instance of `component`. This asks no other node.
     fn has_several_instances(&self, _component: &Component) -> bool {
         false
@@ -145,7 +118,8 @@ pub trait Registrar: Send + Sync + 'static {
         std::future::pending()
     }
 
-    /// Like [`Self::has_other_instance`], for an instance with at least this standing (contract B6).
+    /// Whether the cluster has another instance of `component` with at least this standing (contract
+    /// B6). If so, a connection whose host stops acknowledging need not wait for `write_timeout` (S11).
     fn has_instance_with(&self, _component: &Component, _standing: PingStanding) -> bool {
         false
     }
@@ -228,5 +202,5 @@ pub trait Supervision: Send + Sync {
     fn drain(&self, limit: Duration);
 
     /// Takes the client's report of whether its command runs without a connection.
-    fn note_command(&self, _is_starting: bool) {}
+    fn note_command(&self, is_starting: bool);
 }

@@ -24,21 +24,15 @@ pub trait Router: Send + Sync + 'static {
     /// Takes back what an outbox still held when its connection ended (contract D1, D3). Every
     /// stanza in `deliveries` was accepted but not written, or is a bounce that an uplink's server has
     /// not acknowledged (contract U7). Those from another node still have their receipt.
-    fn undelivered(&self, deliveries: Vec<Delivery>);
-
-    /// Like [`Self::undelivered`], with the outbox that held the stanzas. The listener calls only
-    /// this method.
-    fn undelivered_from(&self, _outbox: &Outbox, deliveries: Vec<Delivery>) {
-        self.undelivered(deliveries);
-    }
+    fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>);
 
     /// Bounces stanzas that were written, but that the peer had not acknowledged when the
     /// connection ended (contract D1). They may have arrived and must not be resent. They have no
-    /// receipt. The default drops them.
+    /// receipt.
     ///
     /// If a receipt's sink has asked for it, an empty delivery follows the last one. Its receipt
     /// must be kept until the bounces are delivered.
-    fn unacknowledged(&self, _delivery: Delivery) {}
+    fn unacknowledged(&self, delivery: Delivery);
 }
 
 /// Returns the unwritten `deliveries` of `outbox` to `router`, and then settles the outbox.

@@ -262,7 +262,7 @@ impl ConnectorContext {
                 )
             }
             Ok(login) => {
-                let limit = port.config.load().state_timeout;
+                let limit = port.config.current().state_timeout;
                 match timeout(limit, port.slots.take()).await {
                     Ok(Some(slot)) => return Some((transport, login, slot)),
                     Ok(None) | Err(_) => refusal(

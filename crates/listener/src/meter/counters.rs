@@ -414,14 +414,8 @@ pub trait Observer: Debug + Send + Sync {
     /// X3).
     fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition);
 
-    /// The component at `peer` has disconnected.
-    fn ended(&self, peer: SocketAddr, reason: &str);
-
-    /// Like [`Self::ended`], which the listener calls only through this method. The stream began to
-    /// close `at` this time.
-    fn closed(&self, peer: SocketAddr, reason: &str, _is_hung: bool, _at: SystemTime) {
-        self.ended(peer, reason);
-    }
+    /// The component at `peer` has disconnected. Its stream began to close `at` this time.
+    fn closed(&self, peer: SocketAddr, reason: &str, is_hung: bool, at: SystemTime);
 
     /// These runs were written. Each is its bytes and its number of stanzas; the last may be
     /// truncated.

@@ -56,7 +56,7 @@ impl Acceptor {
                 () = self.stop.token.cancelled() => break,
                 () = self.stop.removed.cancelled() => break,
                 _ = changes.changed() => {
-                    sockets::set_backlog(&self.socket, self.config.load().backlog);
+                    sockets::set_backlog(&self.socket, self.config.current().backlog);
                     self.slots.notify_limit_changed();
                     continue;
                 }
@@ -140,9 +140,10 @@ impl ListenerState {
     ) -> Option<NegotiationSlot> {
         self.slots.take_turn().await;
         let peer = accepted.peer;
-        if let Err(error) =
-            sockets::set_options(accepted.socket.socket(), self.config.load().write_timeout)
-        {
+        if let Err(error) = sockets::set_options(
+            accepted.socket.socket(),
+            self.config.current().write_timeout,
+        ) {
             tracing::debug!(%error, %peer, "Socket options not set");
         }
         let negotiating = tokio::select! {

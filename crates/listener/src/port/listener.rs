@@ -84,7 +84,7 @@ impl Listener {
     ///
     /// As [`Self::bind`].
     pub fn bind_again(previous: &ListenerHandle) -> Result<Self, BindError> {
-        let mut listener = Self::bind(ListenerConfig::clone(&previous.config.load()))?;
+        let mut listener = Self::bind(ListenerConfig::clone(&previous.config.current()))?;
         listener.handle.config = Arc::clone(&previous.config);
         listener.handle.metrics = previous.metrics();
         Ok(listener)
@@ -252,7 +252,7 @@ impl ListenerHandle {
     /// The configured address, which never changes.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.config.load().address
+        self.config.current().address
     }
 
     /// The listener's counters.

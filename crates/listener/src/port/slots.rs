@@ -147,7 +147,7 @@ impl SlotPool {
     }
 
     fn limit(&self) -> usize {
-        self.config.load().max_connections.unwrap_or(usize::MAX)
+        self.config.current().max_connections.unwrap_or(usize::MAX)
     }
 
     fn try_enter(self: &Arc<Self>, is_timed_out: bool) -> Result<NegotiationSlot, WaitReason> {

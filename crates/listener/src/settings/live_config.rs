@@ -36,12 +36,6 @@ impl LiveConfig {
         Arc::clone(&self.snapshot().listener.config)
     }
 
-    /// Like [`Self::current`], as a guard.
-    #[must_use]
-    pub fn load(&self) -> Guard<Arc<ListenerConfig>> {
-        Guard::from_inner(self.current())
-    }
-
     /// Subscribes to later changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<()> {

@@ -217,20 +217,6 @@ impl HostStream {
     /// After `stop`, the outbox is flushed for a few seconds. After `abandon`, nothing more is
     /// written. Finally the outbox is closed, and its remaining stanzas go to `router`. Returns the
     /// reason for the end, which may quote the server.
-    pub async fn run(
-        self,
-        session: impl HostRouter,
-        router: &Arc<impl Router>,
-        outbox: Arc<Outbox>,
-        metrics: Arc<ListenerMetrics>,
-        stop: CancellationToken,
-        abandon: CancellationToken,
-    ) -> String {
-        let end = self.exchange(session, router, outbox, metrics, stop, abandon);
-        end.await.reason
-    }
-
-    /// Like [`Self::run`], but classifies the end.
     pub async fn exchange(
         self,
         session: impl HostRouter,

@@ -170,7 +170,7 @@ impl Fixture {
 
     /// Changes the configuration while the listener serves.
     pub(crate) fn reload(&self, change: impl FnOnce(&mut ListenerConfig)) {
-        let mut config = ListenerConfig::clone(&self.handle.config().load());
+        let mut config = ListenerConfig::clone(&self.handle.config().current());
         change(&mut config);
         self.handle.reload(config, Arc::default());
     }

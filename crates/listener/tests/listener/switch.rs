@@ -110,7 +110,7 @@ impl Switch {
     }
 }
 
-impl Registrar for Switch {
+impl Switch {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
         let (component, connection) = (request.component.clone(), request.connection);
         self.take_name(request)?;
@@ -121,7 +121,9 @@ impl Registrar for Switch {
         self.unregister(&component, connection).await;
         Err(RegisterError::Unavailable("no cluster quorum".to_owned()))
     }
+}
 
+impl Registrar for Switch {
     async fn admit(
         &self,
         request: RegisterRequest,
@@ -167,11 +169,12 @@ impl Router for SwitchRouter {
 
     fn unacknowledged(&self, delivery: Delivery) {
         if !self.0.drops_unacknowledged.load(Ordering::Relaxed) {
-            self.undelivered(vec![delivery]);
+            self.0
+                .bounce(&delivery, StanzaCondition::RemoteServerTimeout);
         }
     }
 
-    fn undelivered(&self, deliveries: Vec<Delivery>) {
+    fn undelivered_from(&self, _: &Outbox, deliveries: Vec<Delivery>) {
         for delivery in deliveries {
             self.0
                 .bounce(&delivery, StanzaCondition::RemoteServerTimeout);

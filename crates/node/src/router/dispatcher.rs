@@ -315,11 +315,7 @@ impl Dispatcher {
     }
 
     /// Takes back stanzas that the ended connection of `outbox` did not write.
-    pub(super) fn take_back_unwritten(
-        self: &Arc<Self>,
-        mut delivery: Delivery,
-        outbox: Option<&Outbox>,
-    ) {
+    pub(super) fn take_back_unwritten(self: &Arc<Self>, mut delivery: Delivery, outbox: &Outbox) {
         let returned = || {
             TraceEvent::new(
                 TraceAction::Returned,
@@ -337,7 +333,7 @@ impl Dispatcher {
         }
         for mut batch in self.recover(delivery) {
             let (locals, to) = (&self.cluster.locals, &batch.envelope.to);
-            if let Some(instance) = outbox.and_then(|it| locals.leaving_with(to.as_str(), it)) {
+            if let Some(instance) = locals.leaving_with(to.as_str(), outbox) {
                 let state = instance.state.lock();
                 state.retag(&mut batch.delivery, to, Instant::now());
                 let overtaking = self

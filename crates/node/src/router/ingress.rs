@@ -36,16 +36,10 @@ impl Router for Switch {
         self.open_session(Sender::new(outbox))
     }
 
-    fn undelivered(&self, deliveries: Vec<Delivery>) {
-        for delivery in deliveries {
-            self.dispatcher.take_back_unwritten(delivery, None);
-        }
-    }
-
     fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>) {
         withdraw_unwritten(self.locals(), outbox, &deliveries);
         for delivery in deliveries {
-            self.dispatcher.take_back_unwritten(delivery, Some(outbox));
+            self.dispatcher.take_back_unwritten(delivery, outbox);
         }
     }
 

@@ -85,7 +85,7 @@ impl BoundPorts {
 
 /// The kind of client that `listener` accepts, for the log.
 pub(super) fn purpose(listener: &Listener) -> &'static str {
-    match listener.handle().config().load().servers {
+    match listener.handle().config().current().servers {
         Some(_) => "servers",
         None => "components",
     }
@@ -156,7 +156,7 @@ impl ComponentPorts {
             .with_unauthenticated_limiter(Arc::clone(&self.unauthenticated))
             .with_outbox_account(Arc::clone(&self.outboxes));
         let (switch, stop) = (Arc::clone(&self.switch), self.stop.lock().clone());
-        if listener.handle().config().load().servers.is_some() {
+        if listener.handle().config().current().servers.is_some() {
             let listener = listener.with_server_limiter(Arc::clone(&self.servers));
             self.serving.spawn(listener.serve_servers(switch, stop));
             return;

@@ -13,8 +13,8 @@ use crate::raft::ReplicaState;
 use crate::service::convert;
 use crate::table::{NodeView, TableCommand};
 use crate::{
-    ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum, NodeId,
-    Registration, RegistrationError, RegistrationId, TokenDigest,
+    ConnectionKey, DomainKey, Hold, InstanceRole, Name, NoQuorum, NodeId, Registration,
+    RegistrationError, RegistrationId, TokenDigest,
 };
 
 /// The number of registration ids that one process may use.
@@ -37,18 +37,7 @@ impl Registry {
 // === replicas ===
 
 impl Registry {
-    /// Marks an instance of this node as draining. Returns before the change is committed.
-    ///
-    /// # Errors
-    ///
-    /// Without a quorum.
-    pub fn drain_instance(&self, name: &Name, id: RegistrationId) -> Result<(), RegistrationError> {
-        self.check_drain()?;
-        self.mark_draining(name, id);
-        Ok(())
-    }
-
-    /// The error that [`Self::drain_instance`] would return.
+    /// Fails without a quorum, when a drain could not be committed.
     pub fn check_drain(&self) -> Result<(), RegistrationError> {
         match self.core.quorum.is_lost() {
             true => Err(RegistrationError::NoQuorum),
@@ -56,7 +45,7 @@ impl Registry {
         }
     }
 
-    /// Like [`Self::drain_instance`], but the change may wait for a quorum.
+    /// Marks an instance of this node as draining. The change may wait for a quorum.
     pub fn mark_draining(&self, name: &Name, id: RegistrationId) {
         self.reconciler.drain(name, id);
     }
@@ -172,14 +161,6 @@ impl Registry {
     /// its predecessor is alive after all.
     pub fn cancel_succession(&self, name: &Name, id: RegistrationId) {
         self.reconciler.cancel_succession(name, id);
-    }
-
-    /// The instance record of a connection of this node, once it is committed.
-    #[must_use]
-    pub fn instance_record(&self, name: &Name, id: RegistrationId) -> Option<InstanceRecord> {
-        self.core
-            .replica
-            .read(|state| state.table.row(name, (self.node_id(), id))?.record)
     }
 
     /// The present or last connection of the instance of `name` that has `token`, according to this

@@ -319,27 +319,17 @@ impl Registry {
     /// it within a few seconds, or at once if the quorum is known to be lost; a late commit is
     /// undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
-        self.register_instance(new, Placement::default()).await
+        self.register_with_record(new, Placement::default(), None)
+            .await
     }
 
-    /// Like [`Self::register`], for one of several instances.
+    /// Like [`Self::register`], for one of several instances, with an instance record if there is a
+    /// `request`.
     ///
     /// # Errors
     ///
-    /// Also [`RegistrationError::Taken`] if another instance has a different policy.
-    pub async fn register_instance(
-        &self,
-        new: NewRegistration,
-        placement: Placement,
-    ) -> Result<(), RegistrationError> {
-        self.register_with_record(new, placement, None).await
-    }
-
-    /// Like [`Self::register_instance`], with an instance record if there is a `request`.
-    ///
-    /// # Errors
-    ///
-    /// Also [`RegistrationError::Taken`] if the instance cannot be resumed.
+    /// Also [`RegistrationError::Taken`] if another instance has a different policy, or this one
+    /// cannot be resumed.
     pub async fn register_with_record(
         &self,
         new: NewRegistration,

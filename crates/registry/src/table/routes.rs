@@ -156,13 +156,7 @@ impl Routes {
     /// The connected instances reached at the prepared `domain`: by name, or by a prefix under a
     /// host that their node serves (contract R4). The slice is never empty.
     #[must_use]
-    pub fn lookup(&self, domain: &str) -> Option<Arc<[Registration]>> {
-        Some(self.shared_rows(domain)?.as_slice().into())
-    }
-
-    /// Like [`Self::lookup`], without copying the rows.
-    #[must_use]
-    pub fn shared_rows(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
+    pub fn lookup(&self, domain: &str) -> Option<Arc<Vec<Registration>>> {
         let rows = Arc::clone(&self.domains.get(domain)?.rows);
         (!rows.is_empty()).then_some(rows)
     }

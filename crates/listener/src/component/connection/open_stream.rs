@@ -18,6 +18,7 @@ use crate::component::registrar::Registrar;
 use crate::component::resumption::Admission;
 use crate::component::router::Router;
 use crate::component::stream::Authenticated;
+use crate::meter::PingStanding;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;
 use crate::port::{Gauge, PeerEventKind};
@@ -186,7 +187,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     ) -> Writer {
         let registrar = Arc::clone(&self.shared.registrar);
         let component = open.authenticated.component.clone();
-        let is_replaceable = move || registrar.has_other_instance(&component);
+        let is_replaceable = move || registrar.has_instance_with(&component, PingStanding::Overdue);
         let mut acks = AckTracker::accepted(&socket, is_replaceable).counting(acks);
         acks.prober = open.pings.as_ref().map(Pings::prober);
         Writer {

@@ -97,13 +97,8 @@ impl Outbox {
     /// # Errors
     ///
     /// [`PushError::Full`] at the hard limit, and [`PushError::Closed`] once the outbox is closed.
-    pub fn push_from_peer(&self, delivery: Delivery) -> Result<(), PushError> {
-        self.push_framed_from_peer(delivery.into())
-    }
-
-    /// Like [`Self::push_from_peer`].
-    pub fn push_framed_from_peer(&self, delivery: FramedDelivery) -> Result<(), PushError> {
-        self.push_from(PushSource::Peer, delivery)
+    pub fn push_from_peer(&self, delivery: impl Into<FramedDelivery>) -> Result<(), PushError> {
+        self.push_from(PushSource::Peer, delivery.into())
     }
 
     /// Queues an error reply. It always fits: the component's own input causes the replies, and is

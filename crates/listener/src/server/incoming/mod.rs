@@ -456,7 +456,7 @@ impl AuthGate {
             }
             permit.transfer_to(&port.servers);
             if slot.is_none() {
-                let deadline = Instant::now() + port.config.load().state_timeout;
+                let deadline = Instant::now() + port.config.current().state_timeout;
                 *slot = timeout_at(deadline, port.slots.take()).await.ok().flatten();
                 *negotiating = None;
             }
@@ -491,7 +491,7 @@ async fn wait_for_auth(
             let text = "Authentication timed out";
             return Err(StreamError::new(StreamCondition::ConnectionTimeout, text));
         }
-        *deadline = Instant::now() + port.config.load().state_timeout;
+        *deadline = Instant::now() + port.config.current().state_timeout;
     }
 }
 

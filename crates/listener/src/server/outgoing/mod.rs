@@ -151,22 +151,13 @@ fn limits() -> Limits {
 }
 
 impl Dial {
-    /// As [`dial`], but waits for the dialback verdict until `verdict_deadline`. The remote server
-    /// has to connect back first, and ejabberd spends 10 s on each of our addresses that is down.
+    /// Opens a stream on `socket`, and authenticates `own` on it. The dialback verdict may take until
+    /// `verdict_deadline`, because the remote server has to connect back first, and ejabberd spends 10 s
+    /// on each of our addresses that is down.
     ///
     /// # Errors
     ///
-    /// As [`dial`].
-    pub async fn open(
-        &self,
-        socket: tokio::net::TcpStream,
-        secret: DialbackSecret,
-        verdict_deadline: Instant,
-    ) -> Result<Established, DialError> {
-        self.open_on(socket.into(), secret, verdict_deadline).await
-    }
-
-    /// [`Self::open`] on a real or simulated socket.
+    /// If the connection, TLS or authentication fails or times out.
     pub async fn open_on(
         &self,
         socket: TcpStream,

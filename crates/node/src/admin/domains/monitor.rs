@@ -122,7 +122,7 @@ impl DomainMonitor {
                 continue;
             };
             let rows = routes
-                .shared_rows(address_of(&self.switch, &domain).as_str())
+                .lookup(address_of(&self.switch, &domain).as_str())
                 .unwrap_or_default();
             most = rows.len().max(most);
             counters.components.observe(rows.iter().map(id).collect());

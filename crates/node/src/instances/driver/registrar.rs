@@ -20,18 +20,20 @@ impl Instances {
     async fn close(&self, id: ConnectionId, why: Option<Suspension>) {
         let _departed = self.0.call(id, |it, cx| it.closed(id, why, cx)).await;
     }
+}
 
-    async fn apply(
+impl Registrar for Instances {
+    async fn admit(
         &self,
         request: RegisterRequest,
-        arrival: Option<Arrival>,
+        arrival: Arrival,
     ) -> Result<Admission, RegisterError> {
         let (this, name) = (&self.0, name_of(&request.component));
-        let intent = match arrival.as_ref().and_then(|it| it.resumption.as_ref()) {
+        let intent = match &arrival.resumption {
             Some(Resumption::Enable(token)) => Intent::New(Some(token.digest())),
             Some(Resumption::Resume(token)) => Intent::Resume(token.digest()),
             Some(Resumption::Release(token)) => Intent::Release(token.digest()),
-            _ => Intent::New(None),
+            None => Intent::New(None),
         };
         let is_resuming = matches!(intent, Intent::Resume(_));
         if matches!(intent, Intent::New(_) | Intent::Resume(_))
@@ -43,7 +45,7 @@ impl Instances {
         let refusal = match this.reservation(&name) {
             _ if matches!(intent, Intent::Release(_)) => None,
             Some(conflict) => Some(Err(conflict)),
-            None if arrival.is_some() && this.router.lacks_uplink(&name, is_resuming).await => {
+            None if this.router.lacks_uplink(&name, is_resuming).await => {
                 Some(Ok(Admission::UplinkDown))
             }
             None => None,
@@ -55,9 +57,9 @@ impl Instances {
         let (connection, outbox) = (request.connection, Arc::clone(&request.outbox));
         let application = Application {
             request,
-            source: arrival.as_ref().map(|it| it.source.to_canonical()),
+            source: arrival.source.to_canonical(),
             intent,
-            runs_command: arrival.is_some_and(|it| it.runs_command),
+            runs_command: arrival.runs_command,
             refusal,
         };
         let outcome = this.call(connection, |it, cx| it.arrived(application, cx));
@@ -76,12 +78,6 @@ impl Instances {
             this.admitted(&name, connection, &outbox, previous);
         }
         Ok(admission)
-    }
-}
-
-impl Registrar for Instances {
-    async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
-        self.apply(request, None).await.map(drop)
     }
 
     async fn until_admissible(&self, component: &Component, arrival: &Arrival) {
@@ -102,14 +98,6 @@ impl Registrar for Instances {
         // A resumption goes first, because the hold of its instance is running.
         let room = self.0.registry.until_room(is_resuming).await;
         room.map_err(|error| RegisterError::Unavailable(error.to_string()))
-    }
-
-    async fn admit(
-        &self,
-        request: RegisterRequest,
-        arrival: Arrival,
-    ) -> Result<Admission, RegisterError> {
-        self.apply(request, Some(arrival)).await
     }
 
     async fn suspend(&self, _: &Component, id: ConnectionId, why: Suspension) {
@@ -153,10 +141,6 @@ impl Registrar for Instances {
 
     fn cluster_id(&self) -> Option<u64> {
         self.0.registry.cluster_id().map(|it| it.0)
-    }
-
-    fn has_other_instance(&self, component: &Component) -> bool {
-        self.has_instance_with(component, PingStanding::Overdue)
     }
 
     fn has_several_instances(&self, component: &Component) -> bool {

@@ -148,7 +148,7 @@ impl Attempt {
         let application = &self.application;
         let (name, claim) = (application.name(), application.claim());
         let is_local = application.placement().policy == Policy::Local;
-        let source = application.source.filter(|_| token.is_some() || !is_local);
+        let source = Some(application.source).filter(|_| token.is_some() || !is_local);
         if let Some(source) = source.filter(|_| !is_local && self.succession.is_none())
             && let rows = possible_predecessors(&name, source, cx)
             && !rows.is_empty()
@@ -249,8 +249,11 @@ impl Attempt {
             return Step::Decide(Err(RegisterError::Unavailable(text)));
         }
         let succession = Succession::Resumes(previous.key());
-        let record =
-            (application.source).map(|it| InstanceRequest::new(it, Some(*token), succession));
+        let record = Some(InstanceRequest::new(
+            application.source,
+            Some(*token),
+            succession,
+        ));
         let instance = application.instance(Some(*token), cx);
         cx.locals.insert(&instance);
         self.register(instance, record, cx)

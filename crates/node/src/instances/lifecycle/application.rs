@@ -17,8 +17,7 @@ use crate::timers::MIN_COMMAND_HOLD;
 /// What an authenticated connection asks for.
 pub(crate) struct Application {
     pub(crate) request: RegisterRequest,
-    /// `None`: it continues no instance, and none continues it.
-    pub(crate) source: Option<IpAddr>,
+    pub(crate) source: IpAddr,
     pub(crate) intent: Intent,
     pub(crate) runs_command: bool,
     /// Present if the router does not admit the name.

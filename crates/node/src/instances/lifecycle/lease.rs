@@ -62,7 +62,7 @@ impl Lease {
         Some(Box::new(Self {
             connection: request.connection,
             name: row_name(&name, cx),
-            record: InstanceRequest::new(application.source?, Some(token), Succession::Any),
+            record: InstanceRequest::new(application.source, Some(token), Succession::Any),
             hold,
             row_hold: hold,
             shorten_at: Some(cx.now),

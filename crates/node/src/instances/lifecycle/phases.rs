@@ -27,8 +27,7 @@ pub(super) struct Connected {
 
 pub(super) struct Ended {
     pub(super) instance: Arc<LocalInstance>,
-    /// Its row stays as a draining one until the lease ends: it takes no traffic and cannot resume,
-    /// and a node of 0.2.0 grants no lease to the next instance.
+    /// Its row stays as a draining one until the lease ends: it takes no traffic and cannot resume.
     pub(super) keeps_row: bool,
     /// The listener waits for the table until then.
     pub(super) depart_by: Option<Instant>,

@@ -86,7 +86,7 @@ impl Node {
         };
         let application = Application {
             request,
-            source: None,
+            source: [127, 0, 0, 1].into(),
             intent: Intent::New(None),
             runs_command: false,
             refusal: None,

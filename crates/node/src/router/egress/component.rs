@@ -101,8 +101,8 @@ impl Egress {
         let (count, attempt) = (delivery.count, self.attempt(&delivery));
         instance.receive(&mut delivery);
         let pushed = match Uplink::domain_in(&instance.name) {
-            Some(_) => outbox.push_framed_from_peer(delivery),
-            None => instance.deliver(delivery, |delivery| outbox.push_framed_from_peer(delivery)),
+            Some(_) => outbox.push_from_peer(delivery),
+            None => instance.deliver(delivery, |delivery| outbox.push_from_peer(delivery)),
         };
         let (delivery, outcome) = match pushed {
             Ok(()) => {

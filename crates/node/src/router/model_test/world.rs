@@ -529,7 +529,7 @@ impl World {
                 outbox
                     .finish()
                     .into_iter()
-                    .for_each(|it| self.dispatcher.take_back_unwritten(it, Some(outbox)));
+                    .for_each(|it| self.dispatcher.take_back_unwritten(it, outbox));
                 outbox.settle();
             }
             Some(link) if link.is_open() => {

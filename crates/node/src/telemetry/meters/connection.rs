@@ -207,19 +207,6 @@ impl Observer for ConnectionObserver {
                 error: condition.to_string(),
                 ..self.event(TraceAction::Dropped, "it ends the stream of")
             });
-    }
-
-    fn ended(&self, peer: SocketAddr, why: &str) {
-        self.sinks.departures.lock().add(Departure {
-            name: self.name.clone(),
-            peer,
-            at: Instant::now(),
-            why: printable(why, MAX_REASON_CHARS),
-        });
-    }
-
-    fn closed(&self, peer: SocketAddr, why: &str, is_hung: bool, at: SystemTime) {
-        self.ended(peer, why);
         let kind = match is_hung {
             true => EventKind::Hung,
             false => EventKind::Disconnected,

@@ -229,7 +229,7 @@ impl Stream {
                 deadline: env.clock(self.node) + Duration::from_micros(self.deadline - env.now),
                 outbox: Arc::clone(&self.outbox),
             },
-            source: Some(IpAddr::from([127, 0, 0, host as u8])),
+            source: IpAddr::from([127, 0, 0, host as u8]),
             intent: self.intent,
             runs_command: self.runs_command,
             refusal: is_refused.then_some(Ok(Admission::UplinkDown)),
