@@ -22,7 +22,7 @@
 //! | `ping` | the scheduler of component pings and uplink probes |
 //! | `client` | the client side of the XEP-0114 handshake |
 //! | `component` | the server side of XEP-0114 |
-//! | `server` | s2s streams: [`Listener::serve_servers`] accepts them, and [`dial`] opens one |
+//! | `server` | s2s streams: [`Listener::serve_servers`] accepts them, and a [`Dial`] opens one |
 //! | `uplink` | [`HostStream`], a connection to a server as its component |
 //! | `connector` | [`Connector`], which keeps a component connected while its instance moves |
 
@@ -30,52 +30,59 @@ mod client;
 mod command_exit;
 mod component;
 mod connector;
-mod deprecated;
-mod flow;
-#[doc(hidden)]
+pub mod flow;
 pub mod fuzzing;
 mod guard;
-#[doc(hidden)]
-pub mod internal;
 mod meter;
 mod outbox;
 mod ping;
 mod port;
 mod server;
 mod settings;
-mod system;
-mod timers;
+pub mod system;
+pub mod timers;
 pub mod tls;
 mod uplink;
 mod wire;
 mod xmpp;
 
 pub use component::{
-    Admission, Arrival, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
-    ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
+    Admission, Arrival, CHECK_INTERVAL, ConnectionId, ConnectorReport, OWN_CLUSTER_TEXT, Permit,
+    RegisterError, RegisterRequest, Registrar, ResumeToken, Resumption, RouteSession, Router,
+    Supervision, Suspension, uplink_check_name,
 };
-pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
-pub use deprecated::*;
-pub use guard::{ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork};
-pub use meter::{Backlog, BlockReason, BlockedGuard, Counts, Endpoint, Meter, Observer, Timestamp};
+pub use connector::{
+    CheckResults, CommandStage, CommandStatus, Connector, ConnectorConfig, ConnectorState,
+    ConnectorStatus, NodeAddress, SecretSource, boot_time,
+};
+pub use guard::{
+    ConnectionLimiter, ConnectionPermit, LimiterKey, LogLimit, Secret, SourceNetwork, decode_text,
+};
+pub use meter::{
+    Backlog, BlockReason, BlockedGuard, COMMAND_NOT_CONNECTED, COMMAND_NOT_RUNNING,
+    CommandProgress, Counts, Endpoint, Meter, Observer, PingStanding, Timestamp,
+};
 pub use outbox::{
-    CloseReason, Compactor, Delivery, DeliveryPart, OpenConnection, Origin, Outbox, OutboxAccount,
-    Progress, PushError, Receipt, ReceiptSink, Sender, Share as OutboxShare,
+    CloseReason, Compactor, Delivery, DeliveryPart, FramedDelivery, OpenConnection, Origin, Outbox,
+    OutboxAccount, Progress, PushError, Receipt, ReceiptSink, Sender, Share as OutboxShare,
+    StanzaBuffer, UplinkEpochs, stanzas_in,
 };
-pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError, accept};
+pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, accept_on};
 pub use server::{
     Claim, Dial, DialbackSecret, Established, InboundSession, Proof, ServerRouter, StreamEnd,
-    StreamTimings, Verdict, dial, verify_dialback,
+    StreamTimings, Verdict, verify_dialback_on,
 };
 pub use settings::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Balance, ConflictBehaviour,
-    ConflictScope, Decision, DomainPatterns, InstanceOptions, JidPart, ListenerConfig, LiveConfig,
-    OutboxLimits, PartTest, RegexpError, SecretSet, Secrets, ServerRules,
+    ConflictScope, Decision, Declaration, Declarations, DomainPatterns, InstanceOptions, JidPart,
+    ListenerConfig, LiveConfig, OutboxLimits, PartTest, RegexpError, SecretSet, Secrets,
+    ServerRules,
 };
 pub use system::{Program, ProgramEvent};
+pub use tls::{Signature, SignatureVerdict};
 pub use uplink::{
     HostDial, HostEnd, HostError, HostFault, HostHandshake, HostRouter, HostStream, ProbeId,
-    ProbeReport, Probes, ServerType,
+    ProbeReport, Probes, ServerType, Silence, take_repeatable_bounces,
 };
 pub use wire::{DialError, WhenWoken};
 pub use xmpp::{
@@ -83,13 +90,3 @@ pub use xmpp::{
     StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,
     escape_bidi, filter, is_bidi_control, jid, may_bounce, xml, xml::for_servers,
 };
-
-// A type alias cannot stand for a trait, or for an enum whose variants are imported.
-#[deprecated(note = "use `LimiterKey`")]
-pub use guard::LimiterKey as Source;
-#[deprecated(note = "use `BlockReason`")]
-pub use meter::BlockReason as Holdup;
-#[deprecated(note = "use `ReceiptSink`")]
-pub use outbox::ReceiptSink as Consignor;
-#[deprecated(note = "use `Forwarding`")]
-pub use xmpp::Forwarding as Passage;

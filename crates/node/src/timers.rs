@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use switchyard_listener::ListenerConfig;
-pub(crate) use switchyard_listener::internal::timers::COMMAND_LEASE;
-use switchyard_listener::internal::timers::{self as listener, fits, sum};
-use switchyard_registry::internal::timers::{self as registry, DEFAULT_TIMINGS};
+pub(crate) use switchyard_listener::timers::COMMAND_LEASE;
+use switchyard_listener::timers::{self as listener, fits, sum};
+use switchyard_registry::timers::{self as registry, DEFAULT_TIMINGS};
 
 /// How long a cluster with default timings takes to replace a failed leader.
 const ELECTION: Duration = registry::election_timeout(&DEFAULT_TIMINGS);
@@ -62,8 +62,7 @@ pub(crate) const RIVAL_GRACE: Duration = Duration::from_millis(250);
 /// The shortest hold of an instance with a lease. When its node fails, only the hold keeps its
 /// rows, so that must also cover the time since the node's last renewal.
 pub(crate) const MIN_COMMAND_HOLD: Duration = sum(&[COMMAND_LEASE, Duration::from_secs(5)]);
-/// The time for a kicked copy to stop, if it has no lease row: it has no connector, or its node
-/// runs 0.2.0.
+/// The time for a kicked copy to stop, if it has no lease row because it has no connector.
 pub(crate) const KICK_DELAY: Duration = sum(&[listener::TERM_MARGIN, listener::KILL_RETRY]);
 /// What the hold of a lease row gains while a node stops. It covers the age of the node's last
 /// renewal, the new election, and the connector's time to stop its command.

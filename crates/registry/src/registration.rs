@@ -66,14 +66,6 @@ pub struct Registration {
     pub rank: Rank,
 }
 
-impl Registration {
-    /// The id by which operators refer to this instance. `node` is the name of its node.
-    #[must_use]
-    pub fn instance_id(&self, node: &str) -> String {
-        format!("{node}/{}", self.id)
-    }
-}
-
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "N{}", self.0)
@@ -146,7 +138,6 @@ impl Claim {
 /// The rule that selects an instance for a stanza. All instances of a name have the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, strum::Display)]
 #[strum(serialize_all = "lowercase")]
-#[non_exhaustive]
 pub enum Policy {
     /// The routing modules decide. By default they prefer the node where the stanza enters.
     #[default]
@@ -159,7 +150,7 @@ pub enum Policy {
     Standby,
 }
 
-/// What a node requests for one instance. Any value but the default needs cluster version 3.
+/// What a node requests for one instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Placement {
     /// The instance is refused if the other instances have a different policy.
@@ -183,7 +174,6 @@ pub struct Rank {
 /// Whether an instance takes new traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
-#[non_exhaustive]
 pub enum InstanceRole {
     /// It takes traffic according to its policy.
     Active,

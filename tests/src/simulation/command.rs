@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::process::Signal;
-use switchyard_listener::internal::system::{Release, Simulator};
+use switchyard_listener::system::{Release, Simulator};
 use switchyard_listener::{Program, ProgramEvent};
 use tokio::time::Instant;
 

@@ -19,7 +19,7 @@ use std::{fmt, thread};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use switchyard_listener::Program;
-use switchyard_listener::internal::system::{
+use switchyard_listener::system::{
     NameCache, Release, SimulatedListener, SimulatedStream, Simulator, replace_simulator,
 };
 use tokio::runtime::{Handle, Runtime};

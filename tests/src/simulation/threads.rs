@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use switchyard_listener::internal::system::Simulator;
+use switchyard_listener::system::Simulator;
 
 use super::process::Process;
 use super::world::{World, elapsed};

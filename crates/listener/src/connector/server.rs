@@ -34,7 +34,6 @@ const SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_UNAUTHENTICATED: usize = 4096;
 
 /// The settings of a [`Connector`].
-#[non_exhaustive]
 pub struct ConnectorConfig {
     /// Where components connect.
     pub listen: SocketAddr,
@@ -43,7 +42,6 @@ pub struct ConnectorConfig {
     /// The secret that components must prove.
     pub secret: SecretSource,
     /// Further secrets that they may prove instead.
-    #[doc(hidden)]
     pub more_secrets: Vec<SecretSource>,
     /// How long a component stays connected without a node. Default: 60 s.
     pub timeout: Duration,
@@ -72,7 +70,6 @@ impl ConnectorConfig {
 
     /// Keeps other copies from starting while the command of the instance with `token` cannot be
     /// killed. Returns only if the secret cannot be read.
-    #[doc(hidden)]
     pub async fn keep_role(&self, domain: &Domain, token: String) {
         if let Some(client) = self.role_client(domain, token) {
             match client.keep().await {}
@@ -144,7 +141,6 @@ impl Connector {
     }
 
     /// The connector's readiness and counters.
-    #[doc(hidden)]
     #[must_use]
     pub fn status(&self) -> ConnectorStatus {
         self.shared.dial_context.status.clone()
@@ -152,7 +148,6 @@ impl Connector {
 
     /// Checks the CA and the secrets against every node, now and periodically, for
     /// [`Self::status`]. `domain` is that of [`Self::supervise`].
-    #[doc(hidden)]
     pub fn checks(&self, domain: Option<Domain>) -> impl Future<Output = Infallible> + use<> {
         let files = Arc::clone(&self.shared.authenticator.files);
         Checker::new(Arc::clone(&self.shared.dial_context), files, domain).run()
@@ -267,7 +262,7 @@ impl ConnectorContext {
                 )
             }
             Ok(login) => {
-                let limit = port.config.load().state_timeout;
+                let limit = port.config.current().state_timeout;
                 match timeout(limit, port.slots.take()).await {
                     Ok(Some(slot)) => return Some((transport, login, slot)),
                     Ok(None) | Err(_) => refusal(

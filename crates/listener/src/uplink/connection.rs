@@ -82,29 +82,13 @@ impl HostStream {
     /// # Errors
     ///
     /// When the server does not accept the connection.
-    pub async fn open(socket: tokio::net::TcpStream, dial: HostDial) -> Result<Self, DialError> {
-        Self::connect(socket, dial).await.map_err(|it| it.error)
-    }
-
-    /// Like [`Self::open`], but classifies the error.
-    ///
-    /// # Errors
-    ///
-    /// When the server does not accept the connection.
-    pub async fn connect(socket: tokio::net::TcpStream, dial: HostDial) -> Result<Self, HostError> {
-        Self::connect_on(socket.into(), dial).await
-    }
-
-    /// [`Self::connect`] on a real or simulated socket.
-    #[doc(hidden)]
     pub async fn connect_on(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
         let header_by = dial.deadline;
         Self::connect_checked(socket, dial, header_by, async { Ok(()) }).await
     }
 
-    /// Like [`Self::connect`], with an earlier deadline for the server's header. If Switchyard
+    /// Like [`Self::connect_on`], with an earlier deadline for the server's header. If Switchyard
     /// responds, `check` must succeed before the handshake.
-    #[doc(hidden)]
     pub async fn connect_checked(
         socket: TcpStream,
         dial: HostDial,
@@ -142,7 +126,6 @@ impl HostStream {
 
     /// Checks that a component port responds on `socket`. It sends no handshake, so the server
     /// keeps the domain's connection.
-    #[doc(hidden)]
     pub async fn check(socket: TcpStream, dial: HostDial) -> Result<(), HostError> {
         let joining = dial.joining.clone();
         let mut conversation = Self::open_stream(socket, dial).await?;
@@ -175,12 +158,6 @@ impl HostStream {
         Ok(conversation)
     }
 
-    /// Whether the stream id is like ejabberd's.
-    #[must_use]
-    pub const fn is_ejabberd(&self) -> bool {
-        matches!(self.server_type, Some(ServerType::Ejabberd) | None)
-    }
-
     /// See [`ServerType::guess`].
     #[must_use]
     pub const fn server_type(&self) -> Option<ServerType> {
@@ -188,7 +165,6 @@ impl HostStream {
     }
 
     /// Whether the server keeps its stanzas until this node acknowledges them.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_acknowledged(&self) -> bool {
         self.is_acknowledged
@@ -203,7 +179,6 @@ impl HostStream {
     }
 
     /// Accepts the server's stanzas of up to `bytes`, if that is above the usual limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn accept_stanzas_up_to(mut self, bytes: usize) -> Self {
         let limit = &mut self.conversation.framer.limits.max_stanza_size;
@@ -212,7 +187,6 @@ impl HostStream {
     }
 
     /// Keeps the connection of a silent server, and leaves it to the receiver of `reports` to end it.
-    #[doc(hidden)]
     #[must_use]
     pub fn report_silence(mut self, reports: watch::Sender<Option<Silence>>) -> Self {
         let writing = &self.conversation.transport.writing;
@@ -243,20 +217,6 @@ impl HostStream {
     /// After `stop`, the outbox is flushed for a few seconds. After `abandon`, nothing more is
     /// written. Finally the outbox is closed, and its remaining stanzas go to `router`. Returns the
     /// reason for the end, which may quote the server.
-    pub async fn run(
-        self,
-        session: impl HostRouter,
-        router: &Arc<impl Router>,
-        outbox: Arc<Outbox>,
-        metrics: Arc<ListenerMetrics>,
-        stop: CancellationToken,
-        abandon: CancellationToken,
-    ) -> String {
-        let end = self.exchange(session, router, outbox, metrics, stop, abandon);
-        end.await.reason
-    }
-
-    /// Like [`Self::run`], but classifies the end.
     pub async fn exchange(
         self,
         session: impl HostRouter,

@@ -25,7 +25,6 @@ const PADDING: (u64, u64) = (2048, 256 * 1024);
 
 /// Statistics of the last 64 probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeReport {
     /// Probes that are overdue although a later one has returned.
     pub missing: u32,
@@ -54,8 +53,6 @@ pub(super) struct ProbePolicy {
     padded: Option<(u64, Instant)>,
     /// Probe at `PROBE_INTERVAL` even while idle.
     pub(super) is_verifying: bool,
-    /// Most probes may be lost, so silence proves less.
-    pub(super) is_lenient: bool,
 }
 
 impl ProbePolicy {
@@ -140,10 +137,7 @@ impl ProbePolicy {
         self.scheduler.silence += elapsed;
         // A slow server must first handle the stanzas in front of the oldest probe.
         let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(MIN_RATE));
-        let limit = match self.is_lenient {
-            true => MAX_PROBE_TIMEOUT,
-            false => (PROBE_TIMEOUT / 2 + work).clamp(PROBE_TIMEOUT, MAX_PROBE_TIMEOUT),
-        };
+        let limit = (PROBE_TIMEOUT / 2 + work).clamp(PROBE_TIMEOUT, MAX_PROBE_TIMEOUT);
         self.scheduler.silence > limit
     }
 

@@ -29,7 +29,6 @@ const BURST: usize = 4096;
 
 /// Identifies a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeId {
     /// See [`Probes::connection`].
     pub connection: u64,
@@ -104,7 +103,6 @@ impl Probes {
     }
 
     /// Whether the server has returned a probe as recently as it does on a working connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_responsive(&self) -> bool {
         let replied_at = self.state.lock().policy.scheduler.replied_at;
@@ -112,7 +110,6 @@ impl Probes {
     }
 
     /// Whether a server that returns probes has yet to return one.
-    #[doc(hidden)]
     #[must_use]
     pub fn owes_reply(&self) -> bool {
         self.has_replied() && self.state.lock().policy.scheduler.backlog().is_some()
@@ -125,14 +122,12 @@ impl Probes {
     }
 
     /// Whether the server returns no probes, although the connection is open.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_ignored(&self) -> watch::Receiver<bool> {
         self.is_ignored.subscribe()
     }
 
     /// When the oldest of the recent missing probes was sent.
-    #[doc(hidden)]
     #[must_use]
     pub fn missing_since(&self) -> Option<Instant> {
         self.state.lock().policy.missing_since()
@@ -141,12 +136,6 @@ impl Probes {
     /// Probes every second from now on, even while the connection is idle.
     pub fn verify(&self) {
         self.state.lock().policy.is_verifying = true;
-    }
-
-    /// While most probes may be lost on other connections, the server gets much longer to return
-    /// one.
-    pub fn set_lenient(&self, is_lenient: bool) {
-        self.state.lock().policy.is_lenient = is_lenient;
     }
 
     /// Takes a returned probe. False if another connection sent it.
@@ -265,7 +254,7 @@ impl PingSource for Probes {
             return false;
         }
         let mut state = self.state.lock();
-        let is_paused = !state.policy.is_lenient && state.policy.is_overdue(Instant::now());
+        let is_paused = state.policy.is_overdue(Instant::now());
         state.paused = is_paused.then(|| waker.clone());
         is_paused
     }

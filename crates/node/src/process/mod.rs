@@ -18,7 +18,7 @@ mod signals;
 mod socket_watchdog;
 mod stdio;
 
-use switchyard_listener::internal::system::simulator;
+use switchyard_listener::system::simulator;
 
 pub(crate) use self::network::{
     PlainDialer, PlainPeerDialer, connect_address, simulated_addresses, watched,

@@ -23,7 +23,7 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, Shutdown, recvmsg, sendmsg, shutdown,
 };
 use switchyard_listener::LogLimit;
-use switchyard_listener::internal::system::TcpStream;
+use switchyard_listener::system::TcpStream;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::process::Command;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use switchyard_listener::internal::flow::Ceiling;
+use switchyard_listener::flow::Ceiling;
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{
     Delivery, Domain, Origin, Outbox, Receipt, Sender, Stanza, Timestamp, jid,
@@ -315,11 +315,7 @@ impl Dispatcher {
     }
 
     /// Takes back stanzas that the ended connection of `outbox` did not write.
-    pub(super) fn take_back_unwritten(
-        self: &Arc<Self>,
-        mut delivery: Delivery,
-        outbox: Option<&Outbox>,
-    ) {
+    pub(super) fn take_back_unwritten(self: &Arc<Self>, mut delivery: Delivery, outbox: &Outbox) {
         let returned = || {
             TraceEvent::new(
                 TraceAction::Returned,
@@ -337,7 +333,7 @@ impl Dispatcher {
         }
         for mut batch in self.recover(delivery) {
             let (locals, to) = (&self.cluster.locals, &batch.envelope.to);
-            if let Some(instance) = outbox.and_then(|it| locals.leaving_with(to.as_str(), it)) {
+            if let Some(instance) = locals.leaving_with(to.as_str(), outbox) {
                 let state = instance.state.lock();
                 state.retag(&mut batch.delivery, to, Instant::now());
                 let overtaking = self
@@ -606,9 +602,7 @@ impl Dispatcher {
             for other in targets.components() {
                 match (&other.local, &other.sink) {
                     (Some(local), _) => local.state.lock().avoid_ids(&ids),
-                    (None, Some(RouteSink::Link(link, to)))
-                        if self.cluster.topology.supports_continuity() =>
-                    {
+                    (None, Some(RouteSink::Link(link, to))) => {
                         let report = self.egress.announcement(ids.to_xml().into(), 1);
                         let batch =
                             LinkBatch::new(to.clone(), domain.clone(), targets.set_hash, report);

@@ -11,13 +11,12 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{self, TcpStream};
+use switchyard_listener::system::{self, TcpStream};
 use switchyard_listener::{
     ConnectionId, DialError, HostDial, HostError, HostFault, HostHandshake, HostStream,
     ListenerMetrics, Outbox, OutboxAccount, OutboxLimits, ServerType,
 };
-use switchyard_registry::internal::UplinkTopic;
-use switchyard_registry::{Claim, DomainKey};
+use switchyard_registry::{Claim, DomainKey, UplinkTopic};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -145,11 +144,6 @@ impl UplinkDriver {
             }
             if machine.is_stopped() {
                 return;
-            }
-            if let Some(task) = &resources.task {
-                let shares = task.server.shares_connections();
-                task.probes
-                    .set_lenient(shares && !rows.forwards_probes() && rows.siblings() > 0);
             }
             // Other nodes can see the open row before its registration returns.
             let is_settled = resources.operation.is_none();
@@ -485,7 +479,7 @@ async fn finish<F: Future + Unpin>(slot: &mut Option<F>) -> F::Output {
 async fn flag(UplinkRows { cx, uplink }: UplinkRows, record: UplinkRecord, since: Option<Instant>) {
     loop {
         let row = OwnedRow::new(&cx, &uplink, record).with_loss_since(since);
-        if rows::supports_handover(&cx) && row.register(Claim::TakeOver).await.is_ok() {
+        if row.register(Claim::TakeOver).await.is_ok() {
             return pending().await;
         }
         drop(row);

@@ -3,8 +3,8 @@
 
 use std::time::SystemTime;
 
-use switchyard_listener::internal::system;
-use switchyard_listener::internal::timers::MAX_REPORT_DELAY;
+use switchyard_listener::system;
+use switchyard_listener::timers::MAX_REPORT_DELAY;
 
 use super::machine::{StatusChange, UplinkCommand, UplinkEvent, UplinkRecord, UplinkView};
 use super::rows::{self, UplinkRows};
@@ -65,7 +65,7 @@ impl GapRecorder {
                         false if cx.registry.fitness().fault().is_some() => "its node has a fault",
                         false => "its node is stopping",
                     };
-                    match rows.supports_handover() && !rows.is_last_node() {
+                    match !rows.is_last_node() {
                         true => (EventKind::UplinkHandover, cause.to_owned()),
                         false => down(cause),
                     }

@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::system;
-use switchyard_registry::internal::timers::election_timeout;
+use switchyard_listener::system;
 use switchyard_registry::keepalive::PEER_PING_INTERVAL;
+use switchyard_registry::timers::election_timeout;
 use switchyard_registry::{Registration, Registry};
 use tokio::time::sleep;
 

@@ -13,8 +13,8 @@ use crate::raft::ReplicaState;
 use crate::service::convert;
 use crate::table::{NodeView, TableCommand};
 use crate::{
-    ClusterVersion, ConnectionKey, DomainKey, Hold, InstanceRecord, InstanceRole, Name, NoQuorum,
-    NodeId, Registration, RegistrationError, RegistrationId, TokenDigest,
+    ConnectionKey, DomainKey, Hold, InstanceRole, Name, NoQuorum, NodeId, Registration,
+    RegistrationError, RegistrationId, TokenDigest,
 };
 
 /// The number of registration ids that one process may use.
@@ -29,7 +29,6 @@ impl Registry {
     /// # Errors
     ///
     /// When the cluster has committed nothing for as long as a registration may take.
-    #[doc(hidden)]
     pub async fn until_room(&self, is_urgent: bool) -> Result<(), RegistrationError> {
         self.reconciler.until_room(is_urgent).await
     }
@@ -38,48 +37,31 @@ impl Registry {
 // === replicas ===
 
 impl Registry {
-    /// Marks an instance of this node as draining. Returns before the change is committed.
-    ///
-    /// # Errors
-    ///
-    /// Without a quorum, or if the cluster does not [support](Self::supports_replicas) it.
-    pub fn drain_instance(&self, name: &Name, id: RegistrationId) -> Result<(), RegistrationError> {
-        self.check_drain()?;
-        self.mark_draining(name, id);
-        Ok(())
-    }
-
-    /// The error that [`Self::drain_instance`] would return.
-    #[doc(hidden)]
+    /// Fails without a quorum, when a drain could not be committed.
     pub fn check_drain(&self) -> Result<(), RegistrationError> {
-        self.require_replicas("draining an instance")?;
         match self.core.quorum.is_lost() {
             true => Err(RegistrationError::NoQuorum),
             false => Ok(()),
         }
     }
 
-    /// Like [`Self::drain_instance`], but the change may wait for a quorum.
-    #[doc(hidden)]
+    /// Marks an instance of this node as draining. The change may wait for a quorum.
     pub fn mark_draining(&self, name: &Name, id: RegistrationId) {
         self.reconciler.drain(name, id);
     }
 
     /// Lists a row that has an instance record as draining, or returns it to service with its share.
     /// [`Self::unregister_with_hold`] returns it too. The change may wait for a quorum.
-    #[doc(hidden)]
     pub fn set_aside(&self, name: &Name, id: RegistrationId, is_aside: bool) {
         self.reconciler.set_aside(name, id, is_aside);
     }
 
     /// Changes the hold of a row that has an instance record. The change may wait for a quorum.
-    #[doc(hidden)]
     pub fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
         self.reconciler.set_hold(name, id, hold_ms);
     }
 
     /// Reads this node's copy of the table, which does not change meanwhile.
-    #[doc(hidden)]
     pub fn view<T>(&self, read: impl FnOnce(NodeView<'_>) -> T) -> T {
         let (lease_end, has_quorum) = (self.lease.end_time(), !self.core.quorum.is_lost());
         let leader_contact = self.core.quorum.leader_contact();
@@ -91,27 +73,14 @@ impl Registry {
                 leader_contact,
                 timings: self.core.config.timings,
                 has_quorum,
-                version: self.cluster_version(),
             })
         })
     }
 
     /// Subscribes to this node's copy of the table.
-    #[doc(hidden)]
     #[must_use]
     pub fn table_feed(&self) -> TableFeed {
         TableFeed::new(Arc::clone(&self.core.replica))
-    }
-
-    /// Whether every member that has ever joined supports [`ClusterVersion::V3`].
-    #[must_use]
-    pub fn supports_replicas(&self) -> bool {
-        self.supports(ClusterVersion::V3)
-    }
-
-    pub(super) fn require_replicas(&self, feature: &str) -> Result<(), RegistrationError> {
-        let supported = self.core.check_version(ClusterVersion::V3, feature);
-        supported.map_err(|error| RegistrationError::Refused(error.to_string()))
     }
 
     /// The API's row for an instance of this node, once it is committed.
@@ -170,12 +139,6 @@ impl Registry {
 // === instances that outlive their connections ===
 
 impl Registry {
-    /// Whether the features of cluster version `needed` are available.
-    #[must_use]
-    pub fn supports(&self, needed: ClusterVersion) -> bool {
-        self.core.supports(needed)
-    }
-
     /// A registration id above all that earlier processes of this node have used. Count upwards
     /// from it.
     #[must_use]
@@ -198,14 +161,6 @@ impl Registry {
     /// its predecessor is alive after all.
     pub fn cancel_succession(&self, name: &Name, id: RegistrationId) {
         self.reconciler.cancel_succession(name, id);
-    }
-
-    /// The instance record of a connection of this node, once it is committed.
-    #[must_use]
-    pub fn instance_record(&self, name: &Name, id: RegistrationId) -> Option<InstanceRecord> {
-        self.core
-            .replica
-            .read(|state| state.table.row(name, (self.node_id(), id))?.record)
     }
 
     /// The present or last connection of the instance of `name` that has `token`, according to this

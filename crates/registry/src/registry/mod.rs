@@ -49,7 +49,7 @@ use crate::timers::STALL_LIMIT;
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRequest, Name, NewRegistration, NodeId,
     NodeInfo, NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, RegistrationId,
-    UpgradeRequired, event_log,
+    event_log,
 };
 
 /// One node's handle to the registry: reads its copy of the component table and proposes changes.
@@ -88,7 +88,6 @@ impl Registry {
     ///
     /// The body of an `async fn` is compiled in the crate that polls it. This function and others
     /// that reach into Raft box their futures, so that the node does not compile openraft again.
-    #[doc(hidden)]
     pub fn open_in(
         config: Config,
         environment: Arc<dyn RegistryEnvironment>,
@@ -119,7 +118,6 @@ impl Registry {
         tasks.spawn(claims.clone().publish());
         let lifecycle = Lifecycle::new(core.clone(), state.clone());
         tasks.spawn(lifecycle.clone().rejoin_when_stale(stale));
-        tasks.spawn(lifecycle.clone().keep_announced());
         let (liveness, lease) = (LeaseManager::new(core.clone()), OwnLease::new());
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
         tasks.spawn(keeper.run(state.subscribe(), alive_tx, stale_tx));
@@ -190,6 +188,10 @@ impl Registry {
         become_member(&self.core).await?;
         self.elect_if_sole_voter().await;
         let incarnation = self.lifecycle.begin().await?;
+        self.core.check_releases().await?;
+        self.core
+            .tasks
+            .spawn(cluster::fail_beside_old_release(self.core.clone()));
         self.lifecycle.settled(incarnation).await;
         let mut alive = self.incarnation();
         // Fails only after shutdown.
@@ -316,49 +318,27 @@ impl Registry {
     /// it within a few seconds, or at once if the quorum is known to be lost; a late commit is
     /// undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
-        self.register_instance(new, Placement::default()).await
+        self.register_with_record(new, Placement::default(), None)
+            .await
     }
 
-    /// Like [`Self::register`], for one of several instances.
+    /// Like [`Self::register`], for one of several instances, with an instance record if there is a
+    /// `request`.
     ///
     /// # Errors
     ///
-    /// Also [`RegistrationError::Taken`] if another instance has a different policy, and
-    /// [`RegistrationError::Refused`] if the cluster does not [support](Self::supports_replicas)
-    /// the placement.
-    pub async fn register_instance(
-        &self,
-        new: NewRegistration,
-        placement: Placement,
-    ) -> Result<(), RegistrationError> {
-        self.register_with_record(new, placement, None).await
-    }
-
-    /// Like [`Self::register_instance`], with an instance record if there is a `request`. Below
-    /// cluster version 4, the request waits for the upgrade and loses its token.
-    ///
-    /// # Errors
-    ///
-    /// Also [`RegistrationError::Taken`] if the instance cannot be resumed.
+    /// Also [`RegistrationError::Taken`] if another instance has a different policy, or this one
+    /// cannot be resumed.
     pub async fn register_with_record(
         &self,
         new: NewRegistration,
         placement: Placement,
         request: Option<InstanceRequest>,
     ) -> Result<(), RegistrationError> {
-        if placement != Placement::default() {
-            self.require_replicas("a listener with balance or conflict_behaviour = \"share\"")?;
-        }
         // A drained node still registers the names with which it hands over its uplinks.
         if self.core.drain.is_drained() && new.name.domain.is_domain() {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
-        }
-        // Version 1 drops the flag, which would expose the component to remote servers.
-        if new.internal {
-            let feature = "an uplink or a listener with s2s = false";
-            let supported = self.core.check_version(ClusterVersion::V2, feature);
-            supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
         }
         let start = Instant::now();
         self.reconciler.register(new, placement, request).await?;
@@ -416,7 +396,6 @@ impl Registry {
     }
 
     /// Whose the domains without a component are.
-    #[doc(hidden)]
     #[must_use]
     pub const fn claims(&self) -> &DomainClaims {
         &self.claims
@@ -527,25 +506,12 @@ impl Registry {
     /// The highest version that all members are known to support, including members that are down.
     /// Costs one atomic load.
     ///
-    /// It falls when a member is downgraded. A member that has never joined does not
+    /// It is at least 4, and falls when a member is downgraded. A member that has never joined does not
     /// count. Check it before writing a new format, not before using state that
     /// is already in the table.
     #[must_use]
     pub fn cluster_version(&self) -> ClusterVersion {
         self.core.replica.cluster_version()
-    }
-
-    /// Checks that all members support `needed`.
-    ///
-    /// # Errors
-    ///
-    /// When a member is older. The message names `feature` and those members.
-    pub fn require_version(
-        &self,
-        needed: ClusterVersion,
-        feature: &str,
-    ) -> Result<(), UpgradeRequired> {
-        self.core.check_version(needed, feature)
     }
 
     /// The cluster's id, once this node belongs to one.

@@ -7,9 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use rustix::io::Errno;
-use switchyard_listener::internal::system::{
-    SimulatedListener, SimulatedStream, SocketOption, TcpInfo,
-};
+use switchyard_listener::system::{SimulatedListener, SimulatedStream, SocketOption, TcpInfo};
 use tokio::io::ReadBuf;
 
 use super::Network;

@@ -4,7 +4,7 @@ use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use switchyard_listener::internal::system::SocketOption;
+use switchyard_listener::system::SocketOption;
 
 use super::connection::{Connection, State};
 use super::line::SlowLine;

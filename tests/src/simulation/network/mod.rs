@@ -22,7 +22,7 @@ use std::time::Duration;
 use std::{fmt, io, mem};
 
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{SimulatedListener, SimulatedStream};
+use switchyard_listener::system::{SimulatedListener, SimulatedStream};
 
 use self::handles::{Listener, Stream};
 use self::kernel::Kernel;

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, Wake};
 
-use switchyard_listener::internal::system::SocketOption;
+use switchyard_listener::system::SocketOption;
 use tokio::io::ReadBuf;
 
 use super::*;

@@ -49,44 +49,11 @@ pub struct Dial {
     pub deadline: Instant,
 }
 
-/// Opens a stream on `socket`, and authenticates `dial.own` on it.
-///
-/// # Errors
-///
-/// If the connection, TLS or authentication fails or times out.
-pub async fn dial(
-    socket: tokio::net::TcpStream,
-    dial: &Dial,
-    secret: DialbackSecret,
-) -> Result<Established, DialError> {
-    dial_on(socket.into(), dial, secret).await
-}
-
-/// [`dial`] on a real or simulated socket.
-#[doc(hidden)]
-pub async fn dial_on(
-    socket: TcpStream,
-    dial: &Dial,
-    secret: DialbackSecret,
-) -> Result<Established, DialError> {
-    dial.open_on(socket, secret, dial.deadline).await
-}
-
 /// Asks the authoritative server on `socket` to verify the key of `claim`.
 ///
 /// # Errors
 ///
 /// If the server gives no verdict.
-pub async fn verify_dialback(
-    socket: tokio::net::TcpStream,
-    dial: &Dial,
-    claim: Claim,
-) -> Result<Verdict, DialError> {
-    verify_dialback_on(socket.into(), dial, claim).await
-}
-
-/// [`verify_dialback`] on a real or simulated socket.
-#[doc(hidden)]
 pub async fn verify_dialback_on(
     socket: TcpStream,
     dial: &Dial,
@@ -184,23 +151,13 @@ fn limits() -> Limits {
 }
 
 impl Dial {
-    /// As [`dial`], but waits for the dialback verdict until `verdict_deadline`. The remote server
-    /// has to connect back first, and ejabberd spends 10 s on each of our addresses that is down.
+    /// Opens a stream on `socket`, and authenticates `own` on it. The dialback verdict may take until
+    /// `verdict_deadline`, because the remote server has to connect back first, and ejabberd spends 10 s
+    /// on each of our addresses that is down.
     ///
     /// # Errors
     ///
-    /// As [`dial`].
-    pub async fn open(
-        &self,
-        socket: tokio::net::TcpStream,
-        secret: DialbackSecret,
-        verdict_deadline: Instant,
-    ) -> Result<Established, DialError> {
-        self.open_on(socket.into(), secret, verdict_deadline).await
-    }
-
-    /// [`Self::open`] on a real or simulated socket.
-    #[doc(hidden)]
+    /// If the connection, TLS or authentication fails or times out.
     pub async fn open_on(
         &self,
         socket: TcpStream,

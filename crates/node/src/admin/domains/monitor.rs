@@ -12,8 +12,7 @@ use axum::routing::get;
 use parking_lot::Mutex;
 use strum::VariantArray;
 use switchyard_listener::Domain;
-use switchyard_registry::internal::UplinkRecord;
-use switchyard_registry::{MAX_REQUEST_BYTES, Registration};
+use switchyard_registry::{MAX_REQUEST_BYTES, Registration, UplinkRecord};
 use tokio::time::{Instant, sleep};
 
 use super::exchange::Exchange;
@@ -123,7 +122,7 @@ impl DomainMonitor {
                 continue;
             };
             let rows = routes
-                .shared_rows(address_of(&self.switch, &domain).as_str())
+                .lookup(address_of(&self.switch, &domain).as_str())
                 .unwrap_or_default();
             most = rows.len().max(most);
             counters.components.observe(rows.iter().map(id).collect());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use switchyard_listener::internal::system::HashMap;
+use switchyard_listener::system::HashMap;
 use switchyard_registry::registry_api::Component;
 
 use crate::admin::traffic::proto::Connection;
@@ -26,13 +26,9 @@ fn connection_of<'a>(
         .map(|it| ((&it.name, &it.node, &*it.instance), it))
         .collect();
     move |component| {
-        // Older releases report no instance id.
-        let mut ids = [&*component.instance, ""].into_iter();
-        ids.find_map(|id| {
-            known
-                .get(&(&component.domain, &component.node, id))
-                .copied()
-        })
+        known
+            .get(&(&component.domain, &component.node, &*component.instance))
+            .copied()
     }
 }
 

@@ -10,9 +10,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, maybe_done};
 use parking_lot::Mutex;
-use switchyard_listener::internal::PingStanding;
-use switchyard_listener::internal::system::{self, HashMap};
-use switchyard_listener::{Admission, CloseReason, ConnectionId, Delivery, Outbox, RegisterError};
+use switchyard_listener::system::{self, HashMap};
+use switchyard_listener::{
+    Admission, CloseReason, ConnectionId, Delivery, Outbox, PingStanding, RegisterError,
+};
 use switchyard_registry::{
     Loss, Name, NodeId, Registration, RegistrationError, RegistrationId, Registry,
 };
@@ -154,7 +155,7 @@ impl Instances {
     /// waits for the nodes that are already stopping. Call it before the node begins to stop.
     pub(crate) async fn announce_stop(&self) {
         let (registry, topology) = (&self.0.registry, &self.0.cluster.topology);
-        let has_peers = topology.supports_continuity() && !topology.is_last_node();
+        let has_peers = !topology.is_last_node();
         let Some(row) = self.0.read(|_, cx| restart::announcement(cx, has_peers)) else {
             return;
         };

@@ -7,10 +7,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use switchyard_listener::{Admission, ConflictBehaviour, Domain, RegisterError};
-use switchyard_registry::internal::Presence;
 use switchyard_registry::{
-    Claim, ClusterVersion, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration,
-    Policy, Registration, RegistrationError, RegistrationId, Succession, TokenDigest,
+    Claim, ConnectionKey, InstanceId, InstanceRequest, Name, NewRegistration, Policy, Presence,
+    Registration, RegistrationError, RegistrationId, Succession, TokenDigest,
 };
 use tokio::time::Instant;
 
@@ -149,7 +148,7 @@ impl Attempt {
         let application = &self.application;
         let (name, claim) = (application.name(), application.claim());
         let is_local = application.placement().policy == Policy::Local;
-        let source = application.source.filter(|_| token.is_some() || !is_local);
+        let source = Some(application.source).filter(|_| token.is_some() || !is_local);
         if let Some(source) = source.filter(|_| !is_local && self.succession.is_none())
             && let rows = possible_predecessors(&name, source, cx)
             && !rows.is_empty()
@@ -171,7 +170,7 @@ impl Attempt {
             };
         }
         let rivals = cx.locals.rivals(&name, application.placement());
-        if !rivals.is_empty() && application.request.conflict == ConflictBehaviour::Disconnect {
+        if !rivals.is_empty() && application.request.conflict != ConflictBehaviour::KickOld {
             // The error names the other registration if its form differs (contract R4).
             let other = rivals.iter().find(|it| it.name != name);
             let other = other.map_or_else(String::new, |it| format!(" as {}", it.name));
@@ -250,8 +249,11 @@ impl Attempt {
             return Step::Decide(Err(RegisterError::Unavailable(text)));
         }
         let succession = Succession::Resumes(previous.key());
-        let record =
-            (application.source).map(|it| InstanceRequest::new(it, Some(*token), succession));
+        let record = Some(InstanceRequest::new(
+            application.source,
+            Some(*token),
+            succession,
+        ));
         let instance = application.instance(Some(*token), cx);
         cx.locals.insert(&instance);
         self.register(instance, record, cx)
@@ -380,11 +382,10 @@ fn possible_predecessors(name: &Name, source: IpAddr, cx: Context<'_>) -> Vec<Re
 /// Whether the table lists an instance that gets the untagged responses before `id` (contract B2).
 fn has_older_instance(name: &Name, id: RegistrationId, cx: Context<'_>) -> bool {
     let own = cx.table.own_row(name, id);
-    own.filter(|_| cx.table.version >= ClusterVersion::V3)
-        .is_some_and(|own| {
-            let mut all = cx.table.iter_rows(name);
-            all.any(|it| it.registration.rank.order < own.registration.rank.order)
-        })
+    own.is_some_and(|own| {
+        let mut all = cx.table.iter_rows(name);
+        all.any(|it| it.registration.rank.order < own.registration.rank.order)
+    })
 }
 
 fn expect_tags(instance: &LocalInstance, id: InstanceId, cx: Context<'_>) {

@@ -17,8 +17,7 @@ use crate::timers::MIN_COMMAND_HOLD;
 /// What an authenticated connection asks for.
 pub(crate) struct Application {
     pub(crate) request: RegisterRequest,
-    /// `None`: it continues no instance, and none continues it.
-    pub(crate) source: Option<IpAddr>,
+    pub(crate) source: IpAddr,
     pub(crate) intent: Intent,
     pub(crate) runs_command: bool,
     /// Present if the router does not admit the name.
@@ -69,8 +68,8 @@ impl Application {
     pub(super) fn claim(&self) -> Claim {
         let claim = match (self.request.scope, self.request.conflict) {
             (ConflictScope::Node, _) => Claim::Shared,
-            (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
             (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
+            (ConflictScope::Cluster, _) => Claim::Exclusive,
         };
         match self.is_resuming() {
             true => claim.for_reregistration(),
@@ -81,7 +80,7 @@ impl Application {
     pub(super) fn placement(&self) -> Placement {
         Placement {
             policy: policy_of(self.balance()),
-            shares_node: self.request.share,
+            shares_node: self.request.conflict == ConflictBehaviour::Share,
             is_draining: false,
         }
     }

@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use switchyard_listener::{Balance, ConflictBehaviour, ConnectionId};
-use switchyard_registry::internal::{InstanceRow, Presence, RecordKey, RecordRow};
 use switchyard_registry::{
-    Claim, DomainKey, Hold, InstanceRequest, Name, Placement, RegistrationId, Succession,
+    Claim, DomainKey, Hold, InstanceRequest, InstanceRow, Name, Placement, Presence, RecordKey,
+    RecordRow, RegistrationId, Succession,
 };
 use tokio::time::Instant;
 
@@ -53,7 +53,6 @@ impl Lease {
             Intent::New(token) => (
                 token?,
                 request.conflict == ConflictBehaviour::KickOld
-                    && !request.share
                     && cx.table.iter_rows(&name).next().is_some(),
             ),
             Intent::Resume(token) => (token, false),
@@ -63,7 +62,7 @@ impl Lease {
         Some(Box::new(Self {
             connection: request.connection,
             name: row_name(&name, cx),
-            record: InstanceRequest::new(application.source?, Some(token), Succession::Any),
+            record: InstanceRequest::new(application.source, Some(token), Succession::Any),
             hold,
             row_hold: hold,
             shorten_at: Some(cx.now),

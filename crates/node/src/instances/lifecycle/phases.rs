@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use switchyard_listener::{CloseReason, Permit};
-use switchyard_registry::Policy;
-use switchyard_registry::internal::Presence;
+use switchyard_registry::{Policy, Presence};
 use tokio::time::Instant;
 
 use super::action::{Action, Context, Wait, earliest};
@@ -28,8 +27,7 @@ pub(super) struct Connected {
 
 pub(super) struct Ended {
     pub(super) instance: Arc<LocalInstance>,
-    /// Its row stays as a draining one until the lease ends: it takes no traffic and cannot resume,
-    /// and a node of 0.2.0 grants no lease to the next instance.
+    /// Its row stays as a draining one until the lease ends: it takes no traffic and cannot resume.
     pub(super) keeps_row: bool,
     /// The listener waits for the table until then.
     pub(super) depart_by: Option<Instant>,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::flow::{Ceiling, OnFull, STALL_TIMEOUT, TrafficPattern};
+use switchyard_listener::flow::{Ceiling, OnFull, STALL_TIMEOUT, TrafficPattern};
 use switchyard_listener::{BlockReason, Domain, Sender, Timestamp};
 use tokio::time::timeout;
 

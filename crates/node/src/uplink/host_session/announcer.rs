@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use switchyard_listener::internal::system::HashSet;
-use switchyard_registry::internal::{RecordKey, UplinkRecord};
-use switchyard_registry::{DomainKey, RegistrationId};
+use switchyard_listener::system::HashSet;
+use switchyard_registry::{DomainKey, RecordKey, RegistrationId, UplinkRecord};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -93,7 +92,6 @@ impl<R: UplinkRouter> Announcer<R> {
             uplink.reconnect_request(row.id),
         );
         let replaced = rows::wait_until(cx, || open_row().is_none_or(|it| it != row));
-        // Releases before 0.4.0 ignore the request.
         if timeout(HANDOVER_STEP_TIMEOUT, replaced).await.is_err() {
             self.reconnect.cancel();
         }

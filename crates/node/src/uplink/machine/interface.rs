@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use switchyard_listener::internal::Silence;
-use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType};
-pub(crate) use switchyard_registry::internal::{Epoch, UplinkRecord};
+use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType, Silence};
 use switchyard_registry::{Claim, Incarnation, NodeId};
+pub(crate) use switchyard_registry::{Epoch, UplinkRecord};
 
 /// One incarnation of a node.
 pub(crate) type RecordOwner = (NodeId, Incarnation);
@@ -44,8 +43,6 @@ pub(crate) trait UplinkView {
     /// Whether this node has an instance of the domain to deliver to without a lease (contract R6),
     /// or is the last to stop and has yet to bounce what its instances have not taken.
     fn serves_without_lease(&self) -> bool;
-    /// Whether all members act on offers and notice when their uplink is taken over.
-    fn supports_handover(&self) -> bool;
     fn is_last_node(&self) -> bool;
     /// Whether this node should be the next holder. The configured uplinks are dealt out in turn to
     /// the reachable nodes other than the present holder.
@@ -65,8 +62,6 @@ pub(crate) trait UplinkView {
     /// The number of other domains with an uplink to this server. Their connections can receive
     /// this domain's stanzas.
     fn siblings(&self) -> usize;
-    /// Whether all members pass on the probes that they receive for another connection.
-    fn forwards_probes(&self) -> bool;
 }
 
 /// An action for the driver. At most one *operation* runs at a time: `Register`, `Resume`

@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use switchyard_listener::internal::system::{SocketOption, TcpInfo};
+use switchyard_listener::system::{SocketOption, TcpInfo};
 use tokio::io::ReadBuf;
 
 use super::{Connection, State};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
-use switchyard_listener::internal::system::{self, OwnedWriteHalf};
+use switchyard_listener::system::{self, OwnedWriteHalf};
 use switchyard_tests::Element;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
-use switchyard_listener::internal::system::{self, TcpListener, TcpStream};
+use switchyard_listener::system::{self, TcpListener, TcpStream};
 use switchyard_tests::{Element, handshake, simulation};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};

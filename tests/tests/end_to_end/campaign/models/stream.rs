@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use switchyard_listener::internal::system::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use switchyard_listener::system::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use switchyard_tests::Element;
 use switchyard_tests::client::{self, AsyncReader};
 pub(super) use switchyard_tests::client::{HEADER, reason, response};
