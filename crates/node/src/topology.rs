@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use switchyard_listener::Domain;
 use switchyard_registry::{DomainKey, Listing, Name, NodeId, Registration, Registry};
 use tokio::time::Instant;
@@ -12,77 +11,7 @@ use crate::federation::Federation;
 use crate::peer::{LinkEvents, LinkPeer, PeerLink, Peers};
 
 /// The component table and the connections that lead out of this node.
-pub(crate) trait Topology: Send + Sync {
-    fn own_node(&self) -> NodeId;
-
-    /// Whether components have no other node to go to, or too few are left for a quorum.
-    fn is_last_node(&self) -> bool;
-
-    /// While this holds, no other node can promote a standby in place of an instance on this node.
-    fn has_lease(&self) -> bool;
-
-    /// Since when [`Self::has_lease`] has been true.
-    fn lease_start(&self) -> Option<Instant>;
-
-    /// Whether this node was frozen or cut off within the last `time`. It may have kept its lease.
-    fn was_out_of_contact(&self, time: Duration) -> bool;
-
-    /// Whether `domain` belongs to an uplink's server, so that no component can register it (contract U11).
-    fn is_server_domain(&self, domain: &Domain) -> bool;
-
-    /// Increases with each change of the table.
-    fn generation(&self) -> u64;
-
-    /// The position in the log that the table reflects. Unlike the generation, it means the same on
-    /// every node.
-    fn revision(&self) -> u64;
-
-    /// Whether `node` is joined, and its link is not down.
-    fn is_reachable(&self, node: NodeId) -> bool;
-
-    /// Whether other nodes may serve `domain` in ways that this one cannot see.
-    fn is_impaired(&self, domain: &Domain) -> bool;
-
-    /// How many live nodes have a lower id than this one.
-    fn node_rank(&self) -> u32;
-
-    /// Waits until the generation differs from `seen`.
-    fn changed(&self, seen: u64) -> BoxFuture<'_, ()>;
-
-    /// The rows for a domain or an uplink name. Never empty.
-    fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>>;
-
-    /// The rows together with the instance records, including those of awaited instances.
-    fn listing(&self, name: &str) -> Listing;
-
-    /// The names under which a component can serve `domain` (contract R4).
-    fn names_of(&self, domain: &Domain) -> Vec<Name>;
-
-    /// For an expected or recently connected domain: when it left, and its `hold` (contract P1).
-    fn absence(&self, domain: &Domain) -> Option<(Instant, Duration)>;
-
-    /// When the last row for `name` was removed.
-    fn left_at(&self, name: &str) -> Instant;
-
-    /// A quorum read. True when the table holds everything committed before the call.
-    fn confirm(&self) -> BoxFuture<'_, bool>;
-
-    /// The link to the node of `row`.
-    fn link(&self, row: &Registration) -> Option<Arc<PeerLink>>;
-
-    /// The links with batches in flight.
-    fn busy_links(&self) -> Vec<Arc<PeerLink>>;
-
-    fn has_open_link(&self) -> bool;
-
-    fn link_events(&self) -> &LinkEvents;
-
-    /// The s2s streams, if federation is on.
-    fn federation(&self) -> Option<&Arc<Federation>>;
-}
-
-/// The topology of a running node.
-pub(crate) struct LiveTopology {
+pub(crate) struct Topology {
     pub(crate) registry: Registry,
     pub(crate) federation: Arc<Federation>,
     /// Set right after construction, because links deliver to the router.
@@ -91,41 +20,50 @@ pub(crate) struct LiveTopology {
     pub(crate) no_events: LinkEvents,
 }
 
-impl Topology for LiveTopology {
-    fn is_last_node(&self) -> bool {
+impl Topology {
+    /// Whether components have no other node to go to, or too few are left for a quorum.
+    pub(crate) fn is_last_node(&self) -> bool {
         self.peers.get().is_none_or(|peers| !peers.reaches_any())
             || !self.registry.has_joined_majority()
     }
 
-    fn own_node(&self) -> NodeId {
+    pub(crate) fn own_node(&self) -> NodeId {
         self.registry.node_id()
     }
 
-    fn has_lease(&self) -> bool {
+    /// While this holds, no other node can promote a standby in place of an instance on this node.
+    pub(crate) fn has_lease(&self) -> bool {
         self.registry.has_valid_lease()
     }
 
-    fn lease_start(&self) -> Option<Instant> {
+    /// Since when [`Self::has_lease`] has been true.
+    pub(crate) fn lease_start(&self) -> Option<Instant> {
         self.registry.lease_start()
     }
 
-    fn was_out_of_contact(&self, time: Duration) -> bool {
+    /// Whether this node was frozen or cut off within the last `time`. It may have kept its lease.
+    pub(crate) fn was_out_of_contact(&self, time: Duration) -> bool {
         self.registry.was_out_of_contact(time)
     }
 
-    fn is_server_domain(&self, domain: &Domain) -> bool {
+    /// Whether `domain` belongs to an uplink's server, so that no component can register it (contract U11).
+    pub(crate) fn is_server_domain(&self, domain: &Domain) -> bool {
         self.registry.claims().is_server_domain(domain.as_str())
     }
 
-    fn generation(&self) -> u64 {
+    /// Increases with each change of the table.
+    pub(crate) fn generation(&self) -> u64 {
         self.registry.routes().generation()
     }
 
-    fn revision(&self) -> u64 {
+    /// The position in the log that the table reflects. Unlike the generation, it means the same on
+    /// every node.
+    pub(crate) fn revision(&self) -> u64 {
         self.registry.revision()
     }
 
-    fn is_reachable(&self, node: NodeId) -> bool {
+    /// Whether `node` is joined, and its link is not down.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.registry.routes().node(node).is_some_and(|info| {
             let peers = self.peers.get();
             let link = peers.and_then(|peers| peers.link(node, info.incarnation));
@@ -133,50 +71,61 @@ impl Topology for LiveTopology {
         })
     }
 
-    fn is_impaired(&self, domain: &Domain) -> bool {
+    /// Whether other nodes may serve `domain` in ways that this one cannot see.
+    pub(crate) fn is_impaired(&self, domain: &Domain) -> bool {
         let claims = self.registry.claims();
         !self.has_lease()
             || claims.declared().is_missing_here(domain.as_str())
             || self.registry.fitness().fault().is_some() && self.registry.routes().nodes().len() > 1
     }
 
-    fn node_rank(&self) -> u32 {
+    /// How many live nodes have a lower id than this one.
+    pub(crate) fn node_rank(&self) -> u32 {
         let nodes = self.registry.routes().nodes();
         let lower = nodes.iter().filter(|(id, _)| *id < self.own_node());
         u32::try_from(lower.count()).unwrap_or(u32::MAX)
     }
 
-    fn changed(&self, seen: u64) -> BoxFuture<'_, ()> {
-        Box::pin(self.registry.routes().changed(seen))
+    /// Waits until the generation differs from `seen`.
+    pub(crate) async fn changed(&self, seen: u64) {
+        self.registry.routes().changed(seen).await;
     }
 
-    fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>> {
+    /// The rows for a domain or an uplink name. Never empty.
+    pub(crate) fn lookup(&self, name: &str) -> Option<Arc<Vec<Registration>>> {
         self.registry.routes().lookup(name)
     }
 
-    fn listing(&self, name: &str) -> Listing {
+    /// The rows together with the instance records, including those of awaited instances.
+    pub(crate) fn listing(&self, name: &str) -> Listing {
         self.registry.routes().listing(name)
     }
 
-    fn names_of(&self, domain: &Domain) -> Vec<Name> {
+    /// The names under which a component can serve `domain` (contract R4).
+    pub(crate) fn names_of(&self, domain: &Domain) -> Vec<Name> {
         self.registry.names_of(&DomainKey::prepared(domain.clone()))
     }
 
-    fn absence(&self, domain: &Domain) -> Option<(Instant, Duration)> {
+    /// For an expected or recently connected domain: when it left, and its `hold` (contract P1).
+    pub(crate) fn absence(&self, domain: &Domain) -> Option<(Instant, Duration)> {
         self.registry.absence(&DomainKey::prepared(domain.clone()))
     }
 
-    fn left_at(&self, name: &str) -> Instant {
+    /// When the last row for `name` was removed.
+    pub(crate) fn left_at(&self, name: &str) -> Instant {
         self.registry.routes().left_at(name)
     }
 
-    fn confirm(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async { self.registry.confirm().await.is_ok() })
+    /// A quorum read. True when the table holds everything committed before the call.
+    pub(crate) async fn confirm(&self) -> bool {
+        self.registry.confirm().await.is_ok()
     }
 
+    /// The link to the node of `row`.
+    ///
     /// The table can name a node just before its link exists, so this creates the link if needed
     /// (contract R7).
-    fn link(&self, row: &Registration) -> Option<Arc<PeerLink>> {
+    pub(crate) fn link(&self, row: &Registration) -> Option<Arc<PeerLink>> {
         let peers = self.peers.get()?;
         peers.link(row.node, row.incarnation).or_else(|| {
             let node = self.registry.routes().node(row.node)?;
@@ -188,24 +137,26 @@ impl Topology for LiveTopology {
         })
     }
 
-    fn busy_links(&self) -> Vec<Arc<PeerLink>> {
+    /// The links with batches in flight.
+    pub(crate) fn busy_links(&self) -> Vec<Arc<PeerLink>> {
         self.peers
             .get()
             .map(|peers| peers.busy_links())
             .unwrap_or_default()
     }
 
-    fn has_open_link(&self) -> bool {
+    pub(crate) fn has_open_link(&self) -> bool {
         self.peers.get().is_some_and(|peers| peers.has_open_link())
     }
 
-    fn link_events(&self) -> &LinkEvents {
+    pub(crate) fn link_events(&self) -> &LinkEvents {
         self.peers
             .get()
             .map_or(&self.no_events, |peers| peers.events())
     }
 
-    fn federation(&self) -> Option<&Arc<Federation>> {
+    /// The s2s streams, if federation is on.
+    pub(crate) fn federation(&self) -> Option<&Arc<Federation>> {
         self.federation.is_enabled().then_some(&self.federation)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct ClusterView {
     /// Only the removals that leave a domain with at most one row. Its instances can wait for those
     /// without waking at each login.
     pub(super) last_siblings: DomainChanges,
-    pub(crate) topology: Arc<dyn Topology>,
+    pub(crate) topology: Arc<Topology>,
     /// The node is stopping or drained, so its instances move and senders no longer wait for room.
     pub(crate) is_stopping: AtomicBool,
 }
@@ -43,7 +43,7 @@ impl ClusterView {
     pub(crate) fn new(
         hosts: Arc<[Domain]>,
         first: RegistrationId,
-        topology: Arc<dyn Topology>,
+        topology: Arc<Topology>,
     ) -> Arc<Self> {
         Arc::new(Self {
             locals: LocalComponents::new(Arc::clone(&hosts), first),

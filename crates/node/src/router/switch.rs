@@ -26,7 +26,7 @@ use crate::peer::{LinkEvents, Peers};
 use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::timers::LINK_DRAIN;
-use crate::topology::{LiveTopology, Topology};
+use crate::topology::Topology;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::UplinkContext;
 
@@ -34,7 +34,7 @@ use crate::uplink::UplinkContext;
 #[derive(Clone)]
 pub(crate) struct Switch {
     pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(super) topology: Arc<LiveTopology>,
+    pub(super) topology: Arc<Topology>,
     /// This node's incarnation while its lease is valid.
     pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
     pub(crate) uplinks: UplinkContext,
@@ -69,7 +69,7 @@ impl Switch {
     /// Creates a switch without links. Call [`Self::set_peers`] before accepting components.
     pub(crate) fn new(config: SwitchConfig, registry: Registry, entity: Entity) -> Self {
         let (incarnation, routes) = (registry.incarnation(), Arc::clone(registry.routes()));
-        let topology = Arc::new(LiveTopology {
+        let topology = Arc::new(Topology {
             registry,
             federation: config.federation,
             peers: OnceLock::new(),
@@ -79,7 +79,7 @@ impl Switch {
             topology.registry.clone(),
             topology.registry.first_registration(),
         );
-        let cluster = ClusterView::new(config.hosts, first, topology.clone());
+        let cluster = ClusterView::new(config.hosts, first, Arc::clone(&topology));
         let resolver = Resolver::new(Domains {
             cluster: Arc::clone(&cluster),
             chain: config.chain,
