@@ -22,11 +22,14 @@ impl Registry {
         self.core.store.stall.age()
     }
 
-    /// Whether this node's clients should try the others. While all wait for their disks, none is
-    /// better off.
+    /// Whether this node's clients should try the others. A node that lacks only the leader soon gets one
+    /// that it can reach. While all wait for their disks, none is better off.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
-        self.view(|view| view.is_isolated(Instant::now())) && !self.core.quorum.is_cluster_stalled()
+        let quorum = &self.core.quorum;
+        let is_cut_off = quorum.is_lost() && !quorum.has_majority();
+        (is_cut_off || self.view(|view| view.is_lease_ending(Instant::now())))
+            && !quorum.is_cluster_stalled()
     }
 
     /// Whether a registration would wait for a quorum, or fail without one.

@@ -70,12 +70,10 @@ impl NodeView<'_> {
         Some(lease_end + hold_after_lease(hold, &self.timings))
     }
 
-    /// Whether its clients should try the other nodes: it has no quorum, or its lease is about to
-    /// expire because its renewals do not reach the leader.
-    #[must_use]
-    pub fn is_isolated(&self, now: Instant) -> bool {
+    /// Whether its lease is about to expire, because its renewals do not reach the leader.
+    pub(crate) fn is_lease_ending(&self, now: Instant) -> bool {
         let margin = isolation_margin(self.timings.lease);
-        !self.has_quorum || self.lease_end.is_none_or(|end| end < now + margin)
+        self.lease_end.is_none_or(|end| end < now + margin)
     }
 
     /// The connected and the awaited instances that have a domain of `name`.
