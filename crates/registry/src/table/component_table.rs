@@ -11,7 +11,7 @@ use super::delta::{Delta, FullRow, IncarnationEnd, NodeInfo, TableChange};
 use super::precedence::Precedence;
 use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{
-    ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
+    ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId,  Policy,
     RegisteredInstance, Registration, RegistrationId,
 };
 
