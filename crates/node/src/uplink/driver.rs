@@ -28,7 +28,7 @@ use super::gaps::GapRecorder;
 use super::loop_check;
 use super::machine::{
     Epoch, RowError, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine,
-    UplinkRecord, UplinkView,
+    UplinkRecord,
 };
 use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};
