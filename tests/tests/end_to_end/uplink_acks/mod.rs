@@ -1,17 +1,21 @@
 //! A node acknowledges the stanzas of a server that has `mod_switchyard` (contract U15).
 
-mod server;
+pub(crate) mod server;
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use rustix::process::Signal;
+use switchyard_listener::internal::system::TcpListener;
 use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::simulation::{self, Machine};
 use switchyard_tests::{Cluster, Component, Connector, Element, Host, SECRET, TIMEOUT, eventually};
 
-use self::server::Server;
+use self::server::{Conflict, Settings, Stanza, Users};
 use crate::simulated::{simulated, simulated_seeds};
 use crate::uplinks::holder;
 
@@ -21,6 +25,67 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOLD: Duration = Duration::from_secs(15);
 /// Users write this many messages, 100 a second.
 const MESSAGES: u32 = 2400;
+
+/// The messages whose sender has got an error, from the server or from a node.
+#[derive(Default)]
+struct Bounced(Vec<u32>);
+
+impl Users for Bounced {
+    fn receive(&mut self, stanza: &Element) -> bool {
+        if stanza.stanza_error().is_some() {
+            self.0.extend(stanza.attribute("id").parse::<u32>());
+        }
+        true
+    }
+
+    fn bounce(&mut self, stanza: &Stanza) {
+        self.0.extend(stanza.id.parse::<u32>());
+    }
+}
+
+/// Prosody with `kick_old` and the module, and one user.
+#[derive(Clone)]
+struct Server {
+    address: SocketAddr,
+    model: Arc<Mutex<server::Server<Bounced>>>,
+}
+
+impl Server {
+    fn start() -> Result<Self> {
+        let settings = Settings {
+            domain: GATEWAY,
+            secret: SECRET,
+            conflict: Conflict::KickOld,
+            has_module: true,
+        };
+        simulation::block_on(async {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0).into()).await?;
+            Ok(Self {
+                address: listener.local_addr()?,
+                model: server::start(listener, settings, Bounced::default()),
+            })
+        })
+    }
+
+    fn send(&self, id: u32) {
+        self.model.lock().send(Stanza {
+            name: "message",
+            from: USER.to_owned(),
+            to: GATEWAY.to_owned(),
+            id: id.to_string(),
+            kind: "",
+            content: String::new(),
+        });
+    }
+
+    fn unacknowledged(&self) -> usize {
+        self.model.lock().unacknowledged()
+    }
+
+    fn bounced(&self) -> Vec<u32> {
+        self.model.lock().users.0.clone()
+    }
+}
 
 /// What happens to the node that has the uplink.
 #[derive(Debug, Clone, Copy)]
@@ -126,7 +191,7 @@ fn write_during(event: Event, check: fn(&[u32], &[u32]) -> Result<()>) -> Result
             for id in 0..MESSAGES {
                 users.send(id);
                 if id % 10 == 9 {
-                    users.request_ack();
+                    users.model.lock().request_ack();
                 }
                 thread::sleep(SECOND / 100);
             }
@@ -142,7 +207,8 @@ fn write_during(event: Event, check: fn(&[u32], &[u32]) -> Result<()>) -> Result
             event.begin(cluster, old)?;
         }
         received.extend(receive_for(&mut gateway, 25 * SECOND)?);
-        ensure!(server.accepted() > 1, "the uplink has not moved");
+        let has_moved = server.model.lock().accepted() > 1;
+        ensure!(has_moved, "the uplink has not moved");
         let (arrived, bounced) = (message_ids(&received)?, server.bounced());
         check(&arrived, &bounced).context("before the node returned")?;
         event.end(cluster, old)?;
@@ -227,7 +293,7 @@ fn contract_u15_a_waiting_stanza_is_acknowledged_after_its_bounce() -> Result<()
             Component::connect(cluster[0].config().spare, GATEWAY)?.close()?;
             let since = Instant::now();
             server.send(0);
-            server.request_ack();
+            server.model.lock().request_ack();
             while server.unacknowledged() == 1 && since.elapsed() < 2 * HOLD {
                 thread::sleep(SECOND / 100);
             }
@@ -248,7 +314,8 @@ fn contract_u15_the_last_node_acknowledges_what_it_has_delivered_before_it_close
             server.send(0);
             ensure!(gateway.receive()?.attribute("id") == "0" && server.unacknowledged() == 1);
             cluster[0].terminate()?;
-            ensure!(!server.is_connected() && server.bounced().is_empty());
+            ensure!(!server.model.lock().is_connected());
+            ensure!(server.bounced().is_empty());
             Ok(())
         })
     })
