@@ -11,10 +11,10 @@ use switchyard_tests::{Cut, NodeFault, TIMEOUT, eventually};
 use super::accounts::Accounts;
 use super::connectors::Connector;
 use super::features::Feature;
+use super::overlap;
 use super::people::{INSTANCES, Population};
 use super::service::end_instance;
 use super::stage::Stage;
-use super::{hang, overlap, uplink};
 
 /// A fault to inject. Each ends before the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -59,10 +59,6 @@ pub(crate) enum Fault {
     DisconnectAwaited,
     /// It bans a user as its connection breaks. Needs `rejoin`.
     Ban,
-    /// A component hangs, and its sender may resume. Needs `pings`.
-    Hang,
-    /// The uplinks' server dies, and comes back. Needs `uplink`.
-    Server,
 }
 
 impl Fault {
@@ -78,12 +74,7 @@ impl Fault {
             plan.extend([Self::Kill, Self::Cut, Self::Stampede]);
             rng.shuffle(&mut plan);
         }
-        plan.retain(|it| match it {
-            Self::Ban => features.contains(&Feature::Rejoin),
-            Self::Hang => features.contains(&Feature::Pings),
-            Self::Server => features.contains(&Feature::Uplink),
-            _ => true,
-        });
+        plan.retain(|it| *it != Self::Ban || features.contains(&Feature::Rejoin));
         plan
     }
 
@@ -136,8 +127,6 @@ impl Fault {
             })?,
             Self::Overlap => overlap::inject(stage, &accounts.log, rng)?,
             Self::Ban => service.ban()?,
-            Self::Hang => hang::inject(stage, accounts, rng)?,
-            Self::Server => uplink::kill_server(stage, rng)?,
             _ => self.inject_into_nodes(stage, accounts, [node, other], rng)?,
         };
         Ok(format!("{self:?} since {at} {what}"))

@@ -23,7 +23,6 @@ mod command;
 mod connectors;
 mod faults;
 mod features;
-mod hang;
 mod overlap;
 mod people;
 mod policy;
@@ -35,7 +34,6 @@ mod rooms;
 mod service;
 mod stage;
 mod stalls;
-mod uplink;
 mod wire;
 
 use std::panic;

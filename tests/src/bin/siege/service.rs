@@ -108,11 +108,6 @@ impl Service {
         });
     }
 
-    /// The server of the users, if they are behind an uplink.
-    pub(crate) fn server(&self) -> Option<&Host> {
-        self.shared.server.get()
-    }
-
     pub(crate) fn begin_round(&self) -> Result<()> {
         self.active()?;
         self.shared.is_busy.store(self.has_rooms, Ordering::Relaxed);
@@ -149,7 +144,7 @@ impl Service {
     }
 
     /// Waits until the nodes and the users' server have recovered from all faults.
-    pub(crate) fn wait_for_recovery(&self) {
+    fn wait_for_recovery(&self) {
         while self
             .shared
             .rooms

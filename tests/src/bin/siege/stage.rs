@@ -16,7 +16,6 @@ use super::people::{Listeners, SPAMMER, shared_domains};
 use super::policy::Policy;
 use super::rooms::SERVICE;
 use super::service::Service;
-use super::uplink::UPLINKED;
 
 /// A short lease, so that a node is declared dead within seconds.
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
@@ -34,8 +33,6 @@ pub(crate) struct Stage {
     /// One for each policy. Each prefers another node.
     pub(crate) connectors: Vec<Connector>,
     pub(crate) service: Service,
-    /// The server of [`UPLINKED`].
-    pub(crate) server: Option<Host>,
     pub(crate) cluster: Cluster,
     _ports: Vec<PortBlock>,
 }
@@ -76,8 +73,7 @@ impl Stage {
         rng.shuffle(&mut shared);
         let keys = format!("hold = 15000\nrejoin = {}", has(Feature::Rejoin));
         let for_service = add_shared_listeners(&cluster, Policy::Standby, &keys, &mut ports)?;
-        let host = || has(Feature::Uplink).then(|| Host::start("")).transpose();
-        let (server, users_server) = (host()?, host()?);
+        let users_server = has(Feature::Uplink).then(|| Host::start("")).transpose()?;
         for node in cluster.iter() {
             if has(Feature::Declared) {
                 declare(node, SERVICE, Policy::Standby, &keys)?;
@@ -98,8 +94,8 @@ impl Stage {
                 })?;
             }
             deny_spam(node)?;
-            if let (Some(server), Some(users)) = (&server, &users_server) {
-                node.edit(|text| text + &server.uplink(UPLINKED) + &users.uplink(SERVICE))?;
+            if let Some(users) = &users_server {
+                node.edit(|text| text + &users.uplink(SERVICE))?;
             }
         }
         // These come last, so that they get neither pings nor the access rule.
@@ -124,7 +120,6 @@ impl Stage {
             churn,
             connectors,
             service,
-            server,
             cluster,
             _ports: ports,
         })

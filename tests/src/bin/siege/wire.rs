@@ -170,7 +170,7 @@ fn is_session_check(message: &Element) -> bool {
     ["type", "id"].map(|name| message.attribute(name)) == ["groupchat", "switchyard-rejoin"]
 }
 
-pub(crate) fn reply_to_ping(stanza: &Element) -> Option<String> {
+fn reply_to_ping(stanza: &Element) -> Option<String> {
     let is_ping = stanza.name == "iq" && stanza.child("ping").is_some();
     is_ping.then(|| response(stanza, "result", ""))
 }
